@@ -1,7 +1,7 @@
 """Assembles a node from the packages of `cluster`, and starts and stops it.
 
-A node starts in this order: lock and identity, peer ports, bootstrap or join (only the first time), the durable log,
-the meta group, the data groups that have a replica on this node, and the client port.
+A node starts in this order: lock, identity and durable log, peer ports, bootstrap or join (only the first time), the
+meta group, the check with its peers, the data groups that have a replica on this node, and the client port.
 """
 
 from __future__ import annotations
@@ -14,31 +14,41 @@ from typing import Any
 
 from iotdb_cluster.cluster.config import LoadedSettings, NodeMemory, Settings, seed_addresses
 from iotdb_cluster.cluster.coordinator import Coordinator
-from iotdb_cluster.cluster.log import DurableLog, Identity
-from iotdb_cluster.cluster.log.durable_log import LogOptions
-from iotdb_cluster.cluster.log.identity import open_identity
+from iotdb_cluster.cluster.log import (
+    DurableLog,
+    Identity,
+    LogPosition,
+    StartHistory,
+    advising_on_lost_files,
+    outdated_advice,
+)
 from iotdb_cluster.cluster.log.reserved_space import release_reserved_space, reserve_space
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.membership import Membership
-from iotdb_cluster.cluster.membership.bootstrap import SettingsMismatch, check_stored_settings
+from iotdb_cluster.cluster.membership.bootstrap import NodeOutdated, SettingsMismatch, check_stored_settings
 from iotdb_cluster.cluster.membership.join import JoinRecord, enter_cluster
 from iotdb_cluster.cluster.membership.known_nodes import KnownNodes
+from iotdb_cluster.cluster.membership.own_disk import OwnDisk, open_own_disk
 from iotdb_cluster.cluster.membership.reconfiguration import is_leaving
 from iotdb_cluster.cluster.membership.registration import describe_node
+from iotdb_cluster.cluster.membership.rollback_guard import RollbackGuard
 from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
-from iotdb_cluster.cluster.multiraft import PeerOutbox, RaftDriver, RaftGroup
+from iotdb_cluster.cluster.membership.witness import Witness
+from iotdb_cluster.cluster.multiraft import Channel, PeerOutbox, RaftDriver, RaftGroup
+from iotdb_cluster.cluster.multiraft.outbox import read_progress
 from iotdb_cluster.cluster.operations.admin_port import AdminPort
 from iotdb_cluster.cluster.operations.assembly import Operations
 from iotdb_cluster.cluster.operations.metrics import Metric, not_serving_metrics
 from iotdb_cluster.cluster.operations.readiness import unready_reason
 from iotdb_cluster.cluster.replicas import ClusterClock, MetaAccess, MetaMachine, NodeContext, Replicas
 from iotdb_cluster.cluster.replicas.data_replica import Machines
-from iotdb_cluster.cluster.replicas.lifecycle import TICKS_PER_HEARTBEAT, promise_ms
+from iotdb_cluster.cluster.replicas.lifecycle import TICKS_PER_HEARTBEAT
 from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.cluster.transport import Calls, Deadline, Leaders, NodePeers, Proposals, RequestIds, messages
 from iotdb_cluster.cluster.transport.peers import PeerPorts, security_of
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.meta import META_GROUP, MetaState
+from iotdb_cluster.raft import EntriesLost
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
@@ -83,8 +93,11 @@ class ClusterNode:
         self._read_configuration = read_configuration or (lambda: LoadedSettings(settings, ()))
         self._stop: asyncio.Future[None] | None = None
         self._known_nodes = KnownNodes()
+        self._history: StartHistory | None = None  # set once this start is recorded
+        self._logged_state = MetaState()  # the meta state at the end of the log, as of the start
         self._tasks = Tasks(self._fault)
         self._exit_stack = AsyncExitStack()  # stops what was started, in reverse order
+        self._is_stop_requested = False
         self.built = False
         self.serving = False
 
@@ -135,6 +148,7 @@ class ClusterNode:
     def request_stop(self) -> None:
         """Make `run` shut the node down cleanly and return."""
         if self._stop is not None and not self._stop.done():
+            self._is_stop_requested = True
             self._stop.set_result(None)
 
     def _fault(self, error: BaseException) -> None:
@@ -151,22 +165,46 @@ class ClusterNode:
             if start.done():
                 start.result()
             await self._stop
+        except NodeOutdated as error:
+            self._record_refusal(error)
+            raise
+        except EntriesLost as error:
+            node = self._identity.identifier
+            refusal = NodeOutdated(
+                f"the directories of node {node} are out of date: its log lacks entries that it has acknowledged "
+                f"({error}). {outdated_advice(node)}"
+            )
+            self._record_refusal(refusal)
+            raise refusal from None
         finally:
             self.serving = False
             start.cancel()
             await asyncio.wait([start])
             await self._exit_stack.aclose()
 
+    def _record_refusal(self, refusal: NodeOutdated) -> None:
+        if self._history is not None:
+            self._history.record_refusal(str(refusal))
+
     async def _start(self, on_serving: Callable[[], None]) -> None:
         self._lock_directories()
         settings, world, addresses = self._settings, self._world, self._known_nodes.addresses
-        to_promise_ms = promise_ms(settings)
-        identity = open_identity(world.files, settings.wal_path, settings.data_paths, world.random, to_promise_ms)
+        disk = open_own_disk(world, settings, self._fault)
+        self._exit_stack.callback(disk.log.abandon)
+        identity = self._identity = disk.identity
+        machine = MetaMachine(world.files, f"{settings.system_path}/meta", self._meta_applied)
+        if identity.identifier:  # before the ports open, so that no peer is told that this node has no cluster
+            with advising_on_lost_files(identity.identifier):
+                self._logged_state = await machine.state_at_end_of(disk.log.view(identity.identifier))
         greeting, security = self._peer_identity(identity), security_of(settings)
         peers = self._peers = NodePeers(world, greeting, addresses.get, settings.connection_timeout_ms, security)
         self._exit_stack.push_async_callback(peers.close)
         calls = Calls(0, peers, world.workers)
-        self._serve_info(calls, identity)
+        calls.serve(messages.NODE_INFO, self._describe)
+        self._witness = Witness(world, settings.system_path, calls)
+        self._known_nodes.incarnations.update(
+            {node: seen.incarnation for node, seen in self._witness.positions.items()}
+        )
         ports = self._ports = PeerPorts(
             world, calls, self.receive_raft, self._admit, self._fault, security, self._is_member
         )
@@ -178,18 +216,37 @@ class ClusterNode:
         startup = await enter_cluster(world, settings, identity, peers, admin.wait_for)
         addresses.update(startup.addresses)
         self._known_nodes.incarnations.update(startup.incarnations)
-        identity = startup.identity
+        identity = self._identity = startup.identity
         peers.identify(self._peer_identity(identity))
         calls.node = identity.identifier
         addresses.setdefault(identity.identifier, settings.address)
         if len(addresses) == 1:  # no peer address is known: use the seed list until the meta state is loaded
             addresses.update({**seed_addresses(settings), identity.identifier: settings.address})
-        await self._build(identity, calls, startup.joined)
+        self._known_nodes.recall(identity.identifier, self._logged_state, startup.joined is not None)
+        self._guard_against_rollback(disk)
+        await self._build(identity, disk.log, machine, calls, startup.joined)
         await world.workers.run(warm_up)  # otherwise the first statement would block the loop
         self._exit_stack.push_async_callback(ports.close)
         await self.coordinator.port.open(identity.start_number)
         self.serving = True
         on_serving()
+
+    def _guard_against_rollback(self, disk: OwnDisk) -> None:
+        """Record this start, and keep the node from contacting any peer that has not checked it."""
+        identity, history, log = self._identity, disk.history, disk.log
+        token = self._world.random.getrandbits(63)
+        start = history.record_start(identity, token, log.sequence, accepts_loss=self._settings.accepts_log_loss)
+        self._history = history
+        self._peers.gate = self._rollback_guard = RollbackGuard(
+            identity.identifier, start, history, log, self._peers, self._known_nodes.incarnations, self._tasks
+        )
+
+        def record_stop() -> None:
+            if self._is_stop_requested:  # after a failure, the disk may not be writable
+                self._witness.close()
+                history.record_stop(log.sequence)
+
+        self._exit_stack.callback(record_stop)
 
     def _lock_directories(self) -> None:
         files = self._world.files
@@ -204,11 +261,14 @@ class ClusterNode:
 
     # --- assembly -----------------------------------------------------------------------------------------------------
 
-    async def _build(self, identity: Identity, calls: Calls, joined: JoinRecord | None) -> None:
-        machine = MetaMachine(self._world.files, f"{self._settings.system_path}/meta", self._meta_applied)
-        node = self.context = await self._open_context(identity, calls, machine, joined)
+    async def _build(
+        self, identity: Identity, log: DurableLog, machine: MetaMachine, calls: Calls, joined: JoinRecord | None
+    ) -> None:
+        node = self.context = await self._open_context(identity, log, calls, machine, joined)
+        node.tasks.start(self._witness.run())
         guard = UpgradeGuard(node, self._peers)
-        await guard.check(await machine.state_at_end_of(node.log.view(node.id)))  # before any data is opened
+        await guard.check(self._logged_state)  # before any data is opened
+        await self._rollback_guard.ask_all(node.addresses)
         maintenance = self.maintenance = Maintenance(
             node, machine, self._replicas, lambda group_id, replica: is_leaving(machine.state, group_id, replica)
         )
@@ -237,16 +297,17 @@ class ClusterNode:
         self._meta_changed()
         for loop in (*maintenance.loops, *slot_moves.loops, *membership.loops, *self.coordinator.loops):
             node.tasks.start(loop())
+        node.tasks.start(self._rollback_guard.run(node.addresses.keys))
         node.tasks.start(peers.sweep_forever(node.addresses.values))
 
     async def _open_context(
-        self, identity: Identity, calls: Calls, machine: MetaMachine, joined: JoinRecord | None
+        self, identity: Identity, log: DurableLog, calls: Calls, machine: MetaMachine, joined: JoinRecord | None
     ) -> NodeContext:
-        """Open the log and this node's meta replica, and return the context that all components share."""
+        """Start the log's writer, open this node's meta replica, and return the context that all components share."""
         world, settings, known_nodes = self._world, self._settings, self._known_nodes
-        log = self._open_log()
+        self._exit_stack.push_async_callback(self._end_tasks, log, Tasks(self._fault).start(log.run()))
         await world.workers.run(reserve_space, world.files, settings.wal_path, settings.start_reserve_bytes)
-        outbox = PeerOutbox(identity.identifier, identity.incarnation, self._peers.send_raft)
+        outbox = self._outbox = PeerOutbox(identity.identifier, identity.incarnation, self._peers.send_raft)
         tick_ms = settings.heartbeat_interval_ms / TICKS_PER_HEARTBEAT
         driver = RaftDriver(world, log, outbox, identity.identifier, tick_ms, self._fault)
         self._peers.on_node_down = driver.on_node_down
@@ -276,7 +337,8 @@ class ClusterNode:
             identity.promise_ms,
         )
         origin = () if joined is None else (joined.initial_members, joined.generation, joined.elected)
-        group = await self._replicas.open_meta(identity.identifier, machine, *origin)
+        with advising_on_lost_files(identity.identifier):
+            group = await self._replicas.open_meta(identity.identifier, machine, *origin)
         self._exit_stack.callback(driver.stop)
         requests = RequestIds(identity.identifier, identity.start_number)
         return NodeContext(
@@ -297,21 +359,6 @@ class ClusterNode:
             fault=self._fault,
             exit_stack=self._exit_stack,
         )
-
-    def _open_log(self) -> DurableLog:
-        world, settings = self._world, self._settings
-        options = LogOptions(
-            segment_bytes=settings.log_segment_bytes,
-            cache_bytes_max=settings.log_cache_bytes,
-            cache_entries_max=settings.log_memory_entries,
-            accept_loss=settings.accept_loss,
-        )
-        log = DurableLog.open(
-            world.files, settings.wal_path, world.random, options, workers=world.workers, on_fault=self._fault
-        )
-        log.syncs.now_ms = log.latency.now_ms = world.clock.monotonic_ms
-        self._exit_stack.push_async_callback(self._end_tasks, log, Tasks(self._fault).start(log.run()))
-        return log
 
     async def _end_tasks(self, log: DurableLog, writer: asyncio.Task[None]) -> None:
         """Cancel the background tasks, close the log that they may be waiting for, and then wait for them to end."""
@@ -339,6 +386,9 @@ class ClusterNode:
             self._fault(error)
             return
         self._known_nodes.update_from(state)
+        self._witness.forget_former_members(state)
+        if state.features.log_positions:
+            self._outbox.progress = self._rollback_guard.progress
         self._clock.since_advance_ms(state.grace)
         self.context.meta.notify_change()
         self._replicas.reconcile()
@@ -365,12 +415,14 @@ class ClusterNode:
         return PeerIdentity(identity.identifier, incarnation, "", cluster, identity.start_number)
 
     def _admit(self, identity: PeerIdentity) -> None:
-        """Refuse a peer of another cluster."""
+        """Refuse a peer of another cluster. If it is a member that has just come up, check this start with it."""
         if identity.cluster and identity.cluster != self._settings.cluster_name:
             raise CallerError(
                 Status.START_UP_ERROR,
                 f"cluster_name is {self._settings.cluster_name!r} here and {identity.cluster!r} there",
             )
+        if self.built and identity.node in self._known_nodes.addresses.keys() - self._rollback_guard.cleared:
+            self._rollback_guard.check(identity.node, Channel.META)
 
     def _is_member(self, identity: PeerIdentity) -> bool:
         """Return whether a peer has this cluster's name and the incarnation recorded for its node id, if any."""
@@ -380,11 +432,20 @@ class ClusterNode:
 
     def receive_raft(self, identity: PeerIdentity, batch: memoryview) -> None:
         """Pass a batch of Raft messages to the replicas, unless the sender is not a member or is blocked."""
-        if self.built and self._is_member(identity) and identity.node not in self._peers.blocked:
+        if not self.built or not self._is_member(identity) or identity.node in self._peers.blocked:
+            return
+        if (progress := read_progress(batch)) is not None:
+            incarnation = int.from_bytes(identity.incarnation, "big")
+            self._witness.record(identity.node, LogPosition(incarnation, identity.start, *progress))
+        try:
             self._replicas.receive(identity, batch)
+        except EntriesLost as error:
+            self.context.driver.stop()
+            self._fault(error)
 
-    def _serve_info(self, calls: Calls, identity: Identity) -> None:
-        async def describe(_: None, __: Deadline) -> messages.NodeInfo:
-            return describe_node(self._settings, identity.incarnation, self.context.meta.state if self.built else None)
-
-        calls.serve(messages.NODE_INFO, describe)
+    async def _describe(self, _: None, __: Deadline) -> messages.NodeInfo:
+        """Describe this node. Until it has applied its meta log again, the members come from the end of that log."""
+        state = self._logged_state
+        if self.built and self.context.meta.state.applied >= state.applied:
+            state = self.context.meta.state
+        return describe_node(self._settings, self._identity, state, self._witness.positions)

@@ -32,6 +32,7 @@ class Features(NamedTuple):
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
     replica_comparisons: bool  # replicas compare their shards before one of them deletes or replaces the others'
     receipts: bool  # a schema slot remembers the UPDATE and DELETE statements whose results may have been lost
+    log_positions: bool  # a batch of Raft messages says where its sender's log ends
 
 
 FEATURE_LEVELS: Final = {
@@ -41,6 +42,7 @@ FEATURE_LEVELS: Final = {
     "line_sources": 6,
     "replica_comparisons": 8,
     "receipts": 8,
+    "log_positions": 8,
 }
 
 

@@ -8,6 +8,7 @@ from iotdb_cluster.raft.message import (
     NO_ENTRIES,
     Compacted,
     Entries,
+    EntriesLost,
     LogView,
     NotInMemory,
     RaftSnapshot,
@@ -268,7 +269,8 @@ class RaftLog:
     # --- commit and apply -------------------------------------------------------------------------------------------
     def commit_to(self, index: int) -> None:
         if index > self.committed:
-            check(index <= self.last_index, "commit %d is beyond the last index %d: log lost?", index, self.last_index)
+            if index > self.last_index:
+                raise EntriesLost(f"commit {index} is beyond the last index {self.last_index}")
             self.committed = index
 
     def maybe_commit(self, term: int, index: int) -> bool:

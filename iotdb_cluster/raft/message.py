@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final, NamedTuple, Protocol
 
-from iotdb_cluster.common.errors import CorruptData, check
+from iotdb_cluster.common.errors import CorruptData, InvariantViolation, check
 
 NO_NODE: Final = 0
 NO_LIMIT: Final = (1 << 64) - 1
@@ -26,6 +26,10 @@ class Compacted(Exception):
 
 class Unavailable(Exception):
     """The index is above the last one that the log holds."""
+
+
+class EntriesLost(InvariantViolation):
+    """The leader has committed entries that this replica had acknowledged, but its log does not have them."""
 
 
 class NotInMemory(Exception):

@@ -31,7 +31,7 @@ def flip_random_bit(disk: SimulatedDisk, rng: random.Random) -> str:
 
 def _synced_log_pages(disk: SimulatedDisk) -> list[tuple[str, int, int]]:
     """Return (path, start, end) of the first page of each log batch that is certain to have been synced."""
-    batches = list(_batches(disk))
+    batches = list(log_batches(disk))
     newest = max((sequence for _, _, sequence in batches), default=0)
     return [
         (path, offset, offset + PAGE_BYTES)
@@ -40,7 +40,7 @@ def _synced_log_pages(disk: SimulatedDisk) -> list[tuple[str, int, int]]:
     ]
 
 
-def _batches(disk: SimulatedDisk) -> Iterator[tuple[str, int, int]]:
+def log_batches(disk: SimulatedDisk) -> Iterator[tuple[str, int, int]]:
     """Yield (path, offset, sequence number) of each batch in the log."""
     for path, size in disk.files(LOG):
         if path.endswith(".log"):

@@ -14,6 +14,7 @@ from functools import partial
 from itertools import permutations
 from typing import Final
 
+from iotdb_cluster.cluster.membership.bootstrap import NodeRejected
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CorruptData, SystemFault
@@ -83,7 +84,7 @@ class Nemesis:
         self._log(name, "stops:", repr(error))
         if isinstance(error, CorruptData):
             return name == self.corrupt_node
-        return name in self._failed and isinstance(error, OSError | SystemFault)
+        return name in self._failed and isinstance(error, OSError | SystemFault) and not isinstance(error, NodeRejected)
 
     def _log(self, *words: object) -> None:
         self.event_log.append(f"{self._simulation.now_ms / 1000:.3f} {' '.join(map(str, words))}")

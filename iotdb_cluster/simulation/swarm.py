@@ -54,6 +54,7 @@ from iotdb_cluster.simulation.parameters import (
     FaultPlan,
 )
 from iotdb_cluster.simulation.progress import LONG_TIMEOUT_MS, PROGRESS_MS, ProgressChecker
+from iotdb_cluster.simulation.rollbacks import Rollback, draw_rollback
 from iotdb_cluster.simulation.sent_messages import watch_sent_messages
 from iotdb_cluster.simulation.tables.clients import FOCUSED_BURSTS, FOCUSED_MODELS, TableClients, small_steps
 from iotdb_cluster.simulation.topology import Topology, check_placement, newest_state
@@ -278,6 +279,8 @@ class Swarm:
         serving = [name for name in self.names if name != nemesis.corrupt_node]
         nemesis.clear_faults(but=[name for name in self.names if name not in serving])
         simulation.run(until_serving(world, serving), SERVES_AGAIN_MS)
+        if faults and len(serving) == len(self.names) and (rollback := draw_rollback(self.seed)):
+            Rollback(simulation, nemesis, progress, self.names).run(rollback)
         simulation.run(progress.check_all(serving))
         simulation.run_until(max(0.0, RUN_MIN_MS - simulation.now_ms))
         self.clients.hurry = True

@@ -172,6 +172,11 @@ class Settings:
         return from_ms(self.partition_interval_ms, self.timestamp_precision)
 
     @property
+    def accepts_log_loss(self) -> bool:
+        """Whether `accept_loss` is about this node's own state, and not about the node that it replaces."""
+        return self.accept_loss and not self.replaces
+
+    @property
     def wal_path(self) -> str:
         return self.log_directory or f"{self.directory}/wal"
 

@@ -6,8 +6,10 @@ writes the records of one Ready. See docs/design/durable-log.md for the format a
 
 from __future__ import annotations
 
-from iotdb_cluster.cluster.log.durable_log import DurableLog, submit_and_wait
-from iotdb_cluster.cluster.log.identity import Identity, set_identifier
+from iotdb_cluster.cluster.log.durable_log import DurableLog, LogOptions, submit_and_wait
+from iotdb_cluster.cluster.log.evidence_file import EvidenceFile
+from iotdb_cluster.cluster.log.identity import Identity, open_identity, set_identifier
+from iotdb_cluster.cluster.log.log_end import describe_lost_end
 from iotdb_cluster.cluster.log.record import (
     AppendRecord,
     CompactRecord,
@@ -17,19 +19,32 @@ from iotdb_cluster.cluster.log.record import (
     RemoveRecord,
     StateRecord,
 )
+from iotdb_cluster.cluster.log.remedies import advising_on_lost_files, lost_files_advice, outdated_advice
 from iotdb_cluster.cluster.log.replica_log import ReplicaLog
+from iotdb_cluster.cluster.log.segment import segment_numbers
+from iotdb_cluster.cluster.log.starts import LogPosition, StartHistory
 
 __all__ = [
     "AppendRecord",
     "CompactRecord",
     "ConfigurationRecord",
     "DurableLog",
+    "EvidenceFile",
     "Identity",
     "InstallRecord",
+    "LogOptions",
+    "LogPosition",
     "Record",
     "RemoveRecord",
     "ReplicaLog",
+    "StartHistory",
     "StateRecord",
+    "advising_on_lost_files",
+    "describe_lost_end",
+    "lost_files_advice",
+    "open_identity",
+    "outdated_advice",
+    "segment_numbers",
     "set_identifier",
     "submit_and_wait",
 ]

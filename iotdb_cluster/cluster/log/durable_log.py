@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from iotdb_cluster.cluster.log import recovery
 from iotdb_cluster.cluster.log.batch import BATCH_HEADER_BYTES, RecordLocation, batch_bytes, encode_batch, padded_length
 from iotdb_cluster.cluster.log.latency import SyncLatency
+from iotdb_cluster.cluster.log.log_end import RecordedEnd, describe_lost_end, end_file
 from iotdb_cluster.cluster.log.reads import SegmentReader
 from iotdb_cluster.cluster.log.record import (
     AppendRecord,
@@ -143,7 +144,10 @@ class DurableLog:
         self._probe_requested = False
         self._deletion_failed = False  # deleting another segment could then leave a gap in the numbers
         self._log_id = 0
-        self._sequence = 0  # of the last batch that was synced
+        self.sequence = 0  # of the last batch that was synced
+        self.record_sequence = 0  # the same, but without the empty batches written since the log was opened
+        self._end_file = end_file(files, directory)
+        self._recorded_segment: Segment | None = None  # the one with the batch that `_end_file` names
         self._end = FIRST_BATCH_OFFSET  # offset of the next batch in the last segment in use
         self._closed_by_empty = True  # the last batch is empty, which proves that the one before is complete
         self._wake: asyncio.Future[None] | None = None
@@ -218,6 +222,7 @@ class DurableLog:
         for number in lost:
             self._segments[number] = self._create_segment(number)
         scan = recovery.scan(list(self._segments.values()), accepted, self._options.accept_loss)
+        self._check_end(scan.chain[-1].header.sequence if scan.chain else 0)
         if scan.lost != accepted:
             for first, last in scan.lost[len(accepted) :]:
                 logger.warning("%s: batches %d to %d of the log are lost (accepted loss)", directory, first, last)
@@ -230,6 +235,19 @@ class DurableLog:
         self._fill_spares()
         if not self._in_use:
             self._switch_segment()
+
+    def _check_end(self, last: int) -> None:
+        """Raise CorruptData if the log has had batches after `last`, unless their loss is accepted."""
+        recorded = self._end_file.read()
+        if recorded is None or recorded.sequence <= last:
+            return
+        if not self._options.accept_loss:
+            raise CorruptData(describe_lost_end(self._directory, last, recorded.sequence))
+        logger.warning(
+            "%s: batches %d to %d of the log are lost (accepted loss)", self._directory, last + 1, recorded.sequence
+        )
+        self._files.remove(self._end_file.path)
+        self._files.sync_directory(self._directory)
 
     def _open_segment(self, number: int, exists: bool) -> Segment | None:
         path = segment_path(self._directory, number)
@@ -255,7 +273,7 @@ class DurableLog:
         self._free.extend(segment for segment in self._segments.values() if not segment.first_sequence)
         if scan.chain:
             last = scan.chain[-1]
-            self._sequence = last.header.sequence
+            self.sequence = self.record_sequence = last.header.sequence
             self._end = last.end
             self._closed_by_empty = not last.header.records
 
@@ -389,6 +407,7 @@ class DurableLog:
                 batch = self._next_batch()
                 if batch is None:
                     if self._closing and self._closed_by_empty:
+                        await self._run_on_worker(Pool.LOG, self._end_file.write, RecordedEnd(self.sequence))
                         break
                     if self._shrink_requested and not self._closing:
                         await self._shrink()
@@ -520,7 +539,7 @@ class DurableLog:
                     )
             self._switch_segment()
         segment = self._in_use[-1]
-        batch.sequence = self._sequence + 1
+        batch.sequence = self.sequence + 1
         if not segment.first_sequence:
             segment.first_sequence = batch.sequence
         batch.oldest = self._in_use[batch.release].first_sequence
@@ -528,20 +547,25 @@ class DurableLog:
         batch.offset = self._end
 
     def _write(self, batch: _Batch) -> int:
-        """Write and sync a batch, and return its length. Runs on a worker: touch only the batch and its file."""
+        """Write and sync a batch, and return its length. Runs on a worker: touch nothing that the loop uses."""
         check(batch.segment is not None, "the batch has no position in the log")
         data, batch.locations = encode_batch(self._log_id, batch.sequence, batch.oldest, batch.records)
         if batch.segment is not None:
             with self.syncs:
                 batch.segment.file.write(batch.offset, data)
                 batch.segment.file.sync()
+            # Before anything in a new segment is acknowledged, so that the loss of that segment is noticed.
+            if batch.segment is not self._recorded_segment and self._end_file.write(RecordedEnd(batch.sequence)):
+                self._recorded_segment = batch.segment
         return len(data)
 
     def _on_durable(self, batch: _Batch, length: int) -> None:
         """Apply a durable batch to the replicas' logs, and free the segments that it releases."""
         check(batch.segment is not None, "the batch has no position in the log")
         number = batch.segment.number if batch.segment is not None else 0
-        self._sequence = batch.sequence
+        self.sequence = batch.sequence
+        if batch.records:
+            self.record_sequence = batch.sequence
         self._end = batch.offset + length
         self._closed_by_empty = not batch.records
         self.bytes_written += length

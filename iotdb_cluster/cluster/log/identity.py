@@ -8,6 +8,7 @@ set while the data directories are being marked, so that a first start can resum
 
 from __future__ import annotations
 
+import logging
 import posixpath
 import random
 import struct
@@ -17,10 +18,13 @@ from typing import Final
 
 from crc32c import crc32c
 
-from iotdb_cluster.common.errors import CorruptData, SystemFault, check
+from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.runtime.world import FileSystem, make_durable_directories, read_file, replace_file
 
+logger = logging.getLogger(__name__)
+
 VERSION: Final = 1
+SKIPPED_STARTS: Final = 10_000  # added to a start number that may have gone back, since request ids must not repeat
 _NODE_FILE: Final = "identity"
 _MARK_FILE: Final = "incarnation"
 _NODE: Final = struct.Struct(">4sBBHQQQ")
@@ -49,21 +53,24 @@ def open_identity(
     data_directories: Sequence[str],
     random: random.Random,
     promise_ms: int = 0,
+    *,
+    spare: Identity | None = None,
+    skips_starts: bool = False,
 ) -> Identity:
     """Load the node's identity, or create it on the first start, and durably increment its start number.
 
-    `promise_ms` is the longest lease promise that this process may give. Raises SystemFault if the directories have
-    different incarnations, and CorruptData or OSError if a file cannot be read.
+    `promise_ms` is the longest lease promise that this process may give. `spare` is a copy that repairs a lost or
+    outdated identity file. `skips_starts` says that the node may have had later starts than its directories know.
+    Raises CorruptData if the directories have different incarnations or a file is corrupt, and OSError.
     """
     make_durable_directories(files, log_directory)
-    stored = _read_node(files, log_directory)
-    marks = {directory: _read_mark(files, directory) for directory in data_directories}
+    stored = _read_node(files, log_directory) if spare is None else _read_or_repair_node(files, log_directory, spare)
+    marks = {directory: _read_or_repair_mark(files, directory, stored) for directory in data_directories}
     if stored is None:
         marked = sorted(directory for directory, mark in marks.items() if mark is not None)
         if marked:
-            raise SystemFault(
-                f"{', '.join(marked)} belongs to a node, but the log directory {log_directory} is empty: restore the "
-                "log directory, or replace the node"
+            raise CorruptData(
+                f"{', '.join(marked)} belongs to a node, but the log directory {log_directory} has no identity"
             )
         identity, marking = Identity(0, random.getrandbits(63) | 1, 0), True
         _write_node(files, log_directory, identity, marking)
@@ -71,19 +78,21 @@ def open_identity(
         identity, marking = stored
     for directory, mark in marks.items():
         if mark is not None and mark != identity.incarnation:
-            raise SystemFault(
+            raise CorruptData(
                 f"{directory} belongs to incarnation {mark:x} of a node, but the log directory {log_directory} "
                 f"belongs to incarnation {identity.incarnation:x}: these directories were mixed up"
             )
         if mark is None and not marking:
-            raise SystemFault(
+            raise CorruptData(
                 f"{directory} lacks the identity marker of this node (incarnation {identity.incarnation:x}) that the "
-                f"log directory {log_directory} has: a disk is missing or was swapped; restore it, or replace the node"
+                f"log directory {log_directory} has: a disk is missing or was swapped"
             )
     if marking:
         for directory in marks:  # even if already marked: an earlier start may have ended before syncing the name
             _write_mark(files, directory, identity.incarnation)
     promise_ms = max(identity.promise_ms, promise_ms)
+    if skips_starts and identity.identifier:
+        identity = replace(identity, start_number=identity.start_number + SKIPPED_STARTS)
     identity = replace(identity, start_number=identity.start_number + 1, promise_ms=promise_ms)
     _write_node(files, log_directory, identity, False)
     return identity
@@ -135,6 +144,39 @@ def _read_node(files: FileSystem, directory: str) -> tuple[Identity, bool] | Non
         return None
     flags, promise_ms, identifier, incarnation, start_number = numbers
     return Identity(identifier, incarnation, start_number, promise_ms), bool(flags & _MARKING)
+
+
+def _read_or_repair_node(files: FileSystem, directory: str, spare: Identity) -> tuple[Identity, bool]:
+    """Read the identity file like `_read_node`, but use the spare copy if the file is lost or older."""
+    try:
+        stored = _read_node(files, directory)
+    except CorruptData as error:
+        logger.warning("%s", error)
+        stored = None
+    if stored is not None and (
+        stored[0].incarnation != spare.incarnation or stored[0].start_number > spare.start_number
+    ):
+        return stored
+    if stored == (spare, False):
+        return stored
+    logger.warning("%s is lost or out of date: using its spare copy", posixpath.join(directory, _NODE_FILE))
+    return replace(spare, start_number=spare.start_number + SKIPPED_STARTS), False
+
+
+def _read_or_repair_mark(files: FileSystem, directory: str, stored: tuple[Identity, bool] | None) -> int | None:
+    """Read a data directory's marker. Write a lost one again if the directory has replicas, unlike a missing disk."""
+    if stored is None or not any(name.startswith("group-") for name in files.list(directory)):
+        return _read_mark(files, directory)
+    try:
+        mark = _read_mark(files, directory)
+    except CorruptData as error:
+        logger.warning("%s", error)
+        mark = None
+    if mark is None:
+        logger.warning("%s is lost: writing it again", posixpath.join(directory, _MARK_FILE))
+        mark = stored[0].incarnation
+        _write_mark(files, directory, mark)
+    return mark
 
 
 def _write_node(files: FileSystem, directory: str, identity: Identity, marking: bool) -> None:

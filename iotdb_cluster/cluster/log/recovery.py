@@ -137,8 +137,8 @@ def _describe_missing(
         location = f"before {after}"
     return (
         f"{location}: batch {number} of the log is missing or corrupt, but the log continues to batch "
-        f"{newest.header.sequence} at {newest}; replace this node or, if its data has no other copy, start it with "
-        "--accept-loss"
+        f"{newest.header.sequence} at {newest}; if its data has no other copy, --accept-loss starts with what is "
+        "left"
     )
 
 

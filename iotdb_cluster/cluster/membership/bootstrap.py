@@ -35,6 +35,10 @@ class NodeRemoved(NodeRejected):
     """Raised if this node was removed from the cluster."""
 
 
+class NodeOutdated(NodeRejected):
+    """Raised if a peer proves that this node's directories lack something that the node had stored."""
+
+
 class SettingsMismatch(SystemFault):
     """Raised if the configuration contradicts what is fixed in the data directories. The process exits with code 4."""
 

@@ -40,6 +40,21 @@ class KnownNodes:
         self.addresses[node_id] = announcement.address
         return moved
 
+    def recall(self, node_id: int, logged: MetaState, has_join_record: bool) -> None:
+        """Add what a restarted node must know before it has applied its meta log, whose last state is `logged`.
+
+        Later members are left out where possible, because their entries may still be overwritten.
+        """
+        if logged.meta_group is None:
+            return
+        initial_members = logged.meta_group.initial_members
+        lacks_join_record = node_id not in initial_members and not has_join_record
+        for node in logged.nodes:
+            if node.id in initial_members and node.incarnation:
+                self.incarnations[node.id] = node.incarnation
+            if lacks_join_record and not node.dead:
+                self.addresses[node.id] = node.address
+
     def update_from(self, state: MetaState) -> None:
         """Update the addresses and incarnations from the meta state, keeping announcements that are not older."""
         members = [node for node in state.nodes if not (node.dead and _is_address_reused(state, node))]

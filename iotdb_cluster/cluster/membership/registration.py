@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 
 from iotdb_cluster.auth import SALT_BYTES, hash_password
 from iotdb_cluster.cluster.config import NodeAddress, Settings, seed_ids
-from iotdb_cluster.cluster.log import Identity
-from iotdb_cluster.cluster.membership.bootstrap import NodeRejected, NodeRemoved
+from iotdb_cluster.cluster.log import Identity, LogPosition, outdated_advice
+from iotdb_cluster.cluster.membership.bootstrap import NodeOutdated, NodeRejected, NodeRemoved
 from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.messages import NODE_INFO, NodeInfo
@@ -110,6 +111,8 @@ class Registration:
                 raise NodeRemoved(error.message) from None
             if removed or "has the address" in error.message:
                 raise
+            if " after start " in error.message:
+                raise NodeOutdated(f"{error.message}. {outdated_advice(node)}") from None
             raise NodeRejected(error.message) from None
         self._compare_settings()
 
@@ -163,22 +166,26 @@ class Registration:
             )
 
 
-def describe_node(settings: Settings, incarnation: int, state: MetaState | None) -> NodeInfo:
-    """Describe this node to a peer that is starting. `state` is None until the meta replica is open."""
-    bootstrapped = state is not None and state.bootstrapped
-    nodes = state.nodes if state is not None and bootstrapped else []
+def describe_node(
+    settings: Settings, identity: Identity, state: MetaState, positions: Mapping[int, LogPosition]
+) -> NodeInfo:
+    """Describe this node to a peer that is starting. `positions` has where this node last saw each of its peers."""
+    bootstrapped = state.bootstrapped
+    nodes = state.nodes if bootstrapped else []
     incarnations = {node.address.name: node.incarnation for node in nodes if node.registered}
     name = settings.address.name
     agreement = settings.bootstrap_values()
-    if state is not None and bootstrapped:
+    if bootstrapped:
         agreement["partition_interval"] = state.partition_interval // 1000
     return NodeInfo(
         name,
         settings.address,
-        incarnation,
+        identity.incarnation,
         agreement,
         bootstrapped,
         incarnations,
         settings.labels,
         level=LEVEL,
+        node=identity.identifier,
+        positions=dict(positions),
     )

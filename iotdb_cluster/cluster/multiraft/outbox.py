@@ -5,6 +5,9 @@ generation, u64 target replica, u32 length, and the message as `raft.wire` encod
 itself, and the group field then holds the message kind: a coalesced heartbeat (0), its response (1) or commit notices
 (2), see `heartbeats`; entries (3) or acknowledgements (4) of the fast path, see `fast_path`. The receiver drops
 messages for replicas that it does not have, and batches from an unknown incarnation.
+
+In version 4, the incarnation is followed by the u64 token of the sender's start and the u64 number of a batch that its
+log has synced. That batch is at least as new as all that the messages vouch for.
 """
 
 from __future__ import annotations
@@ -26,8 +29,10 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.raft import Message, decode_message, encode_message
 
 VERSION = 3
+PROGRESS_VERSION = 4
 NodeMessage: TypeAlias = CoalescedHeartbeat | HeartbeatResponse | CommitNotices | Appends | Acks  # concerns many groups
 _HEADER = struct.Struct(">BIQ")
+_PROGRESS = struct.Struct(">QQ")
 _MESSAGE = struct.Struct(">IIQI")
 _NODE_MESSAGES: dict[int, type[NodeMessage]] = {
     0: CoalescedHeartbeat,
@@ -82,6 +87,8 @@ class PeerOutbox:
 
     def __init__(self, node: int, incarnation: int, send: Callable[[int, Channel, bytes], bool]) -> None:
         self._header = _HEADER.pack(VERSION, node, incarnation)
+        self._progress_header = _HEADER.pack(PROGRESS_VERSION, node, incarnation)
+        self.progress: Callable[[], tuple[int, int]] | None = None  # set once all nodes understand version 4
         self._send = send
         self._parts: dict[tuple[int, Channel], list[bytes]] = {}
         self._unordered: dict[int, list[bytes]] = {}  # by node: its batch in `_parts` for a heartbeat connection
@@ -167,7 +174,9 @@ class PeerOutbox:
         if self._parts:
             batches, self._parts, self._unordered = self._parts, {}, {}
             entries, self._entries = self._entries, {}
+            header = self._header if self.progress is None else self._progress_header + _PROGRESS.pack(*self.progress())
             for (node, channel), parts in batches.items():
+                parts[0] = header
                 if not self._send(node, channel, b"".join(parts)):
                     lost += entries.get((node, channel), ())
         return lost
@@ -188,13 +197,25 @@ def read_batch(batch: bytes | memoryview) -> tuple[int, int, Iterator[RaftEnvelo
     if len(view) < _HEADER.size:
         raise CorruptData(f"a batch of Raft messages has {len(view)} bytes")
     version, node, incarnation = _HEADER.unpack_from(view)
-    if version != VERSION:
-        raise CorruptData(f"a batch of Raft messages has unsupported version {version} (supported: {VERSION})")
-    return node, incarnation, _decode_messages(view)
+    if version not in (VERSION, PROGRESS_VERSION):
+        raise CorruptData(
+            f"a batch of Raft messages has unsupported version {version} (supported: {VERSION}, {PROGRESS_VERSION})"
+        )
+    offset = _HEADER.size if version == VERSION else _HEADER.size + _PROGRESS.size
+    if len(view) < offset:
+        raise CorruptData(f"a batch of Raft messages has {len(view)} bytes")
+    return node, incarnation, _decode_messages(view, offset)
 
 
-def _decode_messages(view: memoryview) -> Iterator[RaftEnvelope]:
-    offset = _HEADER.size
+def read_progress(batch: memoryview) -> tuple[int, int] | None:
+    """Return the sender's start token and log batch number from a batch of Raft messages, if it has them."""
+    if len(batch) < _HEADER.size + _PROGRESS.size or batch[0] != PROGRESS_VERSION:
+        return None
+    token, sequence = _PROGRESS.unpack_from(batch, _HEADER.size)
+    return token, sequence
+
+
+def _decode_messages(view: memoryview, offset: int) -> Iterator[RaftEnvelope]:
     while offset < len(view):
         if offset + _MESSAGE.size > len(view):
             raise CorruptData("a batch of Raft messages is truncated within a header")

@@ -26,7 +26,7 @@ from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery
 from iotdb_cluster.cluster.replicas.gossip import Gossip, LowWaterMarks
 from iotdb_cluster.cluster.replicas.health import Health
 from iotdb_cluster.cluster.replicas.leadership import Leadership
-from iotdb_cluster.cluster.replicas.lifecycle import Replicas
+from iotdb_cluster.cluster.replicas.lifecycle import Replicas, promise_ms
 from iotdb_cluster.cluster.replicas.links import Links
 from iotdb_cluster.cluster.replicas.meta_access import SETTLE_MS, MetaAccess
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
@@ -72,6 +72,7 @@ __all__ = [
     "leader_replica",
     "local_replica",
     "median_time",
+    "promise_ms",
     "read_pinned",
     "run_syncs",
     "wait_until_applied",

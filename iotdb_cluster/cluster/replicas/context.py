@@ -89,7 +89,7 @@ class NodeContext:
     @property
     def has_unreported_loss(self) -> bool:
         """Whether this node may have started without part of its log, and the meta state does not record that yet."""
-        if not self.settings.accept_loss or self.settings.replaces:
+        if not self.settings.accepts_log_loss:
             return False
         record = self.meta.state.node(self.id)
         return record is None or record.start < self.requests.start

@@ -25,6 +25,7 @@ from iotdb_cluster.cluster.log import (
     RemoveRecord,
     ReplicaLog,
     StateRecord,
+    lost_files_advice,
     submit_and_wait,
 )
 from iotdb_cluster.cluster.multiraft import PROMISE_TICKS_LOST, RaftDriver, RaftGroup, read_batch
@@ -106,6 +107,7 @@ class Replicas:
         self._close_callbacks: list[Callable[[int], Coroutine[Any, Any, None] | None]] = []
         self._meta: MetaMachine | None = None
         self._node = 0
+        self._meta_log_end = 0  # the last index of the meta group's log at startup
         self._staging = False  # a snapshot of the meta group is being staged
         self._busy: set[int] = set()  # groups whose replica here is being opened or closed
         self._erasing: set[int] = set()  # removed replicas that are being deleted
@@ -144,8 +146,15 @@ class Replicas:
         current generation, which began with the log of the replica `elected`.
         """
         view = self._log.view(node)
+        data_path = self._settings.data_paths[0]
+        self._meta_log_end = view.last_index()
         if view.last_index() == 0:  # the initial members take effect at index 1, which is not a real entry
             voters = ConfState(tuple(sorted(initial_members or seed_ids(self._settings.seeds).values())))
+            if voters.voters == (node,) and any(
+                name.startswith("group-") for name in self._world.files.list(data_path)
+            ):
+                # A new cluster would give the ids of the old databases, and with them their rows, to other ones.
+                raise CorruptData(f"{data_path} has data, but the log with its databases and tables is lost")
             configuration = [ConfigurationRecord(node, voters, 1, generation, elected)] if generation > 1 else []
             await submit_and_wait(self._log, InstallRecord(node, 1, 1, voters), *configuration)
         machine.recover(view)
@@ -268,9 +277,16 @@ class Replicas:
             replica = record.replica_of(self._node)
             if replica is None or group_id in self._busy or group_id in self._driver.groups:
                 continue
-            if replica.id not in self._log.replicas() or self._log.view(replica.id).generation <= record.generation:
+            if self._can_open(replica.id, record, self._meta.index):
                 self._start_change(group_id, partial(self._open_data, record, replica.id))
         self._erase_leftovers(state, self._meta.index)
+
+    def _can_open(self, replica: int, record: GroupRecord, meta_index: int) -> bool:
+        """Return whether a replica may be opened, although the meta state may still be catching up with its log."""
+        if replica in self._log.replicas():
+            return self._log.view(replica).generation <= record.generation
+        # If the checkpoint with a removal is lost, the replay passes states that list the deleted replica.
+        return meta_index >= min(self._meta_log_end, self._log.view(self._node).last_index())
 
     def _is_current(self, group: RaftGroup, record: GroupRecord) -> bool:
         replica = record.replica_of(self._node)
@@ -325,7 +341,12 @@ class Replicas:
             machine.checkpointed = None
         view.snapshot_source = machine.snapshot
         applied = max(data.applied, 1)
-        if applied > view.last_index() and self._settings.accept_loss:
+        if applied > view.last_index():
+            if not self._settings.accept_loss:
+                raise CorruptData(
+                    f"group {record.id}: its checkpoint is at {applied}, but its log ends at {view.last_index()}, so a "
+                    f"part of the log is lost. {lost_files_advice(self._node)}"
+                )
             await self._skip_to_checkpoint(view, replica, data)
         raw = RawNode(self.config(replica, view, applied))
         if view.last_index() == 1 and record.initial_members == (replica,):

@@ -7,6 +7,7 @@ once the log has its `InstallRecord` record.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -19,6 +20,8 @@ from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import ConfState, Entries, EntryType, LogView, RaftSnapshot, SnapshotNotReady
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import FileSystem, make_durable_directories, read_file, replace_file
+
+logger = logging.getLogger(__name__)
 
 CHECKPOINT_ENTRIES = 1_000  # entries between checkpoints, which bounds the replay at startup
 KEPT_ENTRIES = 1_000  # entries before a checkpoint that stay in the log, for members that lag a little
@@ -129,20 +132,24 @@ class MetaMachine:
         """Load the newest checkpoint from which the log can be replayed. Raises CorruptData if there is a gap.
 
         A staged snapshot without its `InstallRecord` record is ignored. Its index is either beyond the end of the log,
-        or that of an entry with another term.
+        or that of an entry with another term. A corrupt checkpoint is skipped, since the log may reach an earlier one.
         """
         first, last = log.first_index(), log.last_index()
         for index in sorted(self._checkpoint_indexes(), reverse=True):
             if first - 1 <= index <= max(last, first - 1):
-                snapshot = self._read(index)
-                if snapshot.term == log.term(index):
+                try:
+                    snapshot = self._read(index)
+                except CorruptData as error:
+                    logger.warning("ignoring a checkpoint of the meta group: %s", error)
+                    continue
+                if (snapshot.index, snapshot.term) == (index, log.term(index)):
                     self._files.sync_directory(self._directory)  # its writer may have died right after the rename
                     self.install(snapshot)
                     return
         self.index = first - 1
         if self.index > 1:
             raise CorruptData(
-                f"{self._directory}: the meta log begins at {first}, no checkpoint reaches it: "
+                f"{self._directory}: the meta log begins at {first}, no intact checkpoint reaches it: "
                 f"{self._checkpoint_indexes()}"
             )
 

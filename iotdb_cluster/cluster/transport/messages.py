@@ -13,6 +13,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
+from iotdb_cluster.cluster.log import LogPosition
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod, WithBuffers
 from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.data.correction_entries import PartialCorrection
@@ -645,6 +646,15 @@ class NodeInfo(PeerMessage, frozen=True, omit_defaults=True):
     incarnations: dict[str, int]  # by node name: the incarnations that the cluster has registered
     labels: Domain = Domain()
     level: int = 0  # the level of its release; reported from 0.5.0 on
+    node: int = 0  # its id, if it has one; reported from 0.6.0 on
+    positions: dict[int, LogPosition] = msgspec.field(default_factory=dict)  # by node id: where it last saw its peers
+
+
+class AnnouncedStart(PeerMessage, frozen=True):
+    """A node's report of its current start and position to a peer, which remembers it."""
+
+    node: int
+    position: LogPosition
 
 
 class JoinRequest(PeerMessage, frozen=True, omit_defaults=True):
@@ -761,6 +771,7 @@ LEAVE: PeerMethod[LeaveRequest, Any] = PeerMethod("leave", LeaveRequest, object)
 CHANGE: PeerMethod[None, Any] = PeerMethod("change", NoneType, object)
 IS_MEMBER = PeerMethod("is member", IsMember, MemberList)
 EXCHANGE_ADDRESSES = PeerMethod("whereabouts", AnnouncedAddresses, AnnouncedAddresses)
+ANNOUNCE_START = PeerMethod("announce start", AnnouncedStart, NoneType)
 IS_REACHED = PeerMethod("reach", NodeRequest, bool)
 DECOMMISSION = PeerMethod("exile", RemovalNotice, NoneType)
 SLOTS_HELD = PeerMethod("slots held", GroupRequest, list[list[int]])

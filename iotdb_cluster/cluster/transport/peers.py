@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import Callable, Iterable
+from typing import Protocol
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.multiraft import Channel
@@ -41,6 +42,16 @@ def security_of(settings: Settings) -> PeerSecurity:
     )
 
 
+class PeerGate(Protocol):
+    """A check that must succeed for a peer before this node sends it anything else."""
+
+    cleared: set[int]  # the peers for which it has succeeded
+
+    def check(self, node: int, channel: Channel) -> asyncio.Task[str]:
+        """Run the check unless it is running. The task returns why it failed, or an empty string."""
+        ...
+
+
 class NodePeers:
     """The outgoing connections to other nodes, by node id. Addresses come from meta, or at first from the seed list."""
 
@@ -59,6 +70,7 @@ class NodePeers:
         self._node_by_endpoint: dict[tuple[str, int], int] = {}
         self._clients: dict[tuple[int, Channel], tuple[NodeAddress, PeerClient]] = {}  # cache, by node
         self.blocked: set[int] = set()  # nodes with which no Raft messages are exchanged, and that are not called
+        self.gate: PeerGate | None = None
         # called with the id of a node whose process has ended
         self.on_node_down: Callable[[int], None] = lambda _: None
 
@@ -91,11 +103,22 @@ class NodePeers:
         peer = self._peer(node, channel)
         if peer is None:
             return False
+        if self.gate is not None and node not in self.gate.cleared:
+            self.gate.check(node, channel)
+            return False
         self._node_by_endpoint[peer.host, peer.port] = node
         return peer.send(batch)
 
     async def call(self, node: int, channel: Channel, method: str, body: Buffer, timeout_ms: float) -> memoryview:
         """Call a method on another node and return the response's bytes. See `Peers.call` for the errors."""
+        if self.gate is not None and node not in self.gate.cleared:
+            timeout_ms -= await _pass_gate(self.gate, node, channel, timeout_ms)
+        return await self.call_unchecked(node, channel, method, body, timeout_ms)
+
+    async def call_unchecked(
+        self, node: int, channel: Channel, method: str, body: Buffer, timeout_ms: float
+    ) -> memoryview:
+        """Call a method like `call`, even if the `gate` has not cleared the node."""
         peer = self._peer(node, channel)
         if peer is None:
             if node in self.blocked:
@@ -151,6 +174,17 @@ class NodePeers:
         self._clients.clear()
 
 
+async def _pass_gate(gate: PeerGate, node: int, channel: Channel, timeout_ms: float) -> float:
+    """Wait until the gate has cleared a node, and return the milliseconds that this took. Raises CallerError 706."""
+    loop, check = asyncio.get_running_loop(), gate.check(node, channel)
+    began_s = loop.time()
+    await asyncio.wait([check], timeout=timeout_ms / 1000)
+    if node not in gate.cleared:
+        reason = check.result() if check.done() and not check.cancelled() and not check.exception() else ""
+        raise CallerError(Status.NO_CONNECTION, reason or f"node {node} has not responded since this node started")
+    return (loop.time() - began_s) * 1000
+
+
 async def _call(peer: PeerClient, method: str, body: Buffer, timeout_ms: float) -> memoryview:
     prefix = _TIMEOUT.pack(min(max(1, int(timeout_ms)), 0xFFFFFFFF))
     return unwrap_response(await peer.call(method, [prefix, body], max(1.0, timeout_ms)))
@@ -196,7 +230,7 @@ class PeerPorts:
                     raise CallerError(
                         Status.START_UP_ERROR,
                         f"only members of this cluster may request {name!r}: cluster_name must be the same on all "
-                        "nodes",
+                        "nodes, and a node whose directories were emptied must be replaced (iotdb add --replace)",
                     )
                 deadline = Deadline(self._world, timeout_ms)
                 if not is_read:

@@ -22,6 +22,7 @@ from iotdb_cluster.cluster.log import (
     StateRecord,
 )
 from iotdb_cluster.cluster.log.durable_log import LogFault, LogOptions
+from iotdb_cluster.cluster.log.log_end import RecordedEnd, end_file
 from iotdb_cluster.cluster.log.reads import SegmentReader
 from iotdb_cluster.cluster.log.replica_log import EntryCache
 from iotdb_cluster.cluster.log.viewer import describe
@@ -268,6 +269,9 @@ def test_a_torn_last_batch_is_discarded_and_zeroed(make_bench: Callable[..., Log
     log.abandon()
     path, offset = batches(bench)[2]
     bench.disk.flip(path, offset + 5_000)
+    with pytest.raises(CorruptData, match="ends at batch 1, but it had reached batch 2"):
+        bench.reopened()
+    end_file(bench.disk, path.rpartition("/")[0]).write(RecordedEnd(1))  # a torn batch is never recorded
     assert sorted(bench.reopened()[1].entries) == [1]
     bench.disk.power_cut()
     assert bench.disk.open(path).read(offset, 4096) == bytes(4096)

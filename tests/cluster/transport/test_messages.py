@@ -13,6 +13,7 @@ import pytest
 from msgspec import Raw
 
 from iotdb_cluster.cluster.config import NodeAddress
+from iotdb_cluster.cluster.log import LogPosition
 from iotdb_cluster.cluster.transport import (
     PeerMethod,
     ReadSchema,
@@ -228,6 +229,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
         '{"nodes":[[2,102,5,"b",9003,40010,55560]]}',
         m.AnnouncedAddresses([(2, 102, 5, "b", 9003, 40010, 55560)]),
     ),
+    ("announce start", '{"node":3,"position":[102,5,77,900]}', m.AnnouncedStart(3, LogPosition(102, 5, 77, 900))),
     ("reach", '{"node":3}', m.NodeRequest(3)),
     ("ping", '{"node":3}', m.NodeRequest(3)),
     (
@@ -459,6 +461,7 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         '{"nodes":[[2,102,5,"b",9003,40010,55560]]}',
         m.AnnouncedAddresses([(2, 102, 5, "b", 9003, 40010, 55560)]),
     ),
+    ("announce start", "null", None),
     ("reach", "true", True),
     ("slots held", "[[4631,1,5275,3,37]]", [[4631, 1, 5275, 3, 37]]),
     ("move loads", '{"4631":[2,1,5275]}', {4631: (2, 1, 5275)}),

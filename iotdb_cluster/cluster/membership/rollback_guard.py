@@ -1,0 +1,140 @@
+"""Keeps a node silent until its peers have confirmed that its directories are not an older copy.
+
+The node sends a peer no Raft message and no call until it has asked where that peer last saw it, and has found that
+position in its own past. Every quorum that the node is part of has therefore checked it, and no quorum is needed for
+the check itself. See docs/design/starting.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final
+
+from msgspec import structs
+
+from iotdb_cluster.cluster.log import DurableLog, LogPosition, StartHistory, outdated_advice
+from iotdb_cluster.cluster.membership.bootstrap import NodeOutdated
+from iotdb_cluster.cluster.multiraft import Channel
+from iotdb_cluster.cluster.transport import NodePeers, encode_body, messages
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.runtime.tasks import Tasks
+
+logger = logging.getLogger(__name__)
+
+FIRST_ROUND_MS: Final = 1_000  # how long the peers that have responded wait for one that may know more
+ANNOUNCE_MS: Final = 2_000
+CALL_TIMEOUT_MS: Final = 10_000
+_META_CHANNELS: Final = (Channel.META, Channel.META_HEARTBEAT)
+
+
+class RollbackGuard:
+    """The `PeerGate` of a node that began this start at the position `start`. A failed check stops the node."""
+
+    def __init__(
+        self,
+        node: int,
+        start: LogPosition,
+        history: StartHistory,
+        log: DurableLog,
+        peers: NodePeers,
+        incarnations: Mapping[int, int],
+        tasks: Tasks,
+    ) -> None:
+        self._node = node
+        self._start = start
+        self._history = history
+        self._log = log
+        self._peers = peers
+        self._incarnations = incarnations
+        self._tasks = tasks
+        self.cleared: set[int] = set()
+        self._checks: dict[tuple[int, Channel], asyncio.Task[str]] = {}
+        self._confirmed: list[int] = []  # the peers that are cleared when the first round ends
+        self._announced: dict[int, LogPosition] = {}  # by peer: the latest position that it has received
+        self._calling: set[int] = set()  # the peers to which an announcement is under way
+        self._is_first_round = True
+        self._is_refused = False
+
+    def progress(self) -> tuple[int, int]:
+        """Return this start's token and the number of the log's last batch with records."""
+        return self._start.token, self._log.record_sequence
+
+    async def ask_all(self, nodes: Iterable[int]) -> None:
+        """Check with all peers at once, so that one that has missed a start does not get a vote first."""
+        checks = [self.check(node, Channel.META) for node in nodes if node != self._node]
+        if checks:
+            await asyncio.wait(checks, timeout=FIRST_ROUND_MS / 1000)
+        if self._is_refused:  # open nothing while the failed check is stopping the node
+            await asyncio.Event().wait()
+        self._is_first_round = False
+        self._clear_confirmed()
+
+    def check(self, node: int, channel: Channel) -> asyncio.Task[str]:
+        """Check with a peer on the port of `channel`. The task returns why that failed, or an empty string."""
+        key = node, Channel.META if channel in _META_CHANNELS else Channel.DATA
+        if key not in self._checks:
+            self._checks[key] = self._tasks.start(self._check(*key))
+        return self._checks[key]
+
+    async def _check(self, node: int, channel: Channel) -> str:
+        try:
+            body = await self._peers.call_unchecked(
+                node, channel, messages.NODE_INFO.name, encode_body(None), CALL_TIMEOUT_MS
+            )
+        except CallerError as error:
+            return error.message
+        finally:
+            del self._checks[node, channel]
+        info = messages.NODE_INFO.decode_response(body)
+        if info.node not in (0, node) or self._incarnations.get(node, info.incarnation) != info.incarnation:
+            return f"another node responds at the address of node {node}"
+        seen = info.positions.get(self._node)
+        if seen is not None and (reason := self._contradiction(seen)):
+            self._is_refused = True
+            self.cleared.clear()
+            raise NodeOutdated(
+                f"the directories of node {self._node} are out of date: node {node} has seen {reason}. "
+                f"{outdated_advice(self._node)}"
+            )
+        self._confirmed.append(node)
+        self._clear_confirmed()
+        return ""
+
+    def _contradiction(self, seen: LogPosition) -> str:
+        if seen.incarnation != self._start.incarnation:
+            return "it with other directories, which have been emptied since"
+        return self._history.contradiction(seen)
+
+    def _clear_confirmed(self) -> None:
+        if not self._is_first_round and not self._is_refused:
+            self.cleared.update(self._confirmed)
+            self._announce_to(self._confirmed)
+            self._confirmed.clear()
+
+    # --- announcements ------------------------------------------------------------------------------------------------
+
+    async def run(self, members: Callable[[], Iterable[int]]) -> None:
+        """Keep the members informed of this node's position, until cancelled. Not all of them get Raft messages."""
+        while True:
+            await asyncio.sleep(ANNOUNCE_MS / 1000)
+            self._announce_to(members())
+
+    def _announce_to(self, nodes: Iterable[int]) -> None:
+        """Send this node's position to the peers that lack it, but not before their check, whose evidence it erases."""
+        position = structs.replace(self._start, sequence=self._log.record_sequence)
+        for node in nodes:
+            if node in self.cleared and self._announced.get(node) != position and node not in self._calling:
+                self._calling.add(node)
+                self._tasks.start(self._announce(node, position))
+
+    async def _announce(self, node: int, position: LogPosition) -> None:
+        body = encode_body(messages.AnnouncedStart(self._node, position))
+        try:
+            await self._peers.call(node, Channel.META, messages.ANNOUNCE_START.name, body, CALL_TIMEOUT_MS)
+            self._announced[node] = position
+        except CallerError as error:
+            logger.debug("cannot tell node %d of this node's position: %s", node, error.message)
+        finally:
+            self._calling.discard(node)
