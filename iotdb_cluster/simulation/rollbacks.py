@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected
 from iotdb_cluster.common.errors import CorruptData
@@ -27,10 +27,19 @@ PORTS_OPEN_MS: Final = 300.0
 REFUSED_MS: Final = 5_000.0
 
 
-def draw_rollback(seed: int) -> str:
-    """Return the kind of rollback that a seed has, or an empty string."""
+class RollbackPlan(NamedTuple):
+    """The kind of a seed's rollback, and whether all nodes restart for it."""
+
+    kind: str
+    is_cold_start: bool
+
+
+def draw_rollback(seed: int) -> RollbackPlan | None:
+    """Return the rollback that a seed has, if any."""
     rng = random.Random(f"rollback kind:{seed}")
-    return rng.choice(ROLLBACK_KINDS) if rng.random() < ROLLBACK_SHARE else ""
+    if rng.random() >= ROLLBACK_SHARE:
+        return None
+    return RollbackPlan(rng.choice(ROLLBACK_KINDS), rng.random() < COLD_START_SHARE)
 
 
 class Rollback:
@@ -43,18 +52,18 @@ class Rollback:
         self._nemesis = nemesis
         self._progress = progress
         self._names = names
-        self._random = random.Random(f"rollback:{simulation.seed}")
-        self._victim, self._behind, self._ahead = self._random.sample(names, 3)
+        self._victim, self._behind, self._ahead = random.Random(f"rollback:{simulation.seed}").sample(names, 3)
         self._disk = simulation.nodes[self._victim].disk
 
-    def run(self, kind: str) -> None:
+    def run(self, plan: RollbackPlan) -> None:
         """Cause the accident, check that the victim is refused, and heal the cluster. Raises AssertionError."""
         simulation, victim = self._simulation, self._victim
+        kind = plan.kind
         earlier = self._earlier_image(kind)
         simulation.run(self._progress.check_all(self._names))
         simulation.run_until(WITNESSED_MS)
         down = [victim]
-        if self._random.random() < COLD_START_SHARE:
+        if plan.is_cold_start:
             self._keep_down([self._behind])
             simulation.run(self._progress.check_all([name for name in self._names if name != self._behind]))
             self._keep_down(self._names)
