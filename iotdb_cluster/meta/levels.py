@@ -33,6 +33,7 @@ class Features(NamedTuple):
     replica_comparisons: bool  # replicas compare their shards before one of them deletes or replaces the others'
     receipts: bool  # a schema slot remembers the UPDATE and DELETE statements whose results may have been lost
     log_positions: bool  # a batch of Raft messages says where its sender's log ends
+    zone_fragments: bool  # a table fragment can convert times with the time zone rules of its coordinator
 
 
 FEATURE_LEVELS: Final = {
@@ -43,6 +44,7 @@ FEATURE_LEVELS: Final = {
     "replica_comparisons": 8,
     "receipts": 8,
     "log_positions": 8,
+    "zone_fragments": 8,
 }
 
 

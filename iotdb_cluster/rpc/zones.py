@@ -6,6 +6,8 @@ import re
 from datetime import timedelta, timezone, tzinfo
 from zoneinfo import ZoneInfo
 
+from iotdb_cluster.common.zone_rules import region
+
 _OFFSET = re.compile(r"([+-])(\d{1,2}|\d\d:\d\d|\d\d\d\d|\d\d:\d\d:\d\d|\d{6})")
 _PREFIXED = re.compile(r"(UTC|GMT|UT)([+-].*)?")
 _SECONDS_MAX = 18 * 3600
@@ -68,7 +70,5 @@ def zone_info(text: str) -> tzinfo:
 def _region(text: str) -> ZoneInfo:
     if not re.fullmatch(r"[A-Za-z][A-Za-z0-9~/._+-]+", text):
         raise ValueError(f"{text!r} is not a time zone")
-    try:
-        return ZoneInfo(text)
-    except (KeyError, OSError, ValueError):
-        raise ValueError(f"unknown time zone {text!r}") from None
+    # A machine's zone can be named by one of these directories, and stored views have kept such names.
+    return region(text.removeprefix("posix/").removeprefix("right/"))

@@ -201,11 +201,16 @@ def _release(row: Mapping[str, Any]) -> str:
 
 
 def _difference_findings(rows: list[dict[str, Any]]) -> Iterator[Finding]:
-    """Report releases and settings that differ between nodes."""
+    """Report releases, time zone rules and settings that differ between nodes."""
     versions = _nodes_by_value({row["node"]: _release(row) for row in rows})
     if len(versions) > 1:
         action = "upgrade the other nodes one at a time: docs/operations.md, Upgrading"
         yield Finding(False, "", f"releases differ: {_format_values(versions)}", action)
+    rules = _nodes_by_value({row["node"]: known for row in rows if (known := row["report"].get("zone_rules"))})
+    if len(rules) > 1:
+        description = f"time zone rules differ, so local times can depend on the queried node: {_format_values(rules)}"
+        action = "install the same version of the Python package tzdata on all nodes, and restart them one at a time"
+        yield Finding(True, "", description, action)
     keys = sorted({key for row in rows for key in row["report"]["settings"]})
     for key in keys:
         # During an upgrade, older nodes do not report new keys.

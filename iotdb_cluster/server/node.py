@@ -19,6 +19,7 @@ from iotdb_cluster.cluster.config import LoadedSettings, Settings
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected, NodeRemoved, SettingsMismatch
 from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CorruptData, SystemFault
+from iotdb_cluster.common.zone_rules import load_all_rules
 from iotdb_cluster.runtime.world import Network, real_world
 from iotdb_cluster.server import signals
 from iotdb_cluster.server.arguments import NodeArguments, read_settings
@@ -84,6 +85,7 @@ def main(arguments: NodeArguments, loaded: LoadedSettings) -> int:
 def _run(configuration: _Configuration) -> int:
     sys.setswitchinterval(0.001)
     gc.set_threshold(*GC_THRESHOLDS)
+    load_all_rules()
     settings = configuration.loaded.settings
     _restrict_permissions(Path(path) for path in (settings.system_path, settings.wal_path, *settings.data_paths))
     try:

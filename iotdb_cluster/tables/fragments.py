@@ -85,6 +85,7 @@ class Fragment(msgspec.Struct, frozen=True, dict=True, rename={"input_fields": "
     has_keys: bool = False
     row_filter: RowFilter | UnsetType = UNSET  # if set, it does all that `sql` does
     neighbors: Neighbors | UnsetType = UNSET
+    zone_rules: dict[str, bytes] | UnsetType = UNSET  # the coordinator's, for the regions in which it converts times
 
     @cached_property
     def inputs(self) -> dict[str, TableColumn]:

@@ -28,8 +28,10 @@ from iotdb_cluster.cli.migrate.sync import EARLIEST, LATEST, Span, SyncOptions
 from iotdb_cluster.cli.migrate.target import MigrationTarget
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
+from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.tls import create_context
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE, CommandFailed
+from iotdb_cluster.server.local_zone import machine_zone
 
 _PROMPT_FOR_PASSWORD = "\0"
 _ZONE = "+00:00"  # for both sessions; all times are sent as integers
@@ -64,7 +66,8 @@ def _parse_timestamp(text: str | None, option: str, precision: str, default: int
     try:
         if re.fullmatch(r"-?\d+", text):
             return min(max(int(text), EARLIEST), LATEST)
-        elapsed = datetime.fromisoformat(text).astimezone() - datetime.fromtimestamp(0, UTC)
+        given = datetime.fromisoformat(text)
+        elapsed = given.replace(tzinfo=given.tzinfo or zone_info(machine_zone())) - datetime.fromtimestamp(0, UTC)
     except (ValueError, OverflowError):
         raise click.BadParameter("expected an integer or a time such as 2024-06-01T12:00Z", param_hint=option) from None
     return min(max(elapsed // timedelta(microseconds=1) * from_ms(1, precision) // 1_000, EARLIEST), LATEST)

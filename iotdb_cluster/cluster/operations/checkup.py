@@ -19,6 +19,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
 from iotdb_cluster.common.errors import CallerError, SystemFault
 from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, KIB
+from iotdb_cluster.common.zone_rules import load_all_rules
 from iotdb_cluster.meta import NodeRecord
 from iotdb_cluster.rpc.published_messages import PublishedMessages
 from iotdb_cluster.runtime.world import Pool
@@ -107,6 +108,7 @@ class Checkup:
                 *correction_findings(node),
                 *self._damage(),
             ],
+            zone_rules=await node.world.workers.run(load_all_rules, pool=Pool.SHORT),
         )
 
     async def _sync_ms(self) -> float | None:

@@ -542,6 +542,7 @@ class CheckupReport(PeerMessage, frozen=True):
     settings: Mapping[str, str]
     warnings: list[str]
     line_findings: Sequence[tuple[bool, str, str]] = ()  # see `LineCounters.findings`
+    zone_rules: str = ""  # the version of its time zone rules; 0.5.0 reports none
 
 
 class RelayedCall(WithBuffers, frozen=True, kw_only=True):

@@ -5,7 +5,9 @@ from __future__ import annotations
 import re
 from datetime import timedelta, timezone, tzinfo
 from functools import cache
-from zoneinfo import ZoneInfo, available_timezones
+from zoneinfo import ZoneInfo
+
+from iotdb_cluster.common.zone_rules import region, region_names
 
 OFFSET_S_MAX = 19 * 3600 - 1
 _ADVICE = "use a name such as 'Europe/Berlin'"
@@ -30,13 +32,7 @@ class UnsupportedZone(ValueError):
 
 @cache
 def _region_names() -> dict[str, str]:
-    return {name.upper(): name for name in available_timezones()}
-
-
-@cache
-def _region(name: str) -> ZoneInfo:
-    """Load a region and keep it, so that later uses read no file. There are about 600."""
-    return ZoneInfo(name)
+    return {name.upper(): name for name in region_names()}
 
 
 def _seconds(match: re.Match[str]) -> int:
@@ -62,7 +58,7 @@ def _fixed_zone(seconds: int) -> tzinfo:
 
 
 def all_regions() -> list[ZoneInfo]:
-    return [_region(name) for name in sorted(_region_names().values())]
+    return [region(name) for name in sorted(region_names())]
 
 
 def parse_zone(text: str, *, west_is_positive: bool = True) -> tzinfo:
@@ -75,8 +71,8 @@ def parse_zone(text: str, *, west_is_positive: bool = True) -> tzinfo:
         return _fixed_zone(3600 * ABBREVIATED_HOURS[name])
     if match := (_POSIX if west_is_positive else _ISO).fullmatch(name):
         return _fixed_zone(-_seconds(match) if west_is_positive else _seconds(match))
-    if region := _region_names().get(name):
-        return _region(region)
+    if spelling := _region_names().get(name):
+        return region(spelling)
     error = UnsupportedZone if _OTHER_ABBREVIATION.fullmatch(name) else ValueError
     raise error(_ADVICE)
 
@@ -87,8 +83,8 @@ def session_zone(text: str) -> tuple[str, tzinfo]:
     The setting takes no abbreviation, and a plain number or an interval counts eastwards.
     """
     name = text.upper()
-    if region := _region_names().get(name):
-        return region, _region(region)
+    if spelling := _region_names().get(name):
+        return spelling, region(spelling)
     if name in ABBREVIATED_HOURS:
         raise ValueError(_ADVICE)
     if _HOURS.fullmatch(name):

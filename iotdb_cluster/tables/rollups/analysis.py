@@ -9,6 +9,7 @@ from sqlglot import exp
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.zone_rules import rules_digest
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
@@ -34,6 +35,7 @@ class RollupPlan:
 
     `source_columns` has the name and id of each column that it reads. `tag_columns` maps the position of each source
     tag that is a group key to the index of its column in the view. `counters` is set if it has `counter_diff`.
+    `zone_rules` identifies the rules of the time zones in which it converts times, and is empty if there are none.
     """
 
     source: Table
@@ -42,6 +44,7 @@ class RollupPlan:
     windows: RollupWindows
     tag_columns: Mapping[int, int]
     counters: CounterQueries | None
+    zone_rules: str
 
 
 def _refusal(construct: str, advice: str = "use it in queries of the view instead") -> CallerError:
@@ -81,7 +84,10 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         source = counters.source
         # A query that cannot be rewritten, for example at a size limit, must be refused now.
         translate(options.workspace(options.dialect.split(counters.rows_from(0))), lambda *_: source)
-    return RollupPlan(scan.table, source_columns, columns, RollupWindows(select.bins[window]), tag_columns, counters)
+    zone_rules = rules_digest(translation.regions) if translation.regions else ""
+    return RollupPlan(
+        scan.table, source_columns, columns, RollupWindows(select.bins[window]), tag_columns, counters, zone_rules
+    )
 
 
 def _check_clauses(workspace: Workspace, operations: Sequence[str]) -> None:

@@ -40,8 +40,9 @@ class Translation:
     statement: QueryText
     calendar: Calendar
     sql: str
-    code_chars: int  # this and `vector_count` are those of `QuerySql`
+    code_chars: int  # this and the next two are those of `QuerySql`
     vector_count: int
+    regions: frozenset[str]
     columns: Sequence[tuple[str, ClientType]]
     types: Sequence[Type]
     parameter_types: Mapping[int, Type]  # those that were inferred while the query was described
@@ -105,6 +106,7 @@ def _generate(
         sql=sql.text,
         code_chars=sql.code_chars,
         vector_count=sql.vector_count,
+        regions=sql.regions,
         columns=[(label, client_type(kind)) for label, kind in zip(labels, types, strict=True)],
         types=types,
         parameter_types=workspace.rules.parameter_types,

@@ -97,6 +97,9 @@ def sizes():
     # Like the streams of a real query, the empty tables must give the optimizer no statistics.
     with duckdb.connect(config={"threads": 1, "disabled_optimizers": "statistics_propagation"}) as connection:
         connection.create_function("convert_bytes", lambda _name, data, _key: data, ["VARCHAR", "BLOB", "BLOB"], "BLOB")
+        connection.create_function(
+            "convert_time", lambda _mode, _zone, time: time, ["BIGINT", "VARCHAR", "BIGINT"], "BIGINT"
+        )
         yield measure
 
 

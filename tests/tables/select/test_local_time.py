@@ -11,6 +11,7 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import PER_SECOND
 from tests.support.memory_tables import MemoryTables
+from tests.support.time_zones import bucket_starts
 
 BERLIN = ZoneInfo("Europe/Berlin")
 CLOCK_CHANGES = [
@@ -81,8 +82,7 @@ def test_weeks_within_months_are_aggregated_from_days(name, change, precision):
 def test_gap_filling_has_exactly_the_windows_around_a_clock_change(name, change, precision, before, after):
     zone, middle, unit = ZoneInfo(name), int(datetime.fromisoformat(change).timestamp()), PER_SECOND[precision]
     seconds = range(middle - 60 * before, middle + 60 * after, 60)
-    local_times = [datetime.fromtimestamp(second, zone) for second in seconds]
-    starts = [(local - timedelta(minutes=(60 * local.hour + local.minute) % 18)).timestamp() for local in local_times]
+    starts = bucket_starts(zone, seconds, 18)
     db = MemoryTables().create("t", "v INT32", [(second * unit, 1) for second in seconds])
     text = (
         f"SELECT time_bucket_gapfill(18m, time, '{name}'), count(*) FROM t "

@@ -19,6 +19,7 @@ import pyarrow.csv
 
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.sources import TextReader
+from iotdb_cluster.cli.import_export.files.zone_offsets import timestamp_strings
 
 BLOCK_BYTES = 4 << 20
 RECORD_BYTES_MAX = 256 << 20  # otherwise an unterminated quote would consume the rest of the file
@@ -225,6 +226,8 @@ def plain_strings(column: Any) -> Any:
     """Return the cells as plain strings. Bytes that are not UTF-8 are written in hexadecimal."""
     if pa.types.is_string(column.type):
         return column if quoted_mask(column) is None else pc.replace_substring_regex(column, "^" + QUOTE_MARK, "")
+    if pa.types.is_timestamp(column.type) and column.type.tz is not None:
+        return timestamp_strings(contiguous(column))
     try:
         return pc.cast(column, pa.string())
     except pa.ArrowInvalid:

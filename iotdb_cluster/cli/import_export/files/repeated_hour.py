@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeAlias
 import numpy as np
 
 from iotdb_cluster.cli.import_export.files.tags import RowsByTags, TagKey
-from iotdb_cluster.cli.import_export.files.times import offsets_at
+from iotdb_cluster.cli.import_export.files.zone_offsets import offsets_at
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 
 _DAY = 86_400

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import UTC, tzinfo
 from functools import lru_cache
 from typing import Any, TypeAlias
 
@@ -14,6 +14,7 @@ import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.records import plain_strings
 from iotdb_cluster.cli.import_export.files.values import CellFormat, clean_numeric_cells, to_mask, trim_cells, try_cast
+from iotdb_cluster.cli.import_export.files.zone_offsets import offset_at_local_time, offsets_at_local_times
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import PER_SECOND
@@ -434,46 +435,15 @@ def _to_utc(local: Int64Array, rule: TimeRule) -> Int64Array:
     offsets = np.array([_offset_of_day(rule.zone, day) for day in days.tolist()], np.int64)[indexes]
     changing = offsets == _OFFSET_CHANGES
     if changing.any():
-        offsets[changing] = _offsets_on_transition_days(seconds[changing], rule.zone)
+        offsets[changing] = offsets_at_local_times(seconds[changing], rule.zone)
     return local - offsets * ticks_per_second
 
 
 _OFFSET_CHANGES = 1 << 40
-_FIRST_SECOND, _LAST_SECOND = -62_135_500_000, 253_402_200_000  # datetime's range, less a day at each end
-_EPOCH = datetime(1970, 1, 1)
-
-
-def _offset_at_local_time(zone: tzinfo, second: int) -> int:
-    """Return a zone's offset, in seconds east of UTC, at a local time."""
-    local_time = _EPOCH + timedelta(seconds=min(max(second, _FIRST_SECOND), _LAST_SECOND))
-    offset = local_time.replace(tzinfo=zone).utcoffset()
-    return 0 if offset is None else int(offset.total_seconds())
 
 
 @lru_cache(maxsize=100_000)
 def _offset_of_day(zone: tzinfo, day: int) -> int:
     """Return a zone's UTC offset in seconds on a local day, or `_OFFSET_CHANGES` if it changes during that day."""
-    begin, end = _offset_at_local_time(zone, day * _DAY), _offset_at_local_time(zone, (day + 1) * _DAY)
+    begin, end = offset_at_local_time(zone, day * _DAY), offset_at_local_time(zone, (day + 1) * _DAY)
     return begin if begin == end else _OFFSET_CHANGES
-
-
-def _offsets_on_transition_days(seconds: Int64Array, zone: tzinfo) -> Int64Array:
-    """Return the offsets of local times on days when the clocks change."""
-    quarters, indexes = np.unique(seconds // 900, return_inverse=True)
-    return np.array([_offset_at_local_time(zone, quarter * 900) for quarter in quarters.tolist()], np.int64)[indexes]
-
-
-def offsets_at(seconds: Int64Array, zone: tzinfo) -> Int64Array:
-    """Return a zone's offset, in seconds east of UTC, at each Unix time."""
-    fixed = zone.utcoffset(None)
-    if fixed is not None:
-        return np.full(len(seconds), int(fixed.total_seconds()), np.int64)
-    quarters, indexes = np.unique(seconds // 900, return_inverse=True)
-    return np.array([_offset_at_quarter_hour(zone, quarter) for quarter in quarters.tolist()], np.int64)[indexes]
-
-
-@lru_cache(maxsize=100_000)
-def _offset_at_quarter_hour(zone: tzinfo, quarter: int) -> int:
-    utc_time = datetime.fromtimestamp(0, UTC) + timedelta(seconds=min(max(quarter * 900, _FIRST_SECOND), _LAST_SECOND))
-    offset = utc_time.astimezone(zone).utcoffset()
-    return 0 if offset is None else int(offset.total_seconds())

@@ -150,7 +150,7 @@ def parse_column(cells: Any, data_type: DataType, cell_format: CellFormat) -> tu
         converted = None if cell_format.nulls else _cast_typed(cells, data_type)
         if converted is not None:
             return converted, None
-        cells = plain_strings(cells) if pa.types.is_binary(cells.type) else pc.cast(cells, pa.string())
+        cells = plain_strings(cells)
         cell_format = replace(cell_format, decimal=".", nan_is_value=True)
     if data_type is DataType.TEXT:
         return _parse_strings(cells, cell_format), None

@@ -19,7 +19,7 @@ from iotdb_cluster.cli.import_export.files.formats.parquet import CATEGORY_KEY, 
 from iotdb_cluster.cli.import_export.files.formulas import escape_formulas
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.records import csv_field
-from iotdb_cluster.cli.import_export.files.times import offsets_at
+from iotdb_cluster.cli.import_export.files.zone_offsets import offsets_at
 from iotdb_cluster.common.columns import Column, Int64Array, TextColumn
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import PER_SECOND

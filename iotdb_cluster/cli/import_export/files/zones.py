@@ -11,6 +11,7 @@ from zoneinfo import ZoneInfo
 from iotdb_cluster.cli.import_export.files.headers import normalize_header, parse_header
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.common.zone_rules import region
 
 # Hours east of UTC.
 _ABBREVIATIONS = {
@@ -77,8 +78,8 @@ def _parse_zone(text: str) -> tzinfo | None:
     if hours is not None:
         return timezone(timedelta(hours=hours)) if abs(hours) <= _HOURS_MAX else None
     try:
-        return ZoneInfo(text) if _REGION.fullmatch(text) else None
-    except (KeyError, OSError, ValueError):
+        return region(text) if _REGION.fullmatch(text) else None
+    except ValueError:
         return None
 
 

@@ -192,7 +192,13 @@ class TableQueries:
 
         settings = self._node.settings
         context = ParseContext(call.zone, start_ms, settings.timestamp_precision)
-        return TableQueryOptions(context, call.session.database, settings.table_query_pushdown, **specific)
+        return TableQueryOptions(
+            context,
+            call.session.database,
+            settings.table_query_pushdown,
+            fragments_convert_times=self._node.meta.state.features.zone_fragments,
+            **specific,
+        )
 
     async def evaluate(
         self, call: StatementCall, devices: DeviceList, where: str | None, expressions: Sequence[str]

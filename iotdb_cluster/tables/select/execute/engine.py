@@ -30,8 +30,11 @@ from iotdb_cluster.tables.errors import TableStatus, postgres_error, semantic_er
 from iotdb_cluster.tables.select.errors import shorten, too_complex
 from iotdb_cluster.tables.select.expressions.decimals import calculate_text
 from iotdb_cluster.tables.select.expressions.system_access import PythonFunction
-from iotdb_cluster.tables.select.expressions.temporal.row_zones import (
-    zone_offsets,
+from iotdb_cluster.tables.select.expressions.temporal.zone_calls import (
+    CONVERT_TIME,
+    converted_in_region,
+    converted_in_row_zones,
+    has_row_zones,
 )
 from iotdb_cluster.tables.select.functions.byte_codecs import BYTE_CODECS
 from iotdb_cluster.tables.select.functions.sorted_lists import sort_lists
@@ -146,7 +149,7 @@ class Engine:
             side_effects=True,
         )
         self._database.create_function(
-            "zone_offset", _zone_offset, [BIGINT, VARCHAR, BIGINT], BIGINT, type=PythonUDFType.ARROW
+            CONVERT_TIME, _convert_time, [BIGINT, VARCHAR, BIGINT], BIGINT, type=PythonUDFType.ARROW
         )
         doubles = self._database.list_type(DOUBLE)
         self._database.create_function("sort_doubles", _sort_doubles, [doubles], doubles, type=PythonUDFType.ARROW)
@@ -250,14 +253,18 @@ def _convert_bytes(names: pa.ChunkedArray, data: pa.ChunkedArray, keys: pa.Chunk
         return array_of(results, ClientType.STRING).view(pa.large_binary())
 
 
-def _zone_offset(modes: pa.ChunkedArray, zones: pa.ChunkedArray, micros: pa.ChunkedArray) -> pa.Array:
-    """Return the offset of each time of a vector in its own zone. DuckDB calls this as a SQL function."""
+def _convert_time(modes: pa.ChunkedArray, zones: pa.ChunkedArray, micros: pa.ChunkedArray) -> pa.Array:
+    """Convert a vector of times between UTC and local time. DuckDB calls this as a SQL function."""
     if not len(modes):  # DuckDB leaves out the rows with a null
         return micros.combine_chunks()
-    names = zones.combine_chunks().dictionary_encode()
-    indexes = to_int64(names.indices.cast(pa.int64()))
-    with _current_connection.get().keeping_errors():
-        return integer_array(zone_offsets(modes[0].as_py(), names.dictionary.to_pylist(), indexes, to_int64(micros)))
+    connection = _current_connection.get()
+    mode = modes[0].as_py()
+    with connection.keeping_errors():
+        if not has_row_zones(mode):
+            return integer_array(converted_in_region(mode, zones[0].as_py(), to_int64(micros), connection.zone_rules))
+        names = zones.combine_chunks().dictionary_encode()
+        indexes = to_int64(names.indices)
+        return integer_array(converted_in_row_zones(mode, names.dictionary.to_pylist(), indexes, to_int64(micros)))
 
 
 def _variation_index(
@@ -353,6 +360,7 @@ class EngineConnection:
         self._vectors = Reservation("its arrays and system functions")
         self.vector_count = 1  # expressions that call `reserve_vector`, each of which keeps its last result
         self.python_functions: Mapping[str, PythonFunction] = {}
+        self.zone_rules: Mapping[str, bytes] = {}  # those of the coordinator, while a fragment runs
         self._nested: set[EngineConnection] = set()  # at most one for each input
         self.has_run = False
         self.is_exhausted = False  # the query failed for lack of memory or of space to spill
@@ -380,6 +388,7 @@ class EngineConnection:
         """Yield a connection for a query that computes input for this one. It shares the limits and interrupts."""
         nested = self._engine.connect_nested()
         nested.python_functions = self.python_functions
+        nested.zone_rules = self.zone_rules
         nested.vector_count = self.vector_count
         self.has_run = True
         with self._closing:

@@ -193,6 +193,7 @@ class _Runs:
         # Numeric groups are within the engine's limit already, and limiting the result's buffer takes a millisecond.
         is_small = not has_strings and width <= WIDE_COLUMNS and fragment.is_grouped
         profile = QueryProfile(min(batch_rows, VECTOR_ROWS) if has_strings else batch_rows, width, types, is_small)
+        connection.zone_rules = fragment.zone_rules or {}
         with Reservation("its columns and expressions", plan_bytes(fragment.sql, width, VECTOR_ROWS)):
             connection.start(fragment.sql, {INPUT: self._source(connection)}, profile)
             for batch in iter(connection.next, None):

@@ -33,11 +33,15 @@ class TableQueryOptions:
     parameters: tuple[BoundParameter, ...] = ()
     rules: tuple[Rule, ...] = RULES
     is_describing: bool = False  # the parameters have no values
+    fragments_convert_times: bool = True  # see `Features.zone_fragments`
 
     @property
     def calendar(self) -> Calendar:
         date_style = "MDY" if self.session is None else self.session.settings.get("datestyle", "MDY")
-        return Calendar(self.times.zone, self.times.precision, self.dialect.rules.conventions, date_style[-3:])
+        conventions = self.dialect.rules.conventions
+        return Calendar(
+            self.times.zone, self.times.precision, conventions, date_style[-3:], self.fragments_convert_times
+        )
 
     @property
     def clock(self) -> tuple[int, int | None]:

@@ -6,7 +6,6 @@ import re
 from calendar import monthrange
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta, tzinfo
-from zoneinfo import ZoneInfo
 
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.sql.times import ParseContext, time_of
@@ -14,8 +13,9 @@ from iotdb_cluster.tables.ambiguous_dates import with_full_offset
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.expressions.conventions import TABLE_CONVENTIONS, Conventions
 from iotdb_cluster.tables.select.expressions.temporal.units import SECOND_US
-from iotdb_cluster.tables.select.expressions.temporal.zones import fixed_offset, instant_at
-from iotdb_cluster.tables.select.expressions.tree import Literal, Sql, SqlText, as_sql
+from iotdb_cluster.tables.select.expressions.temporal.zone_calls import in_region
+from iotdb_cluster.tables.select.expressions.temporal.zones import Conversion, fixed_offset, instant_at
+from iotdb_cluster.tables.select.expressions.tree import Sql, SqlText, as_sql
 from iotdb_cluster.tables.select.expressions.values import bind
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -42,6 +42,7 @@ class Calendar:
     precision: str
     conventions: Conventions = TABLE_CONVENTIONS
     date_order: str = "MDY"  # from DateStyle, for input such as 1/2/2025
+    is_portable: bool = True  # whether all nodes can convert times for a fragment
 
     @property
     def per_second(self) -> int:
@@ -90,27 +91,26 @@ class Calendar:
 
     def local(self, timestamp: SqlText) -> Sql:
         """Return SQL for the wall-clock time of a timestamp, as DuckDB's TIMESTAMP in microseconds."""
-        micros = self.to_micros(timestamp)
-        if isinstance(self.zone, ZoneInfo) and fixed_offset(self.zone) is None:
-            return Sql("(timezone({}, make_timestamptz({})))", Literal(self.zone.key), micros)
-        return Sql("make_timestamp({} + {})", micros, self._offset)
+        return Sql("(make_timestamp({}))", self.converted(Conversion.WALL_CLOCK, self.to_micros(timestamp)))
 
     def instant(self, local: SqlText) -> Sql:
         """Return SQL that converts a local time to a timestamp.
 
         A time that occurs twice gives the earlier one, or the later one in the PostgreSQL dialect.
         """
-        if not isinstance(self.zone, ZoneInfo) or fixed_offset(self.zone) is not None:
-            return self.from_micros(Sql("(epoch_us({}) - {})", local, self._offset))
-        zone = Literal(self.zone.key)
-        if self.conventions.prefers_later_instant:
-            return self.from_micros(Sql("epoch_us(timezone({}, {}))", zone, local))
-        # DuckDB takes the later one, so the offset of the day before is tried first.
-        choice = Sql(
-            "CASE WHEN timezone({zone}, make_timestamptz(e)) = w THEN e ELSE epoch_us(timezone({zone}, w)) END", zone
-        )
-        earlier = Sql("epoch_us(timezone({}, w - to_days(1))) + {}", zone, 86_400 * 10**6)
-        return self.from_micros(bind(bind(choice, e=earlier), w=local))
+        return self.from_micros(self.converted(self.to_instant, Sql("epoch_us({})", local)))
+
+    @property
+    def to_instant(self) -> Conversion:
+        """The dialect's conversion of a wall-clock time."""
+        return Conversion.LATER_INSTANT if self.conventions.prefers_later_instant else Conversion.EARLIER_INSTANT
+
+    def converted(self, conversion: Conversion, micros: SqlText) -> Sql:
+        """Return SQL that converts a time in microseconds. Only a zone with clock changes has a `LAST_CHANGE`."""
+        if (offset := fixed_offset(self.zone)) is None:
+            return in_region(conversion, str(self.zone), micros, is_portable=self.is_portable)
+        sign = "+" if conversion in (Conversion.WALL_CLOCK, Conversion.PEAK_CLOCK) else "-"
+        return Sql("({} {} {})", micros, sign, bigint(offset))
 
     def to_micros(self, timestamp: SqlText) -> Sql:
         if self.precision == "us":
@@ -123,7 +123,3 @@ class Calendar:
     def nanos(self, timestamp: SqlText) -> Sql:
         """Return SQL for the fraction of a timestamp's second in nanoseconds."""
         return Sql("({} * {})", floor_mod(timestamp, self.per_second), 10**9 // self.per_second)
-
-    @property
-    def _offset(self) -> str:
-        return bigint(fixed_offset(self.zone) or 0)

@@ -7,6 +7,7 @@ from decimal import Decimal
 from typing import Any
 
 from iotdb_cluster.tables.select.expressions.picks import Ranking, RowPick
+from iotdb_cluster.tables.select.expressions.temporal.zone_calls import ZoneFunction
 from iotdb_cluster.tables.select.expressions.tree import (
     HOLE,
     LITERAL_SIZE,
@@ -33,6 +34,7 @@ class ExpressionWriter:
         self._literals: list[Late[str]] = []
         self.vector_count = 0
         self.string_chars = 0
+        self.regions: set[str] = set()  # the time zones on whose rules the expressions depend
 
     def expression(self, sql: Sql) -> str:
         return self._text(sql)
@@ -84,6 +86,8 @@ class ExpressionWriter:
         if not isinstance(leaf, EngineFunction):
             raise TypeError(f"{leaf!r} can only be written as part of a plan")
         self.vector_count += bool(leaf.traits & RESERVES_VECTOR)
+        if isinstance(leaf, ZoneFunction):
+            self.regions |= leaf.regions
         return leaf.function
 
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import UNSET, UnsetType
 
+from iotdb_cluster.common.zone_rules import rules_of
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.fragments import DEVICE, INPUT, ROW, TIME, Fragment, Neighbors, column_fields
 from iotdb_cluster.tables.select.expressions.ordering import order_by
@@ -72,6 +73,7 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Quer
         has_keys,
         UNSET if scan.row_filter is None else scan.row_filter,
         neighbors,
+        {name: rules_of(name) for name in sorted(writer.regions)} or UNSET,
     )
 
 

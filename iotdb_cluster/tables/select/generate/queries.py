@@ -49,11 +49,12 @@ from iotdb_cluster.tables.select.plan.subqueries import Subquery
 
 
 class QuerySql(NamedTuple):
-    """The text of a query, its length without long literals, and its `ExpressionWriter.vector_count`."""
+    """The text of a query, its length without long literals, and what its `ExpressionWriter` recorded."""
 
     text: Late[str]
     code_chars: int
     vector_count: int
+    regions: frozenset[str]
 
 
 class StageSql(NamedTuple):
@@ -91,7 +92,7 @@ def query_sql(plan: QueryPlan, stages: Mapping[PlanNode, Stage] | None = None) -
     sql = writer.relation(plan.root)
     if plan.converts_results:
         sql = f"(SELECT {writer.expression(joined(plan.results))} FROM {sql})"
-    return QuerySql(writer.finish(sql), len(sql) - writer.string_chars, writer.vector_count)
+    return QuerySql(writer.finish(sql), len(sql) - writer.string_chars, writer.vector_count, frozenset(writer.regions))
 
 
 def probe_sql(plan: QueryPlan, probe: Probe) -> Late[str]:

@@ -64,7 +64,8 @@ class ViewRefresher:
         self._trackers = TrackerClient(node, binding.storage_id)
         source, used = binding.source, dict(binding.rollup.source_columns)
         attributes = tuple(attribute_key(column) for column in source.attributes if column.name in used)
-        self._tracked = TrackedSource(binding.databases, attributes, *self.windows.grid, binding.version)
+        version = binding.version + self._plan.zone_rules  # other rules can move any window
+        self._tracked = TrackedSource(binding.databases, attributes, *self.windows.grid, version)
         self._span = self.windows.length  # the length of the next slice
         self._span_max = from_ms(SLICE_SPAN_MS_MAX, node.settings.timestamp_precision)
         self._failed: Intervals = ()  # windows that earlier refreshes could not compute

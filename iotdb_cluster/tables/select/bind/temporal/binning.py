@@ -17,7 +17,7 @@ from iotdb_cluster.tables.select.errors import shorten, unsupported
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
 from iotdb_cluster.tables.select.expressions.temporal.arguments import constant_text, time_argument, zone_argument
 from iotdb_cluster.tables.select.expressions.temporal.arithmetic import truncate_interval
-from iotdb_cluster.tables.select.expressions.temporal.bins import MONDAY_US, YEAR_2000_US, Bins, unit_bins
+from iotdb_cluster.tables.select.expressions.temporal.bins import MONDAY_US, YEAR_2000_US, Bins, bucket_bins, unit_bins
 from iotdb_cluster.tables.select.expressions.temporal.conversions import (
     checked_time,
     date_of,
@@ -31,6 +31,7 @@ from iotdb_cluster.tables.select.expressions.temporal.row_zones import (
     row_zone_label,
 )
 from iotdb_cluster.tables.select.expressions.temporal.units import DAY_US, SECOND_US, UNITS
+from iotdb_cluster.tables.select.expressions.temporal.zones import fixed_offset
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.expressions.types import (
     AS_DURATION,
@@ -221,6 +222,8 @@ def _bucket(compiler: SqlCompiler, node: exp.Anonymous, options: list[SqlValue],
         origin = (to_local(start, session) if is_local else to_local(to_instant(start, session), calendar)).constant
     time = _precise_enough(time, session, micros, origin)
     bins = Bins(_calendar_for(time, calendar), time.sql, months, origin=origin, span_us=int(micros))
+    if row_zone is not None or fixed_offset(bins.calendar.zone) is None:
+        bins = bucket_bins(bins)
     if row_zone is not None:
         return row_zone_label(time, row_zone, bins, session, start and to_instant(start, session))
     label = _label_or_gap_fill(compiler, name, time, bins, fills_gaps=fills_gaps)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from itertools import pairwise
 
 import numpy as np
@@ -17,15 +17,23 @@ from iotdb_cluster.tables.select.expressions.temporal.units import (
     UNIT_MICROS,
     UNIT_MONTHS,
 )
-from iotdb_cluster.tables.select.expressions.temporal.zones import clock_changes, fixed_offset, offset_at
+from iotdb_cluster.tables.select.expressions.temporal.zones import (
+    Conversion,
+    clock_changes,
+    convert_time,
+    convert_times,
+    fixed_offset,
+    offset_at,
+)
 from iotdb_cluster.tables.select.expressions.times import Calendar, bigint, floor_div, floor_mod
 from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Literal, Sql, SqlText
 from iotdb_cluster.tables.select.expressions.values import bind
-from iotdb_cluster.tables.select.expressions.variables import Late, assume, derive, pinned
+from iotdb_cluster.tables.select.expressions.variables import Late, assume, derive
 
 LISTED_YEARS_MAX = 300  # calendar windows are listed only this close to 1970
 UNROLLED_YEARS_MAX = 5
 UNROLLED_WINDOWS_MAX = 50_000
+SHORT_BUCKET_US_MAX = 3_600 * SECOND_US  # a longer window of `time_bucket` continues through a clock change
 YEAR_2000_US = 10_957 * DAY_US
 MONDAY_US = YEAR_2000_US + 2 * DAY_US
 _YEAR_US = 366 * DAY_US
@@ -54,6 +62,10 @@ class Bins:
     With a `width`, it and `origin` are in the calendar's unit. Otherwise windows follow the wall clock, and `origin`
     is a wall-clock time in microseconds. A window's label is the instant of its wall-clock start. With `keeps_offset`,
     that start is taken at the row's own offset, so an hour that occurs twice is two windows.
+
+    The windows of `time_bucket` are `is_bucket`, and never start after their rows. With `keeps_offset`, a clock change
+    also starts a window. Otherwise a window starts when the clock first reaches or passes its start, and lasts until
+    the next one does. Only if the clock goes back over midnight do the rows return to the windows of their date.
     """
 
     calendar: Calendar
@@ -63,6 +75,17 @@ class Bins:
     origin: int = 0
     span_us: int = 0
     keeps_offset: bool = False
+    is_bucket: bool = False
+
+    @property
+    def follows_clock_back(self) -> bool:
+        """Whether a row's window is that of its own wall-clock time, even if the clock has shown a later one."""
+        return not self.is_bucket or self.keeps_offset or not (self.span_us % DAY_US or self.origin % DAY_US)
+
+    @property
+    def to_label(self) -> Conversion:
+        """The conversion of a window's wall-clock start to its label, without `keeps_offset`."""
+        return Conversion.FIRST_REACHED if self.is_bucket else self.calendar.to_instant
 
     @property
     def longest(self) -> int:
@@ -141,13 +164,19 @@ class Bins:
 
     def _between_changes(self, low: int, high: int) -> tuple[Int64Array, Int64Array]:
         """Return the result of `windows`, in microseconds, for a range without a clock change."""
-        offset = offset_at(self.calendar.zone, low)
-        labels = self._local_starts(low + offset, high + offset) - offset
-        starts = np.maximum(labels, low)
-        if not self.keeps_offset:  # a start near either end may occur twice, or have another offset
-            for index in np.flatnonzero((labels <= low + DAY_US) | (labels >= high - DAY_US)):
-                labels[index] = self.calendar.instant_of(int(labels[index]) + offset)
-        return starts, labels
+        zone = self.calendar.zone
+        offset = offset_at(zone, low)
+        local = self._local_starts(low + offset, high + offset)
+        starts = np.maximum(local - offset, low)
+        if self.keeps_offset:
+            labels = local - offset
+            if self.is_bucket:
+                labels[0] = max(labels[0], convert_time(Conversion.LAST_CHANGE, zone, low))
+            return starts, labels
+        if not self.follows_clock_back:
+            peak = convert_time(Conversion.PEAK_CLOCK, zone, low)
+            local = np.maximum(local, self._local_starts(peak, peak)[0])
+        return starts, convert_times(self.to_label, zone, local)
 
     def _local_starts(self, low: int, high: int) -> Int64Array:
         if self.span_us:
@@ -163,9 +192,19 @@ class Bins:
         if self.width:
             return _floor_sql(time, self.width, self.origin)
         if not self.keeps_offset:
-            return calendar.instant(self._local_start(self._index(time)))
-        elapsed = floor_mod(Sql("(epoch_us({}) - {})", calendar.local(time), bigint(self.origin)), self.span_us)
-        return calendar.from_micros(Sql("({} - {})", calendar.to_micros(time), elapsed))
+            return self._label_at(self._index(time))
+        label = self.label_at_own_offset(calendar.to_micros(time), bigint(self.origin), calendar.converted)
+        return calendar.from_micros(label)
+
+    def label_at_own_offset(self, micros: Sql, origin: SqlText, convert: Callable[[Conversion, Sql], Sql]) -> Sql:
+        """Return SQL for a label with `keeps_offset`, in microseconds. `convert` converts times in the zone."""
+        elapsed = floor_mod(Sql("({} - {})", convert(Conversion.WALL_CLOCK, micros), origin), self.span_us)
+        label = Sql("({} - {})", micros, elapsed)
+        return Sql("greatest({}, {})", label, convert(Conversion.LAST_CHANGE, micros)) if self.is_bucket else label
+
+    def _label_at(self, index: SqlText) -> Sql:
+        start = Sql("epoch_us({})", self._local_start(index))
+        return self.calendar.from_micros(self.calendar.converted(self.to_label, start))
 
     def unrolled_sql(self, low: int, high: int, now: int, is_within: bool = True) -> Sql:
         """Return faster SQL for the labels of calendar windows, if `source` mostly or certainly `is_within` a range.
@@ -193,11 +232,9 @@ class Bins:
 
     def _periods(self, low: int, high: int) -> list[tuple[int, Sql]]:
         """Return the first time, and the SQL of the labels, of each period of regular windows."""
-        calendar, width = self.calendar, self.longest
+        width = self.longest
         if self.keeps_offset:
-            changes = clock_changes(calendar.zone, calendar.micros_of(low), calendar.micros_of(high))
-            firsts = low, *map(calendar.units_of, changes)
-            return [(first, _floor_sql(self.source, width, self.label_of(first))) for first in firsts]
+            return [period for bounds in self._offset_periods(low, high) for period in self._periods_at_offset(*bounds)]
         starts, labels = self.windows(low, high)
         is_regular = (labels <= starts) & (np.append(starts[1:], high + 1) <= labels + width) & (not self.months)
         continues = is_regular[1:] & is_regular[:-1] & (np.diff(labels) % width == 0)
@@ -207,19 +244,41 @@ class Bins:
             for first, label, regular in periods
         ]
 
+    def _periods_at_offset(self, low_us: int, high_us: int) -> list[tuple[int, Sql]]:
+        """Return the result of `_periods` with `keeps_offset`, for a range without a clock change."""
+        calendar, width = self.calendar, self.longest
+        first = calendar.units_of(low_us)
+        aligned = calendar.units_of(low_us - (low_us + offset_at(calendar.zone, low_us) - self.origin) % self.span_us)
+        regular = _floor_sql(self.source, width, aligned)
+        if (label := self.label_of(first)) == aligned:
+            return [(first, regular)]
+        shortened = first, Sql("{}", bigint(label))
+        return [shortened, (aligned + width, regular)] if aligned + width <= calendar.units_of(high_us) else [shortened]
+
     def labels_query(self, low: Late[int], high: Late[int], column: ColumnRef) -> Sql:
         """Return a query for the labels of the windows that overlap a time range."""
         if self.width:
             first = Literal(derive(self.label_of, low), "BIGINT")
             count = Literal(derive(self.count, low, high), "BIGINT")
             return Sql("SELECT {} + n * {} AS {} FROM range({}) AS numbers(n)", first, self.width, column, count)
-        if self.keeps_offset:  # a clock change can shorten a window, so each is sampled several times
-            low, high = pinned(low), pinned(high)
-            step = max(1, self.longest // 4)
-            label = self.label_sql(Sql("least({} + n * {}, {})", bigint(low), step, bigint(high)))
-            return Sql("SELECT DISTINCT {} AS {} FROM range({}) AS numbers(n)", label, column, (high - low) // step + 2)
-        label = self.calendar.instant(self._local_start("n"))
-        return Sql("SELECT DISTINCT {} AS {} FROM {}", label, column, assume(self._indexes_sql, low, high))
+        if self.keeps_offset:
+            first = Literal(low, "BIGINT")
+            count = Literal(derive(self._whole_windows, low, high), "BIGINT")
+            samples = Sql("SELECT {} + n * {} FROM range({}) AS numbers(n)", first, self.longest, count)
+            edges = Sql("SELECT unnest({})", Literal(derive(self._edges, low, high), "BIGINT[]"))
+            label = self.label_sql(Sql("t"))
+            return Sql("SELECT DISTINCT {} AS {} FROM ({} UNION ALL {}) AS samples(t)", label, column, samples, edges)
+        return Sql(
+            "SELECT DISTINCT {} AS {} FROM {}", self._label_at("n"), column, assume(self._indexes_sql, low, high)
+        )
+
+    def _whole_windows(self, low: int, high: int) -> int:
+        return max(0, (high - low) // self.longest + 1)
+
+    def _edges(self, low: int, high: int) -> list[int]:
+        """Return a time in each window that a clock change or an end of a time range cuts short."""
+        periods = self._offset_periods(low, high) if low <= high else []
+        return [self.calendar.units_of(end) for period in periods for end in period]
 
     def _indexes_sql(self, low: int, high: int) -> Sql:
         """Return a relation with the index `n` of each calendar window in a time range.
@@ -236,8 +295,12 @@ class Bins:
             highest = max(highest, last)
         return Sql("range({}, {}) AS numbers(n) WHERE {}", lowest, highest + 1, " AND ".join(tests))
 
+    @property
+    def _to_clock(self) -> Conversion:
+        return Conversion.WALL_CLOCK if self.follows_clock_back else Conversion.PEAK_CLOCK
+
     def _index_at(self, micros: int) -> int:
-        local = micros + offset_at(self.calendar.zone, micros)
+        local = convert_time(self._to_clock, self.calendar.zone, micros)
         if self.span_us:
             return (local - self.origin) // self.span_us
         return (_month_number(int(self._local_starts(local, local)[0])) - _month_number(self.origin)) // self.months
@@ -250,11 +313,14 @@ class Bins:
         )
 
     def _index(self, timestamp: SqlText) -> Sql:
-        local, origin = self.calendar.local(timestamp), bigint(self.origin)
+        local = self.calendar.converted(self._to_clock, self.calendar.to_micros(timestamp))
+        origin = bigint(self.origin)
         if self.span_us:
-            return floor_div(Sql("epoch_us({}) - {}", local, origin), self.span_us)
+            return floor_div(Sql("{} - {}", local, origin), self.span_us)
         index = f"CAST(floor(date_diff('month', make_timestamp({origin}), w) / {self.months}) AS BIGINT)"
-        return bind(Sql("{} - CAST({} > w AS BIGINT)", index, self._local_start(index)), w=local)
+        return bind(
+            Sql("{} - CAST({} > w AS BIGINT)", index, self._local_start(index)), w=Sql("make_timestamp({})", local)
+        )
 
 
 def unit_bins(unit: str, calendar: Calendar, source: Sql) -> Bins:
@@ -265,6 +331,11 @@ def unit_bins(unit: str, calendar: Calendar, source: Sql) -> Bins:
     if unit in UNIT_DAYS:
         return Bins(calendar, source, origin=MONDAY_US, span_us=UNIT_DAYS[unit] * DAY_US)
     return Bins(calendar, source, span_us=UNIT_MICROS[unit], keeps_offset=True)
+
+
+def bucket_bins(bins: Bins) -> Bins:
+    """Return wall-clock windows as `time_bucket` forms them in a zone that may have clock changes."""
+    return replace(bins, keeps_offset=0 < bins.span_us <= SHORT_BUCKET_US_MAX, is_bucket=True)
 
 
 def _floor_sql(time: Sql, width: int, origin: int) -> Sql:

@@ -1,0 +1,58 @@
+"""The rules of all time zone regions. They come from the package `tzdata`, and from nowhere else.
+
+`ZoneInfo(name)`, Arrow and dateutil read the operating system's rules, and DuckDB has its own. These are updated at
+different times, so none of them may convert a time. The first use of a region reads a file.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+from functools import cache
+from importlib.resources import files
+from io import BytesIO
+from zoneinfo import ZoneInfo
+
+import tzdata
+
+from iotdb_cluster.common.cache import cached
+
+FOREIGN_REGIONS_MAX = 256
+
+
+@cache
+def region_names() -> frozenset[str]:
+    """Return the names of all regions, such as `Europe/Berlin`. There are about 600, which limits the caches here."""
+    return frozenset(files(tzdata).joinpath("zones").read_text("ascii").split())
+
+
+@cache
+def rules_of(name: str) -> bytes:
+    """Return a region's rules in the format TZif. Raises ValueError if it is unknown."""
+    if name not in region_names():
+        raise ValueError(f"unknown time zone {name!r}")
+    return files(tzdata).joinpath(f"zoneinfo/{name}").read_bytes()
+
+
+@cache
+def region(name: str) -> ZoneInfo:
+    """Return a region, always as the same object. Raises ValueError if it is unknown."""
+    return ZoneInfo.from_file(BytesIO(rules_of(name)), name)
+
+
+@cached("foreign_regions", FOREIGN_REGIONS_MAX)
+def region_with_rules(name: str, rules: bytes) -> ZoneInfo:
+    """Return a region as another node knows it, given that node's `rules_of`."""
+    is_same = name in region_names() and rules == rules_of(name)
+    return region(name) if is_same else ZoneInfo.from_file(BytesIO(rules), name)
+
+
+def rules_digest(names: Iterable[str]) -> str:
+    """Return a short text that changes with the rules of these regions."""
+    return hashlib.sha256(b"".join(name.encode() + rules_of(name) for name in sorted(names))).hexdigest()[:12]
+
+
+@cache
+def load_all_rules() -> str:
+    """Read all rules, so that a later update of the package cannot affect this process, and return their version."""
+    return f"{tzdata.IANA_VERSION} ({rules_digest(region_names())})"
