@@ -11,9 +11,10 @@ import pyarrow as pa
 import pytest
 
 import iotdb_cluster
+from iotdb_cluster.cli.import_export.files.options import Options
 from iotdb_cluster.cli.import_export.files.records import plain_strings
 from iotdb_cluster.cli.import_export.files.zone_offsets import offsets_at
-from iotdb_cluster.cli.import_export.files.zones import _parse_zone
+from iotdb_cluster.cli.import_export.files.zones import zone_of_cell
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.postgres.zones import parse_zone, session_zone
 from iotdb_cluster.common.zone_rules import region, region_names, rules_of
@@ -81,10 +82,9 @@ def test_queries_use_only_the_rules_of_the_package(tmp_path, other, offset_hours
 
 def test_every_interface_ignores_the_rules_of_the_operating_system(tmp_path):
     with system_rules_of("Asia/Tokyo", tmp_path / "system"):
-        _parse_zone.cache_clear()
         name = "Europe/Berlin"
         zones = zone_info(name), zone_info(f"posix/{name}"), parse_zone(name.lower()), session_zone(name)[1]
-        for zone in (*zones, _parse_zone(name)):
+        for zone in (*zones, zone_of_cell(name, "tz", Options())):
             assert datetime(2025, 7, 1, tzinfo=zone).utcoffset() == timedelta(hours=2)
 
 

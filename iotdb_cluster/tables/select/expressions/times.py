@@ -89,9 +89,12 @@ class Calendar:
         moved = self.instant(Sql("{} + to_months({})", self.local("t"), months))
         return bind(Sql("{} + {}", moved, floor_mod("t", 1000)), t=timestamp)
 
-    def local(self, timestamp: SqlText) -> Sql:
+    def local(self, timestamp: SqlText, clock: Conversion = Conversion.WALL_CLOCK) -> Sql:
         """Return SQL for the wall-clock time of a timestamp, as DuckDB's TIMESTAMP in microseconds."""
-        return Sql("(make_timestamp({}))", self.converted(Conversion.WALL_CLOCK, self.to_micros(timestamp)))
+        micros = self.to_micros(timestamp)
+        if (offset := fixed_offset(self.zone)) is not None:
+            return Sql("make_timestamp({} + {})", micros, bigint(offset))
+        return Sql("(make_timestamp({}))", self.converted(clock, micros))
 
     def instant(self, local: SqlText) -> Sql:
         """Return SQL that converts a local time to a timestamp.

@@ -313,14 +313,12 @@ class Bins:
         )
 
     def _index(self, timestamp: SqlText) -> Sql:
-        local = self.calendar.converted(self._to_clock, self.calendar.to_micros(timestamp))
+        local = self.calendar.local(timestamp, self._to_clock)
         origin = bigint(self.origin)
         if self.span_us:
-            return floor_div(Sql("{} - {}", local, origin), self.span_us)
+            return floor_div(Sql("epoch_us({}) - {}", local, origin), self.span_us)
         index = f"CAST(floor(date_diff('month', make_timestamp({origin}), w) / {self.months}) AS BIGINT)"
-        return bind(
-            Sql("{} - CAST({} > w AS BIGINT)", index, self._local_start(index)), w=Sql("make_timestamp({})", local)
-        )
+        return bind(Sql("{} - CAST({} > w AS BIGINT)", index, self._local_start(index)), w=local)
 
 
 def unit_bins(unit: str, calendar: Calendar, source: Sql) -> Bins:

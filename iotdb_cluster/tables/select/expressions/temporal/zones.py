@@ -151,7 +151,8 @@ def _look_up(zone: tzinfo, instants: Int64Array, row: int) -> Int64Array:
     first, last = int(instants.min()) // BLOCK_US, int(instants.max()) // BLOCK_US
     blocks = range(first, last + 1) if last - first <= 8 else np.unique(instants // BLOCK_US).tolist()
     periods = np.hstack([_periods_in(zone, block) for block in blocks])
-    return periods[row][np.searchsorted(periods[_START], instants, "right") - 1]
+    values: Int64Array = periods[row][np.searchsorted(periods[_START], instants, "right") - 1]
+    return values
 
 
 def _periods_in(zone: tzinfo, block: int) -> Int64Array:
