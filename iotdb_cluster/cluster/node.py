@@ -14,14 +14,7 @@ from typing import Any
 
 from iotdb_cluster.cluster.config import LoadedSettings, NodeMemory, Settings, seed_addresses
 from iotdb_cluster.cluster.coordinator import Coordinator
-from iotdb_cluster.cluster.log import (
-    DurableLog,
-    Identity,
-    LogPosition,
-    StartHistory,
-    advising_on_lost_files,
-    outdated_advice,
-)
+from iotdb_cluster.cluster.log import DurableLog, Identity, StartHistory, advising_on_lost_files, outdated_advice
 from iotdb_cluster.cluster.log.reserved_space import release_reserved_space, reserve_space
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.membership import Membership
@@ -47,6 +40,7 @@ from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.cluster.transport import Calls, Deadline, Leaders, NodePeers, Proposals, RequestIds, messages
 from iotdb_cluster.cluster.transport.peers import PeerPorts, security_of
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.meta import META_GROUP, MetaState
 from iotdb_cluster.raft import EntriesLost
 from iotdb_cluster.rpc.clients.service import ClientService

@@ -22,7 +22,7 @@ from iotdb_cluster.cluster.log.record import (
 from iotdb_cluster.cluster.log.remedies import advising_on_lost_files, lost_files_advice, outdated_advice
 from iotdb_cluster.cluster.log.replica_log import ReplicaLog
 from iotdb_cluster.cluster.log.segment import segment_numbers
-from iotdb_cluster.cluster.log.starts import LogPosition, StartHistory
+from iotdb_cluster.cluster.log.starts import StartHistory
 
 __all__ = [
     "AppendRecord",
@@ -33,7 +33,6 @@ __all__ = [
     "Identity",
     "InstallRecord",
     "LogOptions",
-    "LogPosition",
     "Record",
     "RemoveRecord",
     "ReplicaLog",

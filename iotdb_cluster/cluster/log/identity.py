@@ -24,7 +24,7 @@ from iotdb_cluster.runtime.world import FileSystem, make_durable_directories, re
 logger = logging.getLogger(__name__)
 
 VERSION: Final = 1
-SKIPPED_STARTS: Final = 10_000  # added to a start number that may have gone back, since request ids must not repeat
+SKIPPED_STARTS: Final = 1_000  # added to a start number that may have gone back, since request ids must not repeat
 _NODE_FILE: Final = "identity"
 _MARK_FILE: Final = "incarnation"
 _NODE: Final = struct.Struct(">4sBBHQQQ")

@@ -12,19 +12,11 @@ import msgspec
 
 from iotdb_cluster.cluster.log.evidence_file import EvidenceFile
 from iotdb_cluster.cluster.log.identity import Identity
+from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.runtime.world import FileSystem
 
 STARTS_MAX: Final = 32  # positions in earlier starts are checked only by their batch number
 _FILE: Final = "starts"
-
-
-class LogPosition(msgspec.Struct, frozen=True, array_like=True):
-    """A point in a node's life: one of its starts, and the number of a batch that its log had synced in that start."""
-
-    incarnation: int
-    start: int
-    token: int
-    sequence: int
 
 
 class _StoredStarts(msgspec.Struct, frozen=True):

@@ -20,7 +20,7 @@ from crc32c import crc32c
 from msgspec.structs import replace
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings, seed_addresses
-from iotdb_cluster.cluster.log import Identity, advising_on_lost_files, set_identifier
+from iotdb_cluster.cluster.log import Identity, set_identifier
 from iotdb_cluster.cluster.membership.bootstrap import (
     REPORT_MS,
     NodeRejected,
@@ -100,8 +100,11 @@ async def enter_cluster(
     async def fetch_members(address: NodeAddress) -> messages.MemberList:
         return await peers.call_address(address, messages.IS_MEMBER, CURRENT_MEMBERS, CALL_TIMEOUT_MS)
 
-    with advising_on_lost_files(identity.identifier):
+    try:
         joined = read_join_record(world.files, settings.system_path)
+    except CorruptData as error:  # a member has the same in its meta log, and a new node asks again
+        logger.warning("ignoring the record of this node's join: %s", error)
+        joined = None
     if identity.identifier:
         await check_no_copy(settings, identity, joined, fetch_info)
         if settings.joins:

@@ -7,13 +7,14 @@ from collections.abc import Mapping
 
 from iotdb_cluster.auth import SALT_BYTES, hash_password
 from iotdb_cluster.cluster.config import NodeAddress, Settings, seed_ids
-from iotdb_cluster.cluster.log import Identity, LogPosition, outdated_advice
+from iotdb_cluster.cluster.log import Identity, outdated_advice
 from iotdb_cluster.cluster.membership.bootstrap import NodeOutdated, NodeRejected, NodeRemoved
 from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.messages import NODE_INFO, NodeInfo
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import PARTITIONS_PER_DATABASE_MAX
+from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.meta import LEVEL, META_VOTERS_MAX, MetaState, NodeRecord, commands
 from iotdb_cluster.partition.domains import Domain, pick_voters

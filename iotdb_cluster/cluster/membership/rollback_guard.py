@@ -14,11 +14,12 @@ from typing import Final
 
 from msgspec import structs
 
-from iotdb_cluster.cluster.log import DurableLog, LogPosition, StartHistory, outdated_advice
+from iotdb_cluster.cluster.log import DurableLog, StartHistory, outdated_advice
 from iotdb_cluster.cluster.membership.bootstrap import NodeOutdated
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.transport import NodePeers, encode_body, messages
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.runtime.tasks import Tasks
 
 logger = logging.getLogger(__name__)

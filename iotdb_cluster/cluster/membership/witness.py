@@ -8,8 +8,9 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from iotdb_cluster.cluster.log import EvidenceFile, LogPosition
+from iotdb_cluster.cluster.log import EvidenceFile
 from iotdb_cluster.cluster.transport import Calls, Deadline, messages
+from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.world import Pool, World

@@ -146,17 +146,12 @@ class Replicas:
         current generation, which began with the log of the replica `elected`.
         """
         view = self._log.view(node)
-        data_path = self._settings.data_paths[0]
         self._meta_log_end = view.last_index()
         if view.last_index() == 0:  # the initial members take effect at index 1, which is not a real entry
             voters = ConfState(tuple(sorted(initial_members or seed_ids(self._settings.seeds).values())))
-            if voters.voters == (node,) and any(
-                name.startswith("group-") for name in self._world.files.list(data_path)
-            ):
-                # A new cluster would give the ids of the old databases, and with them their rows, to other ones.
-                raise CorruptData(f"{data_path} has data, but the log with its databases and tables is lost")
             configuration = [ConfigurationRecord(node, voters, 1, generation, elected)] if generation > 1 else []
             await submit_and_wait(self._log, InstallRecord(node, 1, 1, voters), *configuration)
+        self._check_not_starting_over(view)
         machine.recover(view)
         machine.configured(view.initial_state()[1], view.configured)
         self._meta, self._node = machine, node
@@ -169,6 +164,16 @@ class Replicas:
             machine.checkpointed = machine.index
             await submit_and_wait(self._log, CompactRecord(node, machine.index, machine.term))
         return self._drive_meta(view, machine)
+
+    def _check_not_starting_over(self, view: ReplicaLog) -> None:
+        """Raise CorruptData if this node would bootstrap a cluster alone, although it has the data of an earlier one.
+
+        New databases would get the ids of the old ones, and with them their rows.
+        """
+        path = self._settings.data_paths[0]
+        is_alone_and_empty = view.last_index() == 1 and view.initial_state()[1].voters == (view.replica,)
+        if is_alone_and_empty and any(name.startswith("group-") for name in self._world.files.list(path)):
+            raise CorruptData(f"{path} has data, but the log with its databases and tables is lost")
 
     def _drive_meta(self, view: ReplicaLog, machine: MetaMachine) -> RaftGroup:
         raw = RawNode(self.config(view.replica, view, machine.index))

@@ -13,8 +13,8 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from iotdb_cluster.cluster.log import LogPosition
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod, WithBuffers
+from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.set_lookups import SetLookup

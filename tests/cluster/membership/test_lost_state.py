@@ -359,12 +359,43 @@ def test_single_node_without_its_log_does_not_start_a_new_cluster_over_its_data(
         assert "restore a backup" in str(trial.outcome(1))
 
 
-def test_joined_node_starts_without_its_join_record() -> None:
+@pytest.mark.parametrize("is_deleted", [True, False])
+def test_joined_node_starts_without_its_join_record(is_deleted: bool) -> None:
     with Accidents() as trial:
         trial.stop(3)
         trial.replace_node(3)
         trial.options = {3: {"joins": True}}
         trial.stop(1, 2, 3)
-        trial.disk(3).remove("/data/system/joined")
+        if is_deleted:
+            trial.disk(3).remove("/data/system/joined")
+        else:
+            trial.disk(3).flip("/data/system/joined", 9)
         trial.start(2, 3)
         trial.assert_rows(2, 3)
+
+
+@pytest.mark.parametrize("loses_all_segments", [True, False])
+def test_only_copy_on_a_member_with_a_lost_log_keeps_its_flushed_rows_with_accept_loss(
+    loses_all_segments: bool,
+) -> None:
+    with Accidents(replication=1) as trial:
+        trial.write(5)
+        trial.execute("FLUSH")
+        flushed = dict(trial.written.acknowledged[SERIES])
+        slot = trial.state().slot_map.slot_of("root.plant", 0)
+        victim = trial.state().owner_of_slot(slot)[0].nodes[0]
+        trial.simulation.run_until(2_000)
+        older = take_image(trial.disk(victim))
+        trial.write(5)
+        trial.stop(*trial.numbers)
+        image = {path: data for path, data in take_image(trial.disk(victim)).items() if not path.endswith(".log")}
+        if not loses_all_segments:
+            image |= {path: data for path, data in older.items() if path.endswith(".log")}
+        put_back(trial.disk(victim), image)
+        assert isinstance(trial.outcome(victim), CorruptData)
+        trial.options[victim] = {"accept_loss": True}
+        trial.start(*trial.numbers)
+        trial.until(lambda: bool(trial.state().losses) and not trial.state().cluster.rolled_back)
+        trial.options = {}
+        trial.restart_all()
+        assert trial.run(trial.client(victim).points(SERIES)).items() >= flushed.items()

@@ -13,7 +13,6 @@ import pytest
 from msgspec import Raw
 
 from iotdb_cluster.cluster.config import NodeAddress
-from iotdb_cluster.cluster.log import LogPosition
 from iotdb_cluster.cluster.transport import (
     PeerMethod,
     ReadSchema,
@@ -28,6 +27,7 @@ from iotdb_cluster.cluster.transport import rollup_messages as rollups
 from iotdb_cluster.cluster.transport.failures import error_response, unwrap_response
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import join, pack, unpack
+from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.data.change_tracking import ChangeTracker, TrackedSource
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
