@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import posixpath
+import random
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple
@@ -10,6 +11,8 @@ from typing import NamedTuple
 from iotdb_cluster.simulation.disk_images import DiskImage
 
 LOST_END_BYTES = 40  # more than the record that closes a manifest, so that the last change is lost too
+# Chunk files are the most numerous, but their loss is the easiest to notice. A lost checkpoint ends a node's run.
+LOSS_WEIGHTS = {"manifest": 12, "directory": 8, "chunk file": 4, "checkpoint": 1}
 
 
 class Damage(StrEnum):
@@ -48,6 +51,26 @@ def possible_losses(current: DiskImage, older: DiskImage, root: str) -> Iterator
             yield FileLoss(path, Damage.OUTDATED)
         if current.get(path):
             yield from (FileLoss(path, damage) for damage in (Damage.EMPTIED, Damage.HALVED, Damage.SHORTENED))
+
+
+def draw_loss(rng: random.Random, current: DiskImage, older: DiskImage, root: str) -> FileLoss | None:
+    """Return a random accident to a file or directory of the data groups in `root`, or None if they have no files."""
+    by_kind: dict[str, list[FileLoss]] = {}
+    for loss in possible_losses(current, older, root):
+        if "/group-" in loss.path:
+            by_kind.setdefault(_kind(loss.path, current), []).append(loss)
+    if not by_kind:
+        return None
+    (kind,) = rng.choices(list(by_kind), [LOSS_WEIGHTS[kind] for kind in by_kind])
+    return rng.choice(by_kind[kind])
+
+
+def _kind(path: str, current: DiskImage) -> str:
+    if "/units" not in path:
+        return "checkpoint"
+    if path not in current:
+        return "directory"
+    return "chunk file" if path.endswith(".chunk") else "manifest"
 
 
 def _ancestors(path: str, root: str) -> Iterator[str]:

@@ -19,6 +19,8 @@ from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.simulation.corruption import flip_random_bit
+from iotdb_cluster.simulation.disk_images import DiskImage, put_back, take_image
+from iotdb_cluster.simulation.file_loss import draw_loss
 from iotdb_cluster.simulation.gray_faults import GrayFaults
 from iotdb_cluster.simulation.parameters import FAILING_DISK_OPERATIONS, LEFT_SICK, STALE, FaultPlan
 from iotdb_cluster.simulation.topology import Topology
@@ -37,6 +39,7 @@ STALL_MS: Final = (500.0, 5_000.0)  # how long syncs stall during an election
 OUTAGE_MS: Final = (1_100.0, 2_000.0)  # how long all links are cut to cause elections
 STALL_CRASH_SHARE: Final = 0.75  # fraction of those stalls that end in a crash
 QUICK_RESTART_MS: Final = (20.0, 200.0)
+DATA_DIRECTORY: Final = "/data/data"
 LEADER_FAULTS: Final = ("transfer", "power cut of a majority")
 
 
@@ -69,7 +72,9 @@ class Nemesis:
         self._restart_times: dict[str, float] = {}  # when a node that is down starts again
         self._scheduled: list[tuple[float, Callable[[], None]]] = []
         self._failed: set[str] = set()  # nodes whose disks have failed at some time
-        self.corrupt_node = ""  # the node whose files have a flipped bit: it may refuse to serve
+        self.corrupt_node = ""  # the node with a flipped bit or a lost checkpoint: it may refuse to serve
+        self._damaged_node = ""  # the only node whose files are flipped or lost, so that the others have intact copies
+        self._older_files: DiskImage = {}  # of its data directory, before its previous loss
         self._left_out: Sequence[str] = ()
         self._majority_until = 0.0  # when the last power cut of a majority is over
         self.keeps_faults = False  # while set, no fault begins or ends, and the plan's time does not run
@@ -177,6 +182,7 @@ class Nemesis:
             "full disk": lambda victim, _: self._fill_disk(victim),
             "slow disk": lambda victim, _: self._slow_disk(victim),
             "flip": lambda victim, _: self._flip(victim),
+            "lost file": lambda victim, _: self._lose_file(self._damaged_node or victim),
             "stale leader": self._isolate_leader,
             "power cut of a majority": self._cut_majority_power,
             "stall in an election": self._stall_in_election,
@@ -294,12 +300,31 @@ class Nemesis:
         self._simulation.run_as(leader, self._running[leader].context.driver.transfer_leader, group, target)
 
     def _flip(self, victim: str) -> None:
-        """Flip a bit in the victim's files. At most one node per run is corrupted, so the others keep intact copies."""
-        if self.corrupt_node in ("", victim):
+        """Flip a bit in the victim's files, unless another node has been damaged."""
+        if self._damaged_node in ("", victim):
             location = flip_random_bit(self._simulation.nodes[victim].disk, self._random)
             if location:
-                self.corrupt_node = victim
+                self.corrupt_node = self._damaged_node = victim
                 self._log(victim, "has a flipped bit in", location)
+
+    def _lose_file(self, victim: str) -> None:
+        """Crash a node, and delete, truncate or put back an older version of a file or directory of a data group."""
+        disk = self._simulation.nodes[victim].disk
+        if not any("/units/" in path for path, _ in disk.files(DATA_DIRECTORY)):
+            return
+        if self._simulation.is_running(victim):
+            self._crash(victim)
+        self._repair_disk(victim)
+        current = take_image(disk, DATA_DIRECTORY)
+        loss = draw_loss(self._random, current, self._older_files, DATA_DIRECTORY)
+        if loss is None:
+            return
+        self._log(victim, "has", loss.path, loss.damage)
+        put_back(disk, loss.applied_to(current, self._older_files), DATA_DIRECTORY)
+        self._older_files = current
+        self._damaged_node = victim
+        if "/units" not in loss.path:  # shards must be repaired, but a checkpoint cannot be
+            self.corrupt_node = victim
 
     def _crash(self, name: str) -> None:
         power = bool(self._random.randrange(3))
