@@ -29,7 +29,7 @@ SIGHUP reloads the configuration.
   --processes N      run N nodes behind one client port and restart those that die; auto: one per core
   -a                 join a running cluster through the seed nodes
   --replace NODE     join as the replacement of the dead member with this node id
-  --accept-loss      start without the corrupt part of the log, or join without the data that only NODE had
+  --accept-loss      start without corrupt log entries and shards, or join without the data that only NODE had
   --idle-if-refused  if the cluster has removed or refused the node, wait for SIGTERM before exiting with code 3
   -r IP META_PORT    remove a member, or with host=NAME a whole machine, as {remove} does
   -NAME VALUE        any other option overrides the property file key of that name

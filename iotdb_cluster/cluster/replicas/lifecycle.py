@@ -25,6 +25,7 @@ from iotdb_cluster.cluster.log import (
     RemoveRecord,
     ReplicaLog,
     StateRecord,
+    advising_on_lost_files,
     lost_files_advice,
     submit_and_wait,
 )
@@ -387,16 +388,9 @@ class Replicas:
         make_durable_directories(files, self._settings.data_paths[0])
         path = live_directory(files, base, compacted_index)
         make_durable_directories(files, path)
-        has_peers = len(record.replicas) > 1
-        try:
+        with advising_on_lost_files(self._node):
             data = DataGroup.open(record.id, files, path, log_start=compacted_index)
-        except CorruptData as error:
-            remedy = "replace this node with `iotdb add --replace`" if has_peers else "restore a backup"
-            raise CorruptData(
-                f"group {record.id}: {error}. Put back the current files if you have them, or else {remedy}: see "
-                "docs/recovery.md, A lost data file"
-            ) from None
-        if self._settings.accept_loss and not has_peers:
+        if self._settings.accepts_log_loss and len(record.replicas) == 1:
             _give_up_corrupt_shards(data)
         return data
 
