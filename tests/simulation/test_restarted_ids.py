@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
 from iotdb_cluster.rpc.handler import ResultSet
 from iotdb_cluster.simulation.client import InsertRow
 from tests.support.simulated_cluster import Trial
@@ -52,3 +53,25 @@ def test_a_paused_query_keeps_its_own_rows_after_the_leader_restarts(
             received += page
     assert values == list(range(ROWS))
     assert other_values == [-time for time in range(ROWS)]
+
+
+def test_session_statement_and_query_ids_differ_after_a_restart(trial: Trial) -> None:
+    def issue_ids() -> set[tuple[str, int]]:
+        trial.crash_and_restart(1, 0)
+        trial.until_serving()
+        service = SqlSession(trial).service
+        query_ids = [service.next_query_id() for _ in range(100)]
+        assert {query_id // QUERY_IDS_PER_NODE for query_id in query_ids} == {1}
+        ids = {(kind, service.next_id(kind)) for kind in ("session", "statement") for _ in range(100)}
+        return ids | {("query", query_id) for query_id in query_ids}
+
+    assert issue_ids().isdisjoint(issue_ids())
+
+
+def test_a_client_that_polls_its_job_does_not_get_the_result_of_a_job_after_the_restart(trial: Trial) -> None:
+    first = trial.send_command(1, "backup", directory="/first")["job"]
+    trial.crash_and_restart(1, 0)
+    trial.until_serving()
+    second = trial.send_command(1, "backup", directory="/second")["job"]
+    assert "the node may have restarted" in trial.send_command(1, "job", job=first)["error"]
+    assert trial.send_command(1, "job", job=second)["arguments"]["directory"] == "/second"

@@ -16,6 +16,7 @@ from iotdb_cluster.runtime.tasks import cancel_and_wait
 logger = logging.getLogger(__name__)
 
 JOBS_KEPT_MAX = 16  # a client may poll for its result after later jobs have started
+JOB_NUMBER_BITS = 48  # exact in any JSON reader
 
 
 @dataclass(slots=True)
@@ -77,7 +78,8 @@ class JobRunner:
                 f"a {self._jobs[-1].name} is already running on this node: "
                 "wait for it with `nodetool job`, or stop it with `nodetool job --cancel`",
             )
-        number = self._jobs[-1].number + 1 if self._jobs else 1
+        # The first number is random, because a client may still poll for a job of this node's previous process.
+        number = 1 + (self._jobs[-1].number if self._jobs else self._node.world.random.getrandbits(JOB_NUMBER_BITS))
         job = Job(number, name, self._node.world.clock.monotonic_ms(), arguments)
         self._jobs.append(job)
         self._task = asyncio.get_running_loop().create_task(self._run(job, work))

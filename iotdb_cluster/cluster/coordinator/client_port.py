@@ -8,6 +8,7 @@ import logging
 from iotdb_cluster.cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.cluster.coordinator.admin.activity import first_query_id
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
 from iotdb_cluster.meta import ReplicaRole
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import ClientHandler
@@ -35,6 +36,8 @@ class ClientPort:
             audit.log_denial,
             settings.client_buffer_bytes,
             node.memory.buffers,
+            # Random, so that an id from before a restart, as in KILL QUERY, does not name something of this process.
+            id_offset=node.world.random.randrange(QUERY_IDS_PER_NODE // 2),
         )
 
     def reconfigure(self) -> None:

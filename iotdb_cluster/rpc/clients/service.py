@@ -355,13 +355,15 @@ class ClientService:
         on_failure: Callable[[Session, str, CallerError], None] = lambda *_: None,
         buffer_bytes: int = RECEIVE_BYTES_MAX,
         memory: BudgetAccount | None = None,
+        id_offset: int = 0,
     ) -> None:
         """Create the service. `on_failure(session, method, error)` is called when a call fails with CallerError.
 
-        Its buffers draw on `memory`.
+        Its buffers draw on `memory`. Session, statement and query ids count up from `id_offset`.
         """
         self.limits = ClientLimits(connections_max, frame_bytes_max)
         self._first_query_id = first_query_id
+        self._id_offset = id_offset
         self.world = world
         self.handler = handler
         self.budget = ReceiveBudget()
@@ -466,12 +468,12 @@ class ClientService:
         return [login.session for connection in self._connections for login in connection.logins.values()]
 
     def next_id(self, kind: str) -> int:
-        """Return the next id of this kind, starting at 1."""
-        self._ids[kind] = self._ids.get(kind, 0) + 1
+        """Return the next id of this kind."""
+        self._ids[kind] = self._ids.get(kind, self._id_offset) + 1
         return self._ids[kind]
 
     def next_query_id(self) -> int:
-        """Return a query id that is unique in the cluster while this node runs."""
+        """Return a query id that is unique in the cluster."""
         return self._first_query_id + self.next_id("query")
 
     async def canonical_zone(self, text: str) -> str:
