@@ -405,12 +405,14 @@ def abort_partial_restore(request: RequestId, attempt: int) -> bytes:
     return _command("abort_partial_restore", request, attempt=attempt)
 
 
-def change_tables(request: RequestId, change: CatalogChange) -> bytes:
+def change_tables(request: RequestId, change: CatalogChange, starts: Sequence[tuple[int, int]] = ()) -> bytes:
     """Build the command that changes the table catalog. Since level 5.
 
+    From level 8 on, `starts` may list (node, start number) pairs. The change is refused if any other has registered.
     Result: {}, or {"refused": [2.0 status code, message]}.
     """
-    return _command("change_tables", request, change=msgspec.to_builtins(change))
+    condition = {"starts": list(starts)} if starts else {}
+    return _command("change_tables", request, change=msgspec.to_builtins(change), **condition)
 
 
 def create_mqtt_rule(request: RequestId, rule: MqttRule, replace: bool, if_not_exists: bool) -> bytes:

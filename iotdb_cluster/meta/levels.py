@@ -34,6 +34,7 @@ class Features(NamedTuple):
     receipts: bool  # a schema slot remembers the UPDATE and DELETE statements whose results may have been lost
     log_positions: bool  # a batch of Raft messages says where its sender's log ends
     zone_fragments: bool  # a table fragment can convert times with the time zone rules of its coordinator
+    fenced_widenings: bool  # ALTER COLUMN is refused if a node has started since it was announced
 
 
 FEATURE_LEVELS: Final = {
@@ -45,6 +46,7 @@ FEATURE_LEVELS: Final = {
     "receipts": 8,
     "log_positions": 8,
     "zone_fragments": 8,
+    "fenced_widenings": 8,
 }
 
 

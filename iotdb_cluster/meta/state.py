@@ -457,6 +457,8 @@ class MetaState:
         return mark_ttl_active(ttl_ms) if ttl_ms is not None and self.has_legacy_time_units else ttl_ms
 
     def _change_tables(self, index: int, fields: CommandFields) -> Any:
+        if fields.has("starts"):
+            table_storage.check_starts(self.nodes, fields)
         parts = self.tables, self._databases
         return table_storage.change_tables(
             *parts, index, fields, self.restoring, self._stored_ttl, keeps_backslashes=self.features.line_sources

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 import msgspec
@@ -10,6 +10,7 @@ import msgspec
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.fields import CommandFields
+from iotdb_cluster.meta.records import NodeRecord
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.tables.changes import AnyChange, CreateDatabase, CreateLineDatabase, DropDatabase, DropTable
 
@@ -48,6 +49,15 @@ def change_tables(
         if not removed or removed[0].ttl_ms != stored.ttl_ms:
             databases.set_ttl(stored.storage_path, stored_ttl(stored.ttl_ms), index, hidden=True)
     return {}
+
+
+def check_starts(nodes: Iterable[NodeRecord], fields: CommandFields) -> None:
+    """Raise CallerError if a node has joined or restarted since a change was announced, and so does not expect it."""
+    announced = fields.struct("starts", list[tuple[int, int]])
+    for node in nodes:
+        if node.registered and (node.id, node.start) not in announced:
+            text = f"the table was not changed, because node {node.id} started during the statement: run it again"
+            raise CallerError(Status.STORAGE_GROUP_NOT_READY, text)
 
 
 def restore_storage(catalog: TableCatalog, databases: DatabaseRegistry, index: int, path: str) -> None:

@@ -11,12 +11,15 @@ import pytest
 
 from iotdb_cluster.cluster.coordinator.tables import statements
 from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.cluster.coordinator.tables.widenings import AnnouncedWidenings
 from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.replicas import MetaAccess
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.query.shard_reads import aggregation
+from iotdb_cluster.simulation.nodes import node_name
 from iotdb_cluster.tables.changes import SetColumnType
 from tests.server.mqtt.test_rules import Site
 from tests.support.line_protocol import send
@@ -24,6 +27,7 @@ from tests.support.simulated_backups import SETTINGS, files_below, run_job, targ
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 from tests.tables.rollups.support import refreshed, refuses
+from tests.tables.test_resends import paused_after
 
 WEEK_MS = SETTINGS["partition_interval_ms"]
 INT32, INT64, FLOAT, DOUBLE = ClientType.INT32, ClientType.INT64, ClientType.FLOAT, ClientType.DOUBLE
@@ -309,6 +313,41 @@ def test_change_is_refused_while_a_node_is_down() -> None:
         refuses(sql, "ALTER TABLE m ALTER COLUMN n TYPE DOUBLE", "node 3 did not respond")
         sql("INSERT INTO m (time, n) VALUES (1, 7)")
         assert sql("SELECT n / 2 FROM m") == [(3,)]
+
+
+def test_change_is_refused_if_a_node_restarts_after_its_announcement() -> None:
+    alter = "ALTER TABLE m ALTER COLUMN n TYPE DOUBLE"
+    with Trial(1) as trial:
+        sql = SqlSession(trial)
+        sql("CREATE DATABASE plant")
+        sql("CREATE TABLE m (n INT32)")
+
+        async def attempt() -> None:
+            with pytest.raises(CallerError, match="node 3 started during the statement: run it again"):
+                await sql.rows(alter)
+
+        with paused_after(AnnouncedWidenings, "announce") as is_announced:
+            altering = trial.simulation.spawn_on(node_name(1), attempt())
+            trial.until(is_announced)
+            trial.crash_and_restart(3, 0)
+            trial.until_serving()
+            SqlSession(trial, 3)("INSERT INTO m (time, n) VALUES (1, 7)")
+        trial.until(altering.done)
+        altering.result()
+        assert sql("SELECT n / 2 FROM m") == [(3,)]
+        sql(alter)
+        assert sql("SELECT n / 2 FROM m") == [(3.5,)]
+
+
+def test_node_writes_with_a_barrier_until_it_has_applied_its_registration(trial: Trial) -> None:
+    node = trial.nodes[1].context
+    with patch.object(node.calls, "serve"), patch.object(node.meta, "barrier") as barrier:
+        widenings = AnnouncedWidenings(node)
+        with patch.object(node.requests, "start", node.requests.start + 1):
+            trial.run(widenings.catch_up())
+        assert barrier.await_count == 1
+        trial.run(widenings.catch_up())
+        assert barrier.await_count == 1
 
 
 def test_lines_of_both_types_reach_the_widened_column(trial: Trial, sql: SqlSession) -> None:

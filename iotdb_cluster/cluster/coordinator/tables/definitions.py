@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 
 from msgspec import structs
@@ -17,13 +18,18 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import TableStatus, table_error
 
 
-async def change_catalog(node: NodeContext, change: changes.AnyChange, deadline: Deadline) -> None:
-    """Propose a change of the table catalog. The caller checks privileges. Raises CallerError if it is refused."""
+async def change_catalog(
+    node: NodeContext, change: changes.AnyChange, deadline: Deadline, starts: Sequence[tuple[int, int]] = ()
+) -> None:
+    """Propose a change of the table catalog. The caller checks privileges. Raises CallerError if it is refused.
+
+    For `starts`, see `commands.change_tables`.
+    """
     await freeze_before_drop(node, _dropped_tables(node, change), deadline)
     binds_source = _binds_source(node, change)
     if binds_source and isinstance(change, changes.DefineRollup):
         change = structs.replace(change, rollup=without_erased_windows(node, change.rollup))
-    value = await node.meta.propose(partial(commands.change_tables, change=change), deadline)
+    value = await node.meta.propose(partial(commands.change_tables, change=change, starts=starts), deadline)
     if "refused" in value:
         code, message = value["refused"]
         raise table_error(TableStatus(code), message)

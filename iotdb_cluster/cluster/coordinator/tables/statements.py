@@ -242,10 +242,11 @@ class TableStatements:
             widened = with_column_type(before, change.column, change.new_type)
             change = structs.replace(change, view_fields=await view_field_types(node, self.queries, widened))
         deadline = self._deadline()
+        starts = []
         if isinstance(change, changes.SetColumnType) and before is not None:
-            await self.writer.widenings.announce(change, deadline)
+            starts = await self.writer.widenings.announce(change, deadline)
         notice = PendingTtlNotice(node)
-        await change_catalog(node, change, deadline)
+        await change_catalog(node, change, deadline, starts)
         await node.meta.settle(deadline)  # writes use their node's catalog without a barrier
         if isinstance(change, changes.DropColumn) and before and not before.view:
             await self.dropped_columns.purge(before, deadline)

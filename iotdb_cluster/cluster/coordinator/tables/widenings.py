@@ -2,6 +2,9 @@
 
 The new series hides the old one, so such an overwrite would be lost. ALTER COLUMN is therefore announced to all nodes
 before it is proposed. Until a node has applied it, that node starts each write to a table with a barrier.
+
+A restart forgets the announcement. So the meta group refuses the change if a node has registered a start since then,
+and a node also uses barriers until it has applied its own registration, and with it every earlier change.
 """
 
 from __future__ import annotations
@@ -22,12 +25,17 @@ class AnnouncedWidenings:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._expiry_ms: dict[Widening, float] = {}
+        self._is_registered = False
         node.calls.serve(ANNOUNCE_WIDENING, self._expect)
 
-    async def announce(self, change: SetColumnType, deadline: Deadline) -> None:
-        """Announce a change that will be proposed before the deadline. Raises CallerError unless all nodes respond."""
+    async def announce(self, change: SetColumnType, deadline: Deadline) -> list[tuple[int, int]]:
+        """Announce a change that will be proposed before the deadline. Raises CallerError unless all nodes respond.
+
+        Returns the (node, start number) pairs that the proposal must name.
+        """
         node = self._node
-        nodes = {member.id for member in node.meta.state.nodes if member.registered}
+        starts = [(member.id, member.start) for member in node.meta.state.nodes if member.registered]
+        nodes = {node_id for node_id, _ in starts}
         request = Widening(change.database, change.table, change.column, change.new_type)
         responses = await node.calls.collect_responses(sorted(nodes), ANNOUNCE_WIDENING, request, deadline)
         if silent := nodes - responses.keys():
@@ -36,6 +44,7 @@ class AnnouncedWidenings:
                 f"the type was not changed, because node {min(silent)} did not respond: try again when all nodes are "
                 "running, or remove that node",
             )
+        return starts if node.meta.state.features.fenced_widenings else []
 
     async def _expect(self, widening: Widening, deadline: Deadline) -> None:
         await self.catch_up()  # forgets the announcements that have ended
@@ -47,9 +56,14 @@ class AnnouncedWidenings:
 
     async def catch_up(self) -> None:
         """Wait until this node's catalog has each widening that other nodes may know. Raises CallerError."""
+        node = self._node
+        if not self._is_registered:
+            record = node.meta.state.node(node.id)
+            self._is_registered = record is not None and record.start == node.requests.start
+            if not self._is_registered:
+                await node.meta.barrier(node.deadline(node.settings.write_timeout_ms))
         if not self._expiry_ms:
             return
-        node = self._node
         self._expiry_ms = {item: expiry for item, expiry in self._expiry_ms.items() if not self._is_applied(item)}
         if self._expiry_ms:
             began_ms = node.world.clock.monotonic_ms()
