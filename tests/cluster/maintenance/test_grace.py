@@ -1,5 +1,6 @@
 """A shorter TTL or a step of the clock hides rows at once, and erases them only after the grace period."""
 
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -103,7 +104,8 @@ def test_correction_that_is_still_too_short_is_reported_with_the_remaining_time(
         plant.sql("ALTER TABLE m SET PROPERTIES TTL=30")
         plant.wait(50_000)
         response = plant.sql.message("ALTER TABLE m SET PROPERTIES TTL=2592000")  # 30 days in seconds
-        assert "(43 min) are hidden now, and will be erased in 60 s." in response
+        # The recorded running time is 40 s, give or take a few milliseconds, and the rest is rounded down.
+        assert re.search(r"\(43 min\) are hidden now, and will be erased in (59|60) s\.", response)
         assert plant.sql.message("ALTER TABLE m ADD COLUMN note STRING") == ""
 
 
@@ -398,20 +400,21 @@ def test_new_view_leaves_out_a_partly_erased_window_of_a_restored_source(plant: 
     assert refreshed(plant.sql, "v") == plant.days(6)
 
 
-@pytest.mark.parametrize(("duration_ms", "state"), [(10_000, "CURRENT"), (70_000, "INCOMPLETE")])
-def test_view_reports_windows_that_froze_while_its_own_ttl_was_mistyped(
-    plant: Plant, duration_ms: int, state: str
-) -> None:
+@pytest.mark.parametrize("duration_ms", [10_000, 70_000])  # the source's rows expire in between
+def test_view_keeps_the_windows_that_freeze_while_its_own_ttl_is_mistyped(plant: Plant, duration_ms: int) -> None:
     plant.sql("CREATE TABLE brief (kw DOUBLE) WITH (TTL=40s)")
     plant.sql(DAILY.replace("1d", "1s").replace("FROM m", "FROM brief"))
+    time = plant.now() // 1_000 * 1_000 - 5_000
+    plant.sql(f"INSERT INTO brief VALUES ({time - 2_000}, 1), ({time - 1_000}, 1)")
     plant.sql("REFRESH MATERIALIZED VIEW v")
     plant.sql("ALTER MATERIALIZED VIEW v SET PROPERTIES TTL=365")
-    time = plant.now() // 1_000 * 1_000 - 5_000
-    plant.sql(f"INSERT INTO brief VALUES ({time}, 1)")
+    plant.sql(f"INSERT INTO brief VALUES ({time - 999}, 1), ({time}, 1)")
+    plant.sql(f"DELETE FROM brief WHERE time = {time - 2_000}")
     plant.wait(duration_ms)
+    assert plant.count("v") == 0
     plant.sql("ALTER MATERIALIZED VIEW v SET PROPERTIES TTL=365d")
-    assert refreshed(plant.sql, "v") == [(time, 1)] * (state == "CURRENT")
-    assert status(plant.sql)["state"] == state
+    assert refreshed(plant.sql, "v") == [(time - 1_000, 2), (time, 1)]
+    assert status(plant.sql)["state"] == "CURRENT"
 
 
 def test_gap_whose_rows_are_only_hidden_asks_for_a_correction_of_the_clock(plant: Plant) -> None:

@@ -52,6 +52,7 @@ class WriteOptions(NamedTuple):
     cached_types: bool = False  # the rows' types are from the series cache, so they fail if it no longer has them
     shared: bool = False  # the rows are from several calls, so they fail with `RetrySeparately` instead of waiting
     change: RowChange | None = None  # the rows are this step of a correction
+    ignores_ttl: bool = False  # rows that a TTL hides are stored too
 
     @property
     def is_lenient(self) -> bool:

@@ -86,11 +86,13 @@ class WriteService:
         return await self._write_blocks(session, batch, options, deadline)
 
     async def write_table_rows(
-        self, blocks: Sequence[Block], deadline: Deadline, *, compared: bool
+        self, blocks: Sequence[Block], deadline: Deadline, *, compared: bool, ignores_ttl: bool = False
     ) -> list[WriteFailure]:
         """Write rows into the hidden databases of tables. The caller has checked privileges and timestamps."""
         self._privileges.require_writable()
         options = _COMPARED_ROWS if compared else _TABLE_ROWS
+        if ignores_ttl:
+            options = options._replace(ignores_ttl=True)
         return await self._writer.insert(batch_of(blocks), self._node.world.clock.wall_ms(), deadline, options)
 
     async def write_query_result(self, request: Write, deadline: Deadline) -> None:

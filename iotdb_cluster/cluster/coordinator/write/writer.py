@@ -239,7 +239,7 @@ class BlockWriter:
             for block, rows, resolved in routes:
                 database = self._catalog.current(resolved.database) or resolved.database
                 routed = BlockPiece(block, piece.origin, piece.rows_in_call(rows))
-                expired = expired_rows(self._node, now_ms, database, block, low)
+                expired = [] if options.ignores_ttl else expired_rows(self._node, now_ms, database, block, low)
                 if (kept := without_rows(routed, expired, failures) if expired else routed) is not None:
                     by_database.setdefault(database.id, []).append((database, kept, resolved.epoch, low, high))
         parts: list[WritePart] = []

@@ -35,6 +35,9 @@ class RollupBinding:
 
     The columns of `source` have the names that the query uses. `storage_id` and `databases` are the ids of the
     databases that store the view and its source. `version` changes if the same points can give other rows.
+
+    While a shorter TTL of the view can still be undone, it `has_pending_ttl`, and `view` has the earlier one. The
+    hidden windows are thus kept up to date, because their source rows may expire before the mistake is corrected.
     """
 
     view: Table = field(compare=False)
@@ -48,6 +51,7 @@ class RollupBinding:
     source_ttls: SourceTtls
     ttl_ms: int | None  # the shorter of the TTL properties of the source and the view
     version: str
+    has_pending_ttl: bool
 
 
 def current_view(state: MetaState, database: str, table_id: int) -> tuple[Table, Rollup]:
@@ -81,6 +85,8 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
         inputs += ids, None if readable is None else sorted(readable)
         # A refresh skips the devices that a TTL hides, so their rows must be computed if they reappear.
         inputs += filter(None, [state.grace.revealed.get(item.id) for item in source_databases(state, source)])
+    if has_pending_ttl := storage.id in state.grace.holds:
+        view = structs.replace(view, ttl_ms=state.grace.held_policy(storage.id, state.ttl_policy(storage)).ttl_ms)
     return RollupBinding(
         view,
         rollup,
@@ -93,6 +99,7 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
         SourceTtls.of(state, source),
         min((table.ttl_ms for table in (source, view) if table.ttl_ms is not None), default=None),
         hashlib.sha256(msgspec.json.encode(inputs)).hexdigest()[:16],
+        has_pending_ttl,
     )
 
 

@@ -14,7 +14,6 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
 from iotdb_cluster.data.change_tracking import ChangeTracker
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import RecordMissed
 
 if TYPE_CHECKING:
@@ -90,7 +89,7 @@ class MissedWindows:
         view, _ = current_view(node.meta.state, self._binding.view.database, self._binding.view.id)
         pending = unite([tracker.pending for tracker in trackers])
         changed = unite([pending, *(tracker.claimed for tracker in trackers)])
-        lost = [intersect([changed, self._freezing_while_hidden(view, now_ms)])]
+        lost: list[Intervals] = []
         if interruption.late_since_ms is not None:
             starts = (self._hidden(time_ms).latest for time_ms in (interruption.late_since_ms, now_ms))
             lost.append(intersect([changed, _between(*map(self._windows.first_start_from, starts))]))
@@ -100,15 +99,6 @@ class MissedWindows:
         lost.append(await self._new_windows(pending, self._windows.first_start_from(cutoff)))
         if ranges := unite(lost):
             await self.update(await node.world.workers.run(self._windows.covering, ranges, pool=Pool.LONG), ())
-
-    def _freezing_while_hidden(self, view: Table, now_ms: int) -> Intervals:
-        """Return the windows that a pending TTL of the view keeps from being refreshed, and that freeze meanwhile."""
-        node = self._node
-        if not (holds := node.meta.state.grace.holds.get(self._binding.storage_id)):
-            return ()
-        first = self._hidden(holds[0].since_ms or now_ms).latest
-        end = min(self._hidden(now_ms + node.settings.ttl_grace_ms).latest, node.valid_from(now_ms, view.ttl_ms))
-        return _between(*map(self._windows.first_start_from, (first, end)))
 
     async def _new_windows(self, pending: Intervals, end: int) -> Intervals:
         """Return the changes before `end` that are in the view's newest window or later, and so cannot be late rows."""

@@ -248,7 +248,9 @@ class ViewRefresher:
         services = self._services
         stored_from = INT64_MIN
         for tablet in differences.tablets:
-            failures = await services.writes.write_table_rows([tablet], self._deadline(), compared=False)
+            failures = await services.writes.write_table_rows(
+                [tablet], self._deadline(), compared=False, ignores_ttl=self.binding.has_pending_ttl
+            )
             # A row can pass the view's own TTL between its computation and this write.
             if error := most_severe(item.error for item in failures if item.error.code is not Status.OUT_OF_TTL):
                 raise error
