@@ -15,6 +15,7 @@ from iotdb_cluster.common.value_types import ClientType
 
 INFORMATION_SCHEMA = "information_schema"
 TIME_COLUMN = "time"
+UNNAMED_PREFIX = "\0"  # of the columns that a materialized view's query must not see, not even with COLUMNS
 DEFAULT_POLICY = "autogen"  # the retention policy that InfluxDB gives a new database
 WIDER_TYPES = {
     ClientType.INT32: (ClientType.INT64, ClientType.DOUBLE),

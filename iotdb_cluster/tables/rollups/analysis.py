@@ -13,7 +13,7 @@ from iotdb_cluster.common.zone_rules import rules_digest
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.rollups.counters import CounterQueries
+from iotdb_cluster.tables.rollups.counters import ViewCounters, view_counters, with_previous_readings
 from iotdb_cluster.tables.rollups.windows import RollupWindows
 from iotdb_cluster.tables.select.bind.scopes import GroupedSelect, Workspace
 from iotdb_cluster.tables.select.execute.options import TableQueryOptions
@@ -43,7 +43,7 @@ class RollupPlan:
     columns: tuple[TableColumn, ...]
     windows: RollupWindows
     tag_columns: Mapping[int, int]
-    counters: CounterQueries | None
+    counters: ViewCounters | None
     zone_rules: str
 
 
@@ -80,10 +80,9 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
     tag_columns = {position: selected[tag] for position, tag in enumerate(scan.table.tags) if tag in selected}
     counters = None
     if "counter_diff" in translation.operations:
-        counters = CounterQueries(query, parse(workspace.statement), scan.table, list(scan.columns.values()))
-        source = counters.source
-        # A query that cannot be rewritten, for example at a size limit, must be refused now.
-        translate(options.workspace(options.dialect.split(counters.rows_from(0))), lambda *_: source)
+        counters = view_counters(parse(workspace.statement), scan.table)
+        # A query that cannot be extended, for example at a size limit, must be refused now.
+        translate(options.workspace(workspace.statement), lookup, extension=with_previous_readings)
     zone_rules = rules_digest(translation.regions) if translation.regions else ""
     return RollupPlan(
         scan.table, source_columns, columns, RollupWindows(select.bins[window]), tag_columns, counters, zone_rules

@@ -1,154 +1,184 @@
-"""Rewrites a view's query with `counter_diff`, so that a time range also sees each device's reading before it."""
+"""Extends the plan of a view's query with `counter_diff`, so that a time range also sees the readings before it."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator, Mapping, Sequence
-from itertools import accumulate
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 
 from msgspec import structs
 from sqlglot import exp
 
-from iotdb_cluster.common.postgres.quoting import quote_name
-from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.layout import EARLIEST_READING, HAS_FIRST_READING
-from iotdb_cluster.tables.select.parse.literals import query_tokens
+from iotdb_cluster.tables.select.bind.queries import BoundQuery
+from iotdb_cluster.tables.select.bind.scopes import Workspace
+from iotdb_cluster.tables.select.expressions.calls import SqlAggregate, SqlCall
+from iotdb_cluster.tables.select.expressions.group_windows import GroupWindow
+from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql, joined
+from iotdb_cluster.tables.select.expressions.types import BOOLEAN, INT64
+from iotdb_cluster.tables.select.expressions.values import NULL, SqlValue, column_value, computed_value, constant, widen
+from iotdb_cluster.tables.select.functions.registry import FUNCTIONS
+from iotdb_cluster.tables.select.plan.conditions import Condition
+from iotdb_cluster.tables.select.plan.nodes import (
+    Aggregate,
+    Filter,
+    PlanNode,
+    Select,
+    SetOperation,
+    TableRead,
+    Window,
+    WindowColumn,
+)
+from iotdb_cluster.tables.select.plan.scans import ScanPlan
 
 FUNCTION = "counter_diff"
 # They follow the view's own columns. Those have names in lower case, so these cannot conflict.
 HIDDEN_COLUMNS = (
-    TableColumn("Earliest reading", ClientType.INT64, Category.FIELD, -1, source=EARLIEST_READING),
-    TableColumn("Has first reading", ClientType.BOOLEAN, Category.FIELD, -2, source=HAS_FIRST_READING),
+    TableColumn("Earliest reading", INT64, Category.FIELD, -1, source=EARLIEST_READING),
+    TableColumn("Has first reading", BOOLEAN, Category.FIELD, -2, source=HAS_FIRST_READING),
 )
 
 
-def _name(column: TableColumn) -> str:
-    return f"column_{column.id}"
+@dataclass(frozen=True, slots=True)
+class ViewCounters:
+    """The `fields` of which a view takes `counter_diff`. The columns of `source` are named by their ids."""
 
-
-def _step_name(counter: TableColumn) -> str:
-    return f'"{FUNCTION} {counter.id}"'
-
-
-def _word(token: re.Match[str]) -> str:
-    """Return a token in lower case, and without its quotes if it is a name."""
-    text = token[0].lower()
-    return text[1:-1].replace('""', '"') if text.startswith('"') else text
-
-
-class CounterQueries:
-    """The queries that refresh a view with `counter_diff`. They read `source`, whose columns are named by their ids.
-
-    `used` are the columns that the view's query reads. Raises CallerError if that query cannot be maintained.
-    """
-
-    def __init__(self, query: str, tree: exp.Expr, table: Table, used: Sequence[TableColumn]) -> None:
-        _check_query(tree, table)
-        self.source = structs.replace(
-            table, columns=tuple(structs.replace(column, name=_name(column)) for column in table.columns)
-        )
-        self.has_having = bool(tree.args.get("having"))
-        self._used = used
-        self._time = _name(table.time)
-        self._tags = list(map(_name, table.tags))
-        tokens = list(query_tokens(query))
-        pieces = [token[0] for token in tokens]
-        words = {index: _word(token) for index, token in enumerate(tokens) if token.lastgroup not in ("space", "hint")}
-        first, last = _from_clause(pieces, list(words))
-        counters = set()
-        for start, stop, field in _calls(words):
-            counters.add(counter := table.by_name[field])
-            pieces[start:stop] = [f" {_step_name(counter)} ", *[""] * (stop - start - 1)]
-        self._counters = sorted(counters, key=_name)
-        self._select_list = "".join(pieces[:first])
-        # Without an alias, the table's name becomes that of the subquery which replaces it.
-        self._later_clauses = "".join(pieces[last + bool(tree.args["from_"].this.alias) :])
-
-    def rows_from(self, low: int) -> str:
-        """Return the query for the view's rows from `low` on, with `HIDDEN_COLUMNS`."""
-        time = self._time
-        window = f"PARTITION BY {', '.join(self._tags)} ORDER BY {time}" if self._tags else f"ORDER BY {time}"
-        computed: list[str] = []
-        outputs = [f"{_name(column)} AS {quote_name(column.name)}" for column in self._used]
-        earliest = [f"CAST({time} AS INT64)"]
-        are_first = []
-        for counter in self._counters:
-            name = _name(counter)
-            previous = f"lag(CASE WHEN {name} IS NOT NULL THEN CAST({time} AS INT64) END) IGNORE NULLS OVER ({window})"
-            computed += f"{FUNCTION}({name}, {time}) AS {_step_name(counter)}", f"{previous} AS before_{name}"
-            outputs.append(_step_name(counter))
-            earliest.append(f"coalesce(CASE WHEN {name} IS NOT NULL THEN before_{name} END, {earliest[0]})")
-            are_first.append(f"{name} IS NOT NULL AND before_{name} IS NULL")
-        outputs += f'least({", ".join(earliest)}) AS "{FUNCTION} from"', f'{" OR ".join(are_first)} AS "{FUNCTION} new"'
-        steps = f"SELECT *, {', '.join(computed)} FROM ({' UNION ALL '.join(self._readings(low))})"
-        rows = f"SELECT {', '.join(outputs)} FROM ({steps}) WHERE {time} >= {low}"
-        hidden = f'min("{FUNCTION} from"), bool_or("{FUNCTION} new")'
-        return f"{self._select_list}, {hidden} FROM ({rows}) {self._later_clauses}"
-
-    def _readings(self, low: int) -> Iterator[str]:
-        """Yield a query for the rows from `low` on, and one for each counter's last readings before that."""
-        time = self._time
-        labels = [*self._tags, *(_name(column) for column in self._used if column.category is Category.ATTRIBUTE)]
-        fields = [_name(column) for column in self._used if column.category is Category.FIELD]
-        yield f"SELECT {', '.join([time, *labels, *fields])} FROM source WHERE {time} >= {low}"
-        for counter in map(_name, self._counters):
-            values = [f"last({field})" if field == counter else "NULL" for field in fields]
-            columns = ", ".join([f"last_by({time}, {counter})", *labels, *values])
-            yield f"SELECT {columns} FROM source WHERE {time} < {low}{_group_by(labels)}"
+    source: Table
+    fields: Sequence[str]
+    has_having: bool
 
     def first_reading_times(self) -> str:
         """Return a query for the distinct times at which a counter of some device has its first reading."""
+        tags = ", ".join(tag.name for tag in self.source.tags)
+        grouping = f" GROUP BY {tags}" if tags else ""
         firsts = (
-            f"SELECT first_by({self._time}, {_name(counter)}) AS t FROM source{_group_by(self._tags)}"
-            for counter in self._counters
+            f"SELECT first_by({self.source.time.name}, {name}) AS t FROM source{grouping}" for name in self.fields
         )
         return f"SELECT DISTINCT t FROM ({' UNION ALL '.join(firsts)}) WHERE t IS NOT NULL"
 
 
-def _group_by(keys: Sequence[str]) -> str:
-    return f" GROUP BY {', '.join(keys)}" if keys else ""
-
-
-def _check_query(tree: exp.Expr, table: Table) -> None:
-    """Refuse a query whose previous readings could only be found by reading the whole history."""
-
-    def category(node: exp.Expr) -> Category | None:
-        column = table.by_name.get(node.name.lower()) if isinstance(node, exp.Column) else None
-        return None if column is None else column.category
-
-    for call in tree.find_all(exp.Anonymous):
-        if call.name.lower() == FUNCTION and list(map(category, call.expressions)) != [Category.FIELD]:
+def view_counters(tree: exp.Expr, table: Table) -> ViewCounters:
+    """Return the counters of a view's query. Raises CallerError if only the whole history has their last readings."""
+    columns = {column.name: structs.replace(column, name=f"column_{column.id}") for column in table.columns}
+    fields = set()
+    for call in (call for call in tree.find_all(exp.Anonymous) if call.name.lower() == FUNCTION):
+        argument, *others = call.expressions
+        column = columns.get(argument.name.lower()) if isinstance(argument, exp.Column) else None
+        if others or column is None or column.category is not Category.FIELD:
             raise semantic_error(
                 "in a materialized view, the only argument of counter_diff must be a field: compute with its result "
                 "instead, as in sum(counter_diff(wh)) / 1000"
             )
-    where = tree.args.get("where")
-    if where and not {Category.TAG, Category.ATTRIBUTE}.issuperset(map(category, where.find_all(exp.Column))):
+        fields.add(column.name)
+    source = structs.replace(table, columns=tuple(columns.values()))
+    return ViewCounters(source, sorted(fields), bool(tree.args.get("having")))
+
+
+def with_previous_readings(workspace: Workspace, query: BoundQuery) -> BoundQuery:
+    """Let the counters of a view's query see each device's last readings before the time range of an execution.
+
+    Its results gain `HIDDEN_COLUMNS`. Raises CallerError if WHERE could exclude those readings.
+    """
+    plan = query.plan
+    (scan,) = plan.scans()
+    nodes = plan.bottom_up()
+    select = plan.root
+    groups = next(node for node in nodes if isinstance(node, Aggregate))
+    if not isinstance(select, Select):
+        raise InvariantViolation("the query of a materialized view is not a SELECT")
+    if isinstance(where := nodes[1], Filter) and not all(map(scan.is_label, joined(where.conditions).columns)):
         raise semantic_error(
             "the WHERE of a materialized view with counter_diff can only test tags and attributes: to leave out "
             "steps, use FILTER (WHERE ...) on the aggregate"
         )
+    windows = [node for node in nodes if isinstance(node, Window)]
+    steps = {name: column for window in windows for name, column in window.columns.items()}
+    read = joined(sql for window in windows for sql in window.expressions()).columns
+    counters = [name for name in read if scan.category_of(name) is Category.FIELD]
+    used = plan.used_columns()
+    columns = {name: column for name, column in scan.columns.items() if name in used}
+    is_in_range = workspace.new_column(BOOLEAN)
+    previous_times = {counter: workspace.names.new() for counter in counters}
+    steps |= {name: _previous_time(workspace, scan, counter) for counter, name in previous_times.items()}
+    readings = _readings(workspace, scan.table, columns, counters, is_in_range.name)
+    # The steps come first, so that the query's other expressions are evaluated only for the rows in the range.
+    rows = Filter(Window(readings, steps, FUNCTION), [Condition(is_in_range.sql)])
+
+    def replacement(node: PlanNode) -> PlanNode:
+        return rows if isinstance(node, TableRead) else node.input if isinstance(node, Window) else node
+
+    plan.replace_nodes(replacement)
+    for call in _hidden_aggregates(workspace, scan, previous_times):
+        groups.calls = [*groups.calls, call]
+        groups.columns[call.column.name] = call.sql
+        result = column_value(workspace.names.new_result(), call.column.type)
+        select.outputs[result.name] = call.column
+        plan.results = [*plan.results, result]
+    return query._replace(labels=[*query.labels, *(column.name for column in HIDDEN_COLUMNS)])
 
 
-def _calls(words: Mapping[int, str]) -> Iterator[tuple[int, int, str]]:
-    """Yield the range of tokens and the field of each call of `counter_diff`, given the tokens by their positions."""
-    positions = list(words)
-    texts = list(words.values())
-    for index in range(len(texts)):
-        if texts[index : index + 2] == [FUNCTION, "("]:
-            end = texts.index(")", index + 3)
-            yield positions[index], positions[end] + 1, texts[end - 1]
+def _previous_time(workspace: Workspace, scan: ScanPlan, counter: str) -> WindowColumn:
+    """Return the time of the reading before the current row."""
+    time = ColumnRef(scan.time)
+    tags = [column_value(name, scan.columns[name].type) for name in workspace.device_of(time)]
+    call = Sql("lag(CASE WHEN {} IS NOT NULL THEN {} END IGNORE NULLS)", ColumnRef(counter), time)
+    return WindowColumn(GroupWindow(call, Sql(" ORDER BY {}", time)).sql([tag.sql for tag in tags]), tags)
 
 
-def _from_clause(pieces: Sequence[str], positions: Sequence[int]) -> tuple[int, int]:
-    """Return the positions of FROM and of the table's own name. `positions` are those of all tokens but spaces."""
-    texts = [pieces[position].upper() for position in positions]
-    depths = accumulate((text in ("(", "[")) - (text in (")", "]")) for text in texts)
-    start = next(
-        index
-        for index, depth in enumerate(depths)
-        if not depth and texts[index] == "FROM" and texts[index - 1] not in ("DISTINCT", ".")
-    )
-    return positions[start], positions[start + (3 if texts[start + 2] == "." else 1)]
+def _hidden_aggregates(workspace: Workspace, scan: ScanPlan, previous_times: Mapping[str, str]) -> list[SqlAggregate]:
+    """Return the aggregates of `HIDDEN_COLUMNS`, given the column with the previous time of each counter."""
+    pairs = [(ColumnRef(counter), ColumnRef(time)) for counter, time in previous_times.items()]
+    used_times = joined(Sql("CASE WHEN {} IS NOT NULL THEN {} END", *pair) for pair in pairs)
+    earliest = computed_value(Sql("least({}, {})", ColumnRef(scan.time), used_times), INT64)
+    is_first = computed_value(joined((Sql("{} IS NOT NULL AND {} IS NULL", *pair) for pair in pairs), " OR "), BOOLEAN)
+    return [_aggregate(workspace, "min", earliest), _aggregate(workspace, "bool_or", is_first)]
+
+
+def _readings(
+    workspace: Workspace, table: Table, columns: Mapping[str, TableColumn], counters: Sequence[str], is_in_range: str
+) -> PlanNode:
+    """Return the rows in the range and each counter's last readings before it, with the names of `columns`."""
+    scan, values = _new_scan(workspace, table, columns)
+    rows: PlanNode = TableRead(scan)
+    values[is_in_range] = constant(True, BOOLEAN)
+    for counter in counters:
+        earlier, earlier_values = _last_readings(workspace, table, columns, counter)
+        earlier_values[is_in_range] = constant(False, BOOLEAN)
+        names = {name: name if counter == counters[-1] else workspace.names.new() for name in values}
+        sides = {names[name]: (value, earlier_values[name]) for name, value in values.items()}
+        rows = SetOperation(rows, earlier, "UNION ALL", sides)
+        values = {name: column_value(names[name], value.type) for name, value in values.items()}
+    return rows
+
+
+def _last_readings(
+    workspace: Workspace, table: Table, columns: Mapping[str, TableColumn], counter: str
+) -> tuple[PlanNode, dict[str, SqlValue]]:
+    """Return each device's last reading of a counter before the range, and its value for each of `columns`."""
+    scan, stored = _new_scan(workspace, table, columns)
+    scan.precedes_range = True
+    time = column_value(scan.time, table.time.type)
+    last_time = _aggregate(workspace, "last_by", time, stored[counter], time)
+    last_value = _aggregate(workspace, "last", stored[counter], time)
+    labels = {value.name: value for value in stored.values() if scan.is_label(value.name)}
+    known = {**labels, time.name: last_time.column, stored[counter].name: last_value.column}
+    values = {name: known.get(value.name) or widen(NULL, value.type) for name, value in stored.items()}
+    return Aggregate(TableRead(scan), labels, [labels.keys()], [last_time, last_value]), values
+
+
+def _new_scan(
+    workspace: Workspace, table: Table, columns: Mapping[str, TableColumn]
+) -> tuple[ScanPlan, dict[str, SqlValue]]:
+    """Return another scan of a table, and its own column for each of `columns`."""
+    values = {name: workspace.new_column(column.type) for name, column in columns.items()}
+    return workspace.add_scan(table, {values[name].name: column for name, column in columns.items()}), values
+
+
+def _aggregate(workspace: Workspace, name: str, *values: SqlValue) -> SqlAggregate:
+    function = FUNCTIONS[name]
+    call = SqlCall(values, workspace.calendar)
+    value = function.translate(call)
+    pick = function.pick(call) if function.pick else None
+    return SqlAggregate(call, value.sql, workspace.new_column(value.type), pick, function)

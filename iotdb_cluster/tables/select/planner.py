@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import TypeAlias
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.select.bind.queries import TableName, bind_query
+from iotdb_cluster.tables.select.bind.queries import BoundQuery, TableName, bind_query
 from iotdb_cluster.tables.select.bind.scopes import Workspace
 from iotdb_cluster.tables.select.errors import too_complex
 from iotdb_cluster.tables.select.expressions.system_access import PythonFunction
@@ -26,6 +27,9 @@ from iotdb_cluster.tables.select.plan.operators import DirectPlan
 from iotdb_cluster.tables.select.plan.probes import Probe
 from iotdb_cluster.tables.select.plan.query import NO_FALLBACKS, Fallbacks, QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan
+
+PlanExtension: TypeAlias = Callable[[Workspace, BoundQuery], BoundQuery]
+"""Changes what a bound query computes, before any rule runs. Its identity is part of the key of a cached plan."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,9 +67,10 @@ def translate(
     lookup: Callable[[str | None, str], Table],
     rules: Sequence[Rule] = RULES,
     fallbacks: Fallbacks = NO_FALLBACKS,
+    extension: PlanExtension | None = None,
 ) -> Translation:
     """Plan the workspace's statement. Raises CallerError."""
-    return pinned(late_translation(workspace, workspace.statement, lookup, rules, fallbacks))
+    return pinned(late_translation(workspace, workspace.statement, lookup, rules, fallbacks, extension))
 
 
 def late_translation(
@@ -74,10 +79,12 @@ def late_translation(
     lookup: Callable[[str | None, str], Table],
     rules: Sequence[Rule],
     fallbacks: Fallbacks,
+    extension: PlanExtension | None,
 ) -> Late[Translation]:
     """Plan a statement whose literals may be variables. `executed` has their values. Raises CallerError."""
     try:
-        plan, labels, tables = bind_query(workspace, parse(workspace.statement), lookup)
+        query = bind_query(workspace, parse(workspace.statement), lookup)
+        plan, labels, tables = query if extension is None else extension(workspace, query)
         plan.fallbacks = fallbacks
         for rule in rules if workspace.pushdown else ():
             rule(plan)

@@ -10,7 +10,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from tests.support.simulated_backups import run_job
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
-from tests.tables.rollups.support import HOUR, WEEK, advance_clocks, insert, refreshed, start_of_next_hour
+from tests.tables.rollups.support import HOUR, WEEK, advance_clocks, insert, refreshed, refuses, start_of_next_hour
 from tests.tables.rollups.test_expiry import wait_for_expiry
 
 CREATE_ENERGY = (
@@ -74,6 +74,53 @@ def test_view_equals_its_query_however_that_is_worded(sql: SqlSession, query: st
         sql(f"INSERT INTO meters (time, meter, model, kw, note) VALUES {', '.join(map(repr, rows))}")
         assert refreshed(sql) == sorted(sql(query)) != []
         sql(f"ALTER TABLE meters ADD COLUMN added_{week} TAG")
+
+
+@pytest.mark.parametrize(
+    "extra", ["max(COLUMNS('[ck].*')) AS \"x$0\"", 'count(COLUMNS(*)) AS "n_$0"', "max(plant.meters.kw) AS x"]
+)
+@pytest.mark.parametrize("step", ["counter_diff(kw)", "abs(kw)"])
+def test_names_and_patterns_mean_the_same_as_in_the_query(sql: SqlSession, extra: str, step: str) -> None:
+    query = f"SELECT date_bin(1h, time) AS time, meter, sum({step}) AS e, {extra} FROM plant.meters GROUP BY 1, 2"
+    sql(f"CREATE MATERIALIZED VIEW hourly AS {query}")
+    insert(sql, [(0, "a", 10), (1, "a", 12), (WEEK, "a", 17)])
+    expected = sorted(sql(query))
+    sql("ALTER TABLE meters ADD COLUMN cost DOUBLE")
+    assert refreshed(sql) == expected
+    assert [row[2] for row in expected] == ([2, 5] if "counter" in step else [22, 17])
+
+
+def test_a_pattern_in_where_must_not_match_a_field(sql: SqlSession) -> None:
+    view = CREATE_ENERGY.replace("GROUP BY", "WHERE COLUMNS('{}') IS NOT NULL GROUP BY")
+    refuses(sql, view.format("kw"), "only test tags")
+    sql(view.format("meter"))
+    insert(sql, [(0, "a", 10), (WEEK, "a", 17)])
+    assert refreshed(sql) == [(0, "a", None), (WEEK, "a", 7)]
+
+
+@pytest.mark.slow(seconds=4)
+def test_views_of_many_forms_can_have_a_counter(sql: SqlSession) -> None:
+    forms = [
+        "date_bin(1h, time) AS time, meter, avg(kw) AS kw {} GROUP BY 1, 2",
+        "date_bin(1d, time), meter, model, count(*) n {} GROUP BY ALL",
+        "date_trunc('month', time) AS start, count(*) AS n {} GROUP BY 1 ORDER BY 1",
+        "date_trunc('hour', time), median(kw) AS m, increase(kw) AS i, time_weighted_avg(kw) AS w {} GROUP BY ALL",
+        "date_bin(7m, time, 5), note, meter, last(kw) AS l, max(time) AS t {} GROUP BY 1, 2, 3",
+        "max(note) AS n, date_bin(1h, time) AS h, min(kw) > 1 AS b {} m WHERE m.meter <> 'a' GROUP BY h",
+        "date_bin(1h, time), upper(meter) AS m {} GROUP BY 1, 2 HAVING sum(kw) > 9 ORDER BY 2",
+        "date_bin(2h, time), count(DISTINCT note) AS n, sum(60 / CAST(kw AS INT32)) AS q {} GROUP BY 1",
+        "date_bin(1h, time), array_agg(kw ORDER BY kw) AS a, max(time) - min(time) AS d {} GROUP BY 1",
+        "date_bin(1h, time), max(CAST(note AS INT32)) AS n, max(kw) FILTER (WHERE kw > 4) AS top {} GROUP BY 1",
+    ]
+    queries = [f"SELECT {form.format(', sum(counter_diff(kw)) AS energy FROM plant.meters')}" for form in forms]
+    for number, query in enumerate(queries):
+        sql(f"CREATE MATERIALIZED VIEW v{number} AS {query}")
+    rng = random.Random(2)
+    for start in (5 * WEEK, 0, WEEK):
+        rows = [(start + i * HOUR // 2, "abA"[i % 3], "M", rng.randrange(1, 20), str(i % 2)) for i in range(9)]
+        sql(f"INSERT INTO meters (time, meter, model, kw, note) VALUES {', '.join(map(repr, rows))}")
+        for number, query in enumerate(queries):
+            assert sorted(refreshed(sql, f"v{number}"), key=repr) == sorted(sql(query), key=repr) != [], query
 
 
 def test_source_can_lack_tags_or_lie_in_the_tree(trial: Trial, sql: SqlSession) -> None:

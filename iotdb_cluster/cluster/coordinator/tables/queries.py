@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from iotdb_cluster.tables.select.execute.execution import Execution
     from iotdb_cluster.tables.select.execute.inputs import ClusterRead, Read, Reads
     from iotdb_cluster.tables.select.execute.options import TableQueryOptions
+    from iotdb_cluster.tables.select.planner import PlanExtension
 
 RESULT_BUFFER_BYTES = MIB  # charged for what DuckDB has computed ahead of the client's fetches
 STATEMENT_BYTES_PER_CHAR = 400  # estimated memory for syntax trees and plans
@@ -103,16 +104,19 @@ class TableQueries:
         reader_at: Callable[[int], TableReader],
         time_range: tuple[int, int],
         now_ms: int | None = None,
+        extension: PlanExtension | None = None,
     ) -> ResultSet:
         """Run a query on the rows in an inclusive time range, at strong consistency, through `reader_at(start_ms)`.
 
-        `now_ms` replaces the query's start as the value of now().
+        `now_ms` replaces the query's start as the value of now(). `extension` changes the query's plan.
         """
 
         def create(connection: EngineConnection, start_ms: int, read: Read | None) -> Execution:
             from iotdb_cluster.tables.select.execute.execution import Execution
 
-            options = self._options(call, start_ms if now_ms is None else now_ms, time_range=time_range)
+            options = self._options(
+                call, start_ms if now_ms is None else now_ms, time_range=time_range, extension=extension
+            )
             return Execution(connection, reader_at(start_ms), options, read)
 
         result, _ = await self._execute(call, create, needs_latest=True)

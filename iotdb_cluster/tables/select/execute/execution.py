@@ -158,7 +158,7 @@ class Execution:
         time_range = self._options.time_range
         self._connection.python_functions = query.python_functions
         self._connection.vector_count = query.vector_count
-        scans = [scan.within(*time_range) for scan in query.scans] if time_range else query.scans
+        scans = [scan.for_range(*time_range) for scan in query.scans] if time_range else query.scans
 
         def open_scan(scan: ScanPlan) -> Reads[OpenInput]:
             may_decline = not fallbacks.unreduced

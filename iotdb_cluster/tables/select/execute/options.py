@@ -13,6 +13,7 @@ from iotdb_cluster.tables.select.bind.table_dialect import TABLE_DIALECT
 from iotdb_cluster.tables.select.expressions.times import Calendar
 from iotdb_cluster.tables.select.optimize.rules import RULES, Rule
 from iotdb_cluster.tables.select.parse.literals import QueryText, rounded_size
+from iotdb_cluster.tables.select.planner import PlanExtension
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,12 +27,13 @@ class TableQueryOptions:
     database: str | None = None
     pushdown: bool = True
     target_id: int | None = None
-    time_range: tuple[int, int] | None = None  # inclusive; the query sees no other rows of any table
+    time_range: tuple[int, int] | None = None  # inclusive; only an `extension` can see other rows of any table
     dialect: SqlDialect = TABLE_DIALECT
     session: PostgresSession | None = None
     catalog: SessionCatalog | None = None
     parameters: tuple[BoundParameter, ...] = ()
     rules: tuple[Rule, ...] = RULES
+    extension: PlanExtension | None = None
     is_describing: bool = False  # the parameters have no values
     fragments_convert_times: bool = True  # see `Features.zone_fragments`
 

@@ -52,7 +52,7 @@ def planned_query(
     length = len(text) + sum(1 + len(parameter.value or "") for parameter in options.parameters)
     if length > STATEMENT_CACHE_CHARS_MAX:
         _leave_event_loop()
-        return translate(options.workspace(split(text)), lookup, options.rules, fallbacks)
+        return translate(options.workspace(split(text)), lookup, options.rules, fallbacks, options.extension)
     known = KnownText(text, split)
     recalled = known.recall()
     if recalled is None and length > INLINE_LEXED_CHARS_MAX:
@@ -85,7 +85,7 @@ class _Request:
         self._shape = (
             *(statement.shape, statement.explain, statement.analyze, statement.pushdown, kinds, dates),
             *(options.dialect, options.database, options.calendar, options.pushdown, options.rules, fallbacks),
-            *(options.is_describing, statement.parameter_bytes),
+            *(options.is_describing, statement.parameter_bytes, options.extension),
             *[(oid, value is None) for oid, value in options.parameters],
         )
 
@@ -114,7 +114,9 @@ class _Request:
                 (oid, None if value is None else variable)
                 for (oid, value), variable in zip(options.parameters, inputs, strict=True)
             ]
-            result = late_translation(workspace, executed, self._lookup, options.rules, self._fallbacks)
+            result = late_translation(
+                workspace, executed, self._lookup, options.rules, self._fallbacks, options.extension
+            )
             assume_same_equalities(trace.compared.values())
         query: Translation = trace.values[result.slot] if isinstance(result, Variable) else result
         if query.is_reusable:

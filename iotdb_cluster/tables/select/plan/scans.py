@@ -136,6 +136,7 @@ class ScanPlan:
 
     `columns` are by their names in the plan. `choices` are the possible values of tags and attributes, and
     `device_tests` other conditions on them. For `rows_each` and `rows_max`, see `scans.RowScan`.
+    A scan that `precedes_range` reads the rows before the time range of an execution, instead of those within it.
     `fragment` is built last, from `neighbors`, `filters`, `bounds`, `top` and `reduction`; it excludes `partials`.
     """
 
@@ -146,6 +147,7 @@ class ScanPlan:
     high: LateField[int] = LateField(lambda: INT64_MAX)  # noqa: RUF009
     choices: LateField[Mapping[str, frozenset[str]]] = LateField(dict)  # noqa: RUF009
     device_tests: list[DevicePredicate] = field(default_factory=list)
+    precedes_range: bool = False
     nearest: NearestRows | None = None
     rows_each: int = 0
     end_span: int = 0  # if set, the length of the time range in which to look for those rows first
@@ -217,6 +219,12 @@ class ScanPlan:
     def within(self, low: int, high: int) -> ScanPlan:
         """Return a copy of the plan that reads only the rows in [low, high]."""
         return self.changed(low=max(self.low, low), high=min(self.high, high))
+
+    def for_range(self, low: int, high: int) -> ScanPlan:
+        """Return a copy of the plan for an execution that is limited to the times in [low, high]."""
+        if not self.precedes_range:
+            return self.within(low, high)
+        return self.within(INT64_MIN, low - 1) if low > INT64_MIN else self.within(1, 0)
 
     def late(self, name: str) -> Late[Any]:
         """Return `low`, `high` or `choices` without pinning the literals from which it comes."""

@@ -16,7 +16,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.tables.catalog import Rollup, Table, TableColumn
+from iotdb_cluster.tables.catalog import UNNAMED_PREFIX, Rollup, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, table_error
 
 _REPLACE_ADVICE = "the view keeps its rows; CREATE OR REPLACE MATERIALIZED VIEW recomputes those that are not frozen"
@@ -106,7 +106,7 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
 def with_query_names(source: Table, rollup: Rollup) -> Table:
     """Return a view's source with the column names of its query. The other columns cannot hide an alias in it."""
     names = {number: name for name, number in rollup.source_columns}
-    columns = (structs.replace(column, name=names.get(column.id, f"\0{column.id}")) for column in source.columns)
+    columns = (structs.replace(each, name=names.get(each.id, f"{UNNAMED_PREFIX}{each.id}")) for each in source.columns)
     return structs.replace(source, columns=tuple(columns))
 
 

@@ -28,9 +28,10 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.rollups.analysis import plan_rollup
-from iotdb_cluster.tables.rollups.counters import HIDDEN_COLUMNS
+from iotdb_cluster.tables.rollups.counters import HIDDEN_COLUMNS, with_previous_readings
 from iotdb_cluster.tables.scans import DeviceFilter
 from iotdb_cluster.tables.select.execute.window_grid import RowTimeProbe
+from iotdb_cluster.tables.select.planner import PlanExtension
 
 FETCH_ROWS = 100_000
 COPIES = 3  # of the rows, at the peak of their comparison
@@ -85,9 +86,8 @@ class RollupReads:
 
     async def computed_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
         """Run the view's query on the source's rows in [low, high], and charge its result to `account`."""
-        if counters := self.plan.counters:
-            return await self._select(self._call(counters.rows_from(low)), counters.source, (INT64_MIN, high), account)
-        return await self._select(self._call(), self._binding.source, (low, high), account)
+        extension = with_previous_readings if self.plan.counters else None
+        return await self._select(self._call(), self._binding.source, (low, high), account, extension)
 
     async def stored_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
         view = self.view
@@ -113,10 +113,16 @@ class RollupReads:
         return coarsen(unite([ranges, self.plan.windows.cells_of(np.asarray(times.columns[0].values))]), RANGES_MAX)
 
     async def _select(
-        self, call: StatementCall, table: Table, time_range: tuple[int, int], account: MemoryAccount
+        self,
+        call: StatementCall,
+        table: Table,
+        time_range: tuple[int, int],
+        account: MemoryAccount,
+        extension: PlanExtension | None = None,
     ) -> list[RowBatch]:
         reader_at = partial(self._reader, table)
-        result, batches = await self._queries.execute_in_range(call, reader_at, time_range), []
+        result = await self._queries.execute_in_range(call, reader_at, time_range, extension=extension)
+        batches = []
         try:
             while (batch := await result.fetch(FETCH_ROWS)) is not None:
                 account.change(COPIES * batch.nbytes, "the rows of a window")
