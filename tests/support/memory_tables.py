@@ -33,6 +33,7 @@ from iotdb_cluster.tables.select.execute.string_bytes import built_string_bytes
 from iotdb_cluster.tables.select.optimize.rules import RULES
 from iotdb_cluster.tables.select.postgres.dialect import POSTGRES_DIALECT
 from iotdb_cluster.tables.value_tests import filter_batch
+from tests.support.plan_checks import with_checks
 
 NOW_MS = 1_750_000_000_000
 
@@ -179,7 +180,7 @@ class MemoryTables:
     def query(self, text, *, zone=UTC, precision="ms", pushdown=True, engine=None, rules=RULES):
         """Return the header as "name:TYPE" and the rows. DATE is yyyymmdd."""
         connection = (engine or shared_engine()).connect()
-        options = TableQueryOptions(ParseContext(zone, self.now, precision), "db", pushdown, rules=rules)
+        options = TableQueryOptions(ParseContext(zone, self.now, precision), "db", pushdown, rules=with_checks(rules))
         execution = Execution(connection, self, options, read)
         try:
             batches = [finish(execution.start(text, 1_000))]
@@ -198,7 +199,7 @@ class MemoryTables:
             "db",
             pushdown,
             dialect=POSTGRES_DIALECT,
-            rules=rules,
+            rules=with_checks(rules),
             session=PostgresSession("db", "root", 1, {}),
             parameters=tuple(BoundParameter(*pair) for pair in parameters),
         )

@@ -25,11 +25,11 @@ from iotdb_cluster.tables.select.expressions.neighbor_rows import NeighborForm
 from iotdb_cluster.tables.select.expressions.ordering import OrderTerm, order_by
 from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.rules import TypeRules
+from iotdb_cluster.tables.select.expressions.temporal.arithmetic import POINTS
 from iotdb_cluster.tables.select.expressions.tree import EMPTY, ColumnRef, Literal, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import (
     BOOLEAN,
     DOUBLE,
-    INSTANTS,
     INT32,
     INTEGERS,
     INTERVAL,
@@ -91,12 +91,12 @@ class SelectState:
 
     `aggregates` are keyed by their SQL. `row_columns` and `group_windows` are to be added to the input rows, and
     `group_columns` to the groups, in this order. `window_calls` are added last. `grouping_masks` are the calls of
-    `grouping`, by their arguments.
+    `grouping`, by the `spelling` and the SQL of each argument.
     """
 
     aggregates: dict[Sql, SqlAggregate] = field(default_factory=dict)
     group_windows: dict[GroupWindow, str] = field(default_factory=dict)
-    grouping_masks: dict[tuple[Sql, ...], SqlValue] = field(default_factory=dict)
+    grouping_masks: dict[tuple[tuple[Hashable, Sql], ...], SqlValue] = field(default_factory=dict)
     gap_filled: set[Sql] = field(default_factory=set)
     gap_bounds: tuple[Late[int] | None, Late[int] | None] = (None, None)  # inclusive; they replace those of WHERE
     group_keys: dict[Sql, SqlValue] = field(default_factory=dict)  # the column of each key of GROUP BY
@@ -115,6 +115,7 @@ class SqlCompiler:
 
     `windows` has the named windows, or is None if window functions are not allowed. `rows` compiles the arguments of
     aggregates, or is None if those are not allowed. `order` is the row order for diff, or None to refuse it.
+    `written_keys` has the value in a group of each key of several grouping sets, by its `spelling`.
     """
 
     workspace: Workspace
@@ -126,6 +127,7 @@ class SqlCompiler:
     windows: Mapping[str, dict[str, Any]] | None = None
     rows: SqlCompiler | None = None
     matched_column: SqlValue | None = None  # the value of COLUMNS
+    written_keys: Mapping[Hashable, SqlValue] | None = None
 
     @property
     def rules(self) -> TypeRules:
@@ -143,6 +145,8 @@ class SqlCompiler:
     def value_or_months(self, node: exp.Expr) -> SqlValue:
         """Translate an expression, also allowing a duration in months or years."""
         interruption_point()
+        if self.written_keys and (key := self.written_keys.get(self.spelling(node))) is not None:
+            return key
         translation = self.workspace.dialect.nodes.get(type(node))
         if translation is None:
             raise unsupported_node(node)
@@ -150,6 +154,32 @@ class SqlCompiler:
         if value.derivation and value.sql in self.select_state.numeric_keys:  # groups lack the inputs of their keys
             return replace(value, derivation=None)
         return value
+
+    def spelling(self, node: exp.Expr) -> Hashable:
+        """Return a key that is equal for expressions that differ only in parentheses, case and the names of columns.
+
+        That of a column is its SQL. `date_trunc('hour', time)` and `date_bin(1h, time)` differ, whatever their SQL.
+        """
+        return _structure(node, self.workspace, self._spelling_of_part)
+
+    def _spelling_of_part(self, node: exp.Expr) -> Hashable:
+        has_only_parentheses = isinstance(node, exp.Subquery) and sum(map(bool, node.args.values())) == 1
+        if isinstance(node, exp.Paren) or has_only_parentheses:
+            return self.spelling(node.this)
+        if isinstance(node, exp.Query):  # its names have another scope
+            return _structure(node, self.workspace)
+        if isinstance(node, exp.Column):
+            column = self.scope.find(node)
+            return None if column is None else column.value.sql
+        if isinstance(node, Conversion) and isinstance(node.this, exp.Column):
+            plain = replace(self, written_keys=None)
+            source, converted = plain.value(node.this), plain.value(node)
+            return source.sql if (source.sql, source.type) == (converted.sql, converted.type) else None
+        if (function := self.workspace.dialect.function_of(node)) is None or not isinstance(node, exp.Anonymous):
+            return None
+        if function.expands_columns and self.matched_column is not None:
+            return self.matched_column.sql
+        return node.name.lower(), *map(self.spelling, node.expressions)
 
     def condition(self, node: exp.Expr) -> SqlValue:
         return self.rules.condition(self.value(node), self.clause)
@@ -186,10 +216,11 @@ class SqlCompiler:
         value = self.row_operand(node)
         return self.as_column(value) if value.sql.is_volatile else value
 
-    def relation(self, node: exp.Expr) -> BoundSubquery:
+    def relation(self, node: exp.Expr, *, tests_existence: bool = False) -> BoundSubquery:
+        """Translate a subquery. Equal ones share a plan, but rules may drop rows of one that only `tests_existence`."""
         if self.subquery is None:
             raise unsupported(f"a subquery in {self.clause}")
-        key = id(self.scope), _structure(node, self.workspace)
+        key = self.scope, tests_existence, _structure(node, self.workspace)
         if key not in self.select_state.subqueries:
             relation = self.subquery(node, self.scope)
             columns = [field.value for field in relation.fields]
@@ -206,15 +237,17 @@ class SqlCompiler:
         return relation.columns[0], relation.sql
 
 
-def _structure(part: Any, workspace: Workspace) -> Hashable:
-    """Return a key that is equal for syntax trees with the same nodes and literals."""
+def _structure(part: Any, workspace: Workspace, key_of: Callable[[exp.Expr], Hashable] = lambda _: None) -> Hashable:
+    """Return a key that is equal for syntax trees with the same nodes and literals, unless `key_of` returns one."""
     if isinstance(part, list):
-        return tuple(_structure(item, workspace) for item in part)
+        return tuple(_structure(item, workspace, key_of) for item in part)
     if not isinstance(part, exp.Expr):
         return str(part)
     if (literal := literal_of(part, workspace)) is not None:
         return Literal(literal.source, literal.kind), literal.miswritten_date
-    return (part.key, *part.args, _structure(list(part.args.values()), workspace))
+    if (key := key_of(part)) is not None:
+        return key
+    return (part.key, *part.args, _structure(list(part.args.values()), workspace, key_of))
 
 
 def calls_in(node: exp.Expr, dialect: SqlDialect) -> Iterator[tuple[TableSqlFunction, exp.Expr]]:
@@ -381,7 +414,7 @@ def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
 
 
 def _exists(compiler: SqlCompiler, node: exp.Exists) -> SqlValue:
-    rows = compiler.relation(node.this).sql
+    rows = compiler.relation(node.this, tests_existence=True).sql
     return computed_value(Sql("EXISTS {}", rows), BOOLEAN, ConditionFacts(existing_rows=rows))
 
 
@@ -460,7 +493,7 @@ def _with_time(compiler: SqlCompiler, function: TableSqlFunction, values: list[S
         if (
             parameter.default is not None
             and len(values) >= index
-            and all(each.type in INSTANTS for each in values[index:])
+            and all(each.type in POINTS for each in values[index:])
         ):
             values = [*values[:index], constant(parameter.default, STRING), *values[index:]]
     if function.has_default_time and len(values) == len(function.parameters) - 1:
@@ -612,7 +645,6 @@ def _counter_diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: 
     workspace, inner = compiler.workspace, replace(compiler, windows=None, clause="counter_diff")
     values = _with_time(inner, function, [inner.row_operand(argument) for argument in arguments])
     values = function.check_arguments(compiler.rules.arguments(function, values))
-    compiler.select_state.has_window = True
     device = workspace.device_of(joined(values))
     call = SqlCall(values, workspace.calendar, device=tuple(map(ColumnRef, device)))
     step = function.translate(call)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import replace
 from operator import gt, itemgetter
 
@@ -10,6 +10,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.select.bind.added_columns import with_added_columns
 from iotdb_cluster.tables.select.bind.expressions import SelectState
+from iotdb_cluster.tables.select.bind.grouping_sets import GroupKey
 from iotdb_cluster.tables.select.bind.scopes import GroupedSelect, Relation, RelationField, Workspace
 from iotdb_cluster.tables.select.errors import unsupported
 from iotdb_cluster.tables.select.expressions.operators import all_of
@@ -33,35 +34,60 @@ def times_last(values: Sequence[SqlValue]) -> list[OrderTerm]:
 class GroupByBinder:
     """Binds the GROUP BY of one SELECT. A plain column key keeps its name, so subqueries can refer to it.
 
-    `sets` has the keys of each grouping set. Without ROLLUP and its relatives, there is one.
+    `sets` has the keys of each grouping set. Without ROLLUP and its relatives, there is one, and keys with equal SQL
+    are one key. With several, one such key can be null while the other is not, so their spelling tells them apart.
+    `written_keys` then has the value that each spelling has in a group.
     """
 
     def __init__(
-        self, workspace: Workspace, source: Relation, sets: Sequence[Sequence[SqlValue]], select_state: SelectState
+        self, workspace: Workspace, source: Relation, sets: Sequence[Sequence[GroupKey]], select_state: SelectState
     ) -> None:
         self._workspace, self._source, self._select_state = workspace, source, select_state
-        # A window in seconds is grouped by its timestamp, from which the select list then computes it.
-        sets = [[workspace.time_keys.epochs.get(key.sql, key) for key in keys] for keys in sets]
-        self._sets = [{key.sql for key in keys} for keys in sets]
-        self._keys = list({key.sql: key for keys in sets for key in keys}.values())
         self._has_subtotals = len(sets) > 1
-        if any(key.sql.is_fixed and not all(key.sql in keys for keys in self._sets) for key in self._keys):
+        self._labels = {name: field.label for field in reversed(source.fields) for name in field.value.sql.columns}
+        self._keys: dict[str, SqlValue] = {}  # by the names of their columns
+        self._names: dict[Hashable, str] = {}
+        self._columns: dict[Sql, Sql] = {}
+        self.written_keys: dict[Hashable, SqlValue] = {}
+        self._sets = [{self._add_key(key) for key in keys} for keys in sets]
+        if any(key.sql.is_fixed and not all(name in keys for keys in self._sets) for name, key in self._keys.items()):
             raise unsupported("a constant in ROLLUP, CUBE or GROUPING SETS")
-        self._columns = {key.sql: key.sql if key.is_column else ColumnRef(workspace.names.new()) for key in self._keys}
-        self.order = times_last([SqlValue(self._columns[key.sql], key.type) for key in self._keys])
-        select_state.group_keys = {key.sql: column_value(self._columns[key.sql].name, key.type) for key in self._keys}
-        self._variable_keys = {key: column for key, column in self._columns.items() if not key.is_fixed}
-        grouped = {column.name for column in self._columns.values()}
-        self._ungrouped = {
-            name: field.label
-            for field in reversed(source.fields)
-            for name in field.value.sql.columns
-            if name not in grouped
+        self.order = times_last([SqlValue(ColumnRef(name), key.type) for name, key in self._keys.items()])
+        select_state.group_keys = {
+            sql: column_value(column.name, self._keys[column.name].type) for sql, column in self._columns.items()
         }
+        self._ungrouped = {name: label for name, label in self._labels.items() if name not in self._keys}
+        # The SQL of an expression over some keys may happen to contain that of another, which a subtotal lacks.
+        self._variable_keys = {
+            sql: column
+            for sql, column in self._columns.items()
+            if not sql.is_fixed and not (self._has_subtotals and self._ungrouped.keys().isdisjoint(sql.columns))
+        }
+
+    def _add_key(self, key: GroupKey) -> str:
+        """Return the name of a key's column, which is added unless an equal key has one."""
+        # A window in seconds is grouped by its timestamp, from which the select list then computes it.
+        value = self._workspace.time_keys.epochs.get(key.value.sql, key.value)
+        is_spelled = self._has_subtotals and not value.sql.is_fixed
+        identity = key.spelling if is_spelled else value.sql
+        if identity not in self._names:
+            # DuckDB cannot give a result the name of a column of an enclosing query.
+            keeps_name = value.is_column and identity == value.sql and value.name in self._labels
+            name = self._names[identity] = value.name if keeps_name else self._workspace.names.new()
+            self._keys[name] = value
+            if keeps_name or value.sql not in self._columns:
+                self._columns[value.sql] = ColumnRef(name)
+            if is_spelled:
+                grouped = key.value.sql.replaced({value.sql: ColumnRef(name)})
+                self.written_keys[identity] = (
+                    column_value(name, key.value.type) if grouped.name else SqlValue(grouped, key.value.type)
+                )
+        return self._names[identity]
 
     def record(self, fields: Sequence[RelationField]) -> None:
         """Record the grouping and its select list in the workspace, for the analysis of materialized views."""
-        self._workspace.grouped_selects.append(GroupedSelect(self._keys, fields, self._workspace.time_keys.bins))
+        keys = list(self._keys.values())
+        self._workspace.grouped_selects.append(GroupedSelect(keys, fields, self._workspace.time_keys.bins))
 
     def resolve(self, sql: Sql) -> Sql:
         """Rewrite an expression over input rows to use the group keys. Raises CallerError for an ungrouped column."""
@@ -96,24 +122,30 @@ class GroupByBinder:
             return tags
         times = {field.value.name for field in self._source.fields if field.is_time}
         return tuple(
-            self._columns[key.sql].name
-            for key in self._keys
-            if key.type not in POINTS and times.isdisjoint(key.sql.columns)
+            name for name, key in self._keys.items() if key.type not in POINTS and times.isdisjoint(key.sql.columns)
         )
+
+    def _key_name(self, spelling: Hashable, sql: Sql) -> str:
+        """Return the column of an argument of `grouping`. Raises CallerError unless it is a key."""
+        if spelling in self.written_keys:
+            return self._names[spelling]
+        epoch = self._workspace.time_keys.epochs.get(sql)
+        if (column := self._columns.get(sql if epoch is None else epoch.sql)) is None:
+            raise semantic_error("the arguments of grouping must be keys of GROUP BY", "42803")
+        return column.name
 
     def groups(self, rows: PlanNode, where: Sequence[SqlValue], having: Sequence[Condition]) -> PlanNode:
         """Return the plan of the groups, given that of the input rows and the conditions that it applies."""
         state = self._select_state
-        names = {key: column.name for key, column in self._columns.items()}
-        if not all(key in names for arguments in state.grouping_masks for key in arguments):
-            raise semantic_error("the arguments of grouping must be keys of GROUP BY", "42803")
         node: PlanNode = Aggregate(
             rows,
-            keys={names[key.sql]: key for key in self._keys},
-            sets=[{names[key] for key in keys} for keys in self._sets],
+            keys=self._keys,
+            sets=self._sets,
             calls=list(state.aggregates.values()),
             windows=state.group_windows,
-            masks={column.name: [names[key] for key in keys] for keys, column in state.grouping_masks.items()},
+            masks={
+                column.name: [self._key_name(*key) for key in keys] for keys, column in state.grouping_masks.items()
+            },
         )
         if having:
             node = Filter(node, [replace(condition, sql=self.resolve(condition.sql)) for condition in having])
@@ -145,7 +177,7 @@ class GroupByBinder:
                 f"date_bin_gapfill would add more than {GAP_FILL_WINDOWS_MAX:,} windows: use wider windows or a "
                 "shorter time range"
             )
-        others = [column_value(self._columns[each.sql].name, each.type) for each in self._keys if each.sql != key]
+        others = [column_value(name, each.type) for name, each in self._keys.items() if name != window]
         aggregates = [aggregate.column.name for aggregate in self._select_state.aggregates.values()]
         fills_empty_input = not others and self._workspace.dialect.clauses.fills_empty_input
         return GapFill(groups, window, others, aggregates, bins, low, high, has_outer_groups, fills_empty_input)

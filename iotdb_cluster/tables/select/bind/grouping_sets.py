@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from itertools import combinations, product
+from typing import NamedTuple
 
 from sqlglot import exp
 
@@ -19,7 +20,19 @@ GROUPING_SETS_MAX = 64
 GROUPING_ARGUMENTS_MAX = 31
 
 
-def expand_sets(entries: Sequence[exp.Expr], key: Callable[[exp.Expr], SqlValue]) -> list[list[SqlValue]]:
+class GroupKey(NamedTuple):
+    """A key of GROUP BY over the input rows, with its `SqlCompiler.spelling`, or its SQL without grouping sets."""
+
+    value: SqlValue
+    spelling: Hashable
+
+
+def has_grouping_sets(select: exp.Expr) -> bool:
+    group = select.args.get("group")
+    return group is not None and group.find(exp.GroupingSets, exp.Rollup, exp.Cube) is not None
+
+
+def expand_sets(entries: Sequence[exp.Expr], key: Callable[[exp.Expr], GroupKey]) -> list[list[GroupKey]]:
     """Return the keys of each grouping set that the entries of GROUP BY describe."""
     choices = [_sets_of(entry, key) for entry in entries]
     _check_count(math.prod(map(len, choices)))
@@ -31,7 +44,7 @@ def _check_count(count: int) -> None:
         raise semantic_error(f"GROUP BY may have at most {GROUPING_SETS_MAX} grouping sets")
 
 
-def _sets_of(node: exp.Expr, key: Callable[[exp.Expr], SqlValue]) -> list[list[SqlValue]]:
+def _sets_of(node: exp.Expr, key: Callable[[exp.Expr], GroupKey]) -> list[list[GroupKey]]:
     if isinstance(node, exp.GroupingSets | exp.Rollup | exp.Cube) and not node.expressions:
         raise syntax_error("ROLLUP, CUBE and GROUPING SETS need at least one expression")
     if isinstance(node, exp.GroupingSets):
@@ -52,8 +65,8 @@ def _grouping_mask(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
         raise semantic_error(f"grouping needs GROUP BY, and is not allowed in {compiler.clause} here", "42803")
     if len(node.expressions) > GROUPING_ARGUMENTS_MAX:
         raise semantic_error(f"grouping takes at most {GROUPING_ARGUMENTS_MAX} arguments", "54023")
-    values = compiler.rows.arguments(node)
-    keys = tuple(compiler.workspace.time_keys.epochs.get(value.sql, value).sql for value in values)
+    rows = compiler.rows
+    keys = tuple((rows.spelling(argument), rows.value(argument).sql) for argument in node.expressions)
     return compiler.select_state.grouping_masks.setdefault(keys, compiler.workspace.new_column(INT32))
 
 

@@ -11,10 +11,11 @@ from typing import NamedTuple
 
 from sqlglot import exp
 
-from iotdb_cluster.tables.catalog import Category, Table
+from iotdb_cluster.tables.catalog import UNNAMED_PREFIX, Category, Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.select.bind.dialects import SqlDialect
 from iotdb_cluster.tables.select.bind.expressions import SqlCompiler
+from iotdb_cluster.tables.select.bind.grouping_sets import has_grouping_sets
 from iotdb_cluster.tables.select.bind.joins import cross_join, join
 from iotdb_cluster.tables.select.bind.scopes import ColumnScope, Relation, RelationField, Workspace
 from iotdb_cluster.tables.select.bind.selects import SelectBinder
@@ -269,7 +270,11 @@ class _Binder:
         qualifier = schema if schema and not table.is_system else table.database, table.name
         fields = [
             RelationField(
-                column.name, workspace.new_column(column.type), qualifier, is_time=column.category is Category.TIME
+                column.name,
+                workspace.new_column(column.type),
+                qualifier,
+                hidden=column.name.startswith(UNNAMED_PREFIX),
+                is_time=column.category is Category.TIME,
             )
             for column in table.columns
         ]
@@ -364,7 +369,7 @@ def _join_context(clause: exp.Join, preceding: Sequence[Relation], context: _Con
 
 def _inline_projection(source: Relation, node: exp.Select, dialect: SqlDialect) -> Relation:
     """Replace a subquery that only computes columns with its table, so that rules see one SELECT over a table."""
-    if source.inlined is None:
+    if source.inlined is None or (has_grouping_sets(node) and not _has_distinct_columns(source.inlined)):
         return source
     clauses = [child for child in node.iter_expressions() if child.arg_key not in ("from_", "with_")]
     # Gap filling needs the bounds of a column, and subqueries can refer only to the keys that are columns.
@@ -378,9 +383,14 @@ def _inline_columns(side: Relation) -> Relation:
     """Replace a side of a join with its table, if it only filters that and selects columns."""
     inlined = side.inlined
     # An outer join would not make a computed column null.
-    if inlined is None or table_rows(inlined.node) is None or not all(each.value.is_column for each in inlined.fields):
+    if inlined is None or table_rows(inlined.node) is None or not _has_distinct_columns(inlined):
         return side
     return _with_names_of(side, inlined)
+
+
+def _has_distinct_columns(relation: Relation) -> bool:
+    """Return whether each field is a column of its own. Otherwise grouping sets could not make just one null."""
+    return len({field.value.name for field in relation.fields if field.value.is_column}) == len(relation.fields)
 
 
 def _with_names_of(subquery: Relation, inlined: Relation) -> Relation:

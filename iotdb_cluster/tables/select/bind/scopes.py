@@ -87,7 +87,7 @@ def only_field(fields: Sequence[RelationField], name: str, qualifier: tuple[str,
     return matches[0] if matches else None
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class ColumnScope:
     """The columns that an expression can name. `outer` has those of enclosing queries."""
 
@@ -102,16 +102,23 @@ class ColumnScope:
                 fields.setdefault(column.label.lower(), []).append(column)
         return fields
 
-    def resolve(self, node: exp.Column) -> RelationField:
-        if not isinstance(node.this, exp.Identifier):
-            raise syntax_error("* is only valid by itself in the select list, and in count(*)")
-        qualifier = qualifier_of(node)
+    def find(self, node: exp.Column) -> RelationField | None:
+        """Return the innermost column with a name, or None. Raises CallerError if the name is ambiguous."""
+        qualifier = tuple(part.lower() for part in (node.db, node.table) if part)
         scope: ColumnScope | None = self
         while scope is not None:
             match = only_field(scope._by_name.get(node.name.lower(), ()), node.name, qualifier)
             if match is not None:
                 return match
             scope = scope.outer
+        return None
+
+    def resolve(self, node: exp.Column) -> RelationField:
+        if not isinstance(node.this, exp.Identifier):
+            raise syntax_error("* is only valid by itself in the select list, and in count(*)")
+        qualifier = qualifier_of(node)
+        if (match := self.find(node)) is not None:
+            return match
         may_be_string = node.this.quoted and not qualifier and node.arg_key != "this"
         advice = "put a string in single quotes" if may_be_string and isinstance(node.parent, exp.Predicate) else ""
         raise unknown_column(shorten(".".join((*qualifier, node.name))), advice)

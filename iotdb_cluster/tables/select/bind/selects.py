@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from sqlglot import exp
@@ -17,7 +18,7 @@ from iotdb_cluster.tables.select.bind.constants import integer_literal, position
 from iotdb_cluster.tables.select.bind.expressions import SelectState, SqlCompiler, calls_in, has_aggregate
 from iotdb_cluster.tables.select.bind.fill import fill_groups, translate_fill
 from iotdb_cluster.tables.select.bind.grouping import GroupByBinder, times_last
-from iotdb_cluster.tables.select.bind.grouping_sets import expand_sets
+from iotdb_cluster.tables.select.bind.grouping_sets import GroupKey, expand_sets, has_grouping_sets
 from iotdb_cluster.tables.select.bind.row_choice import first_of_each, first_with_ties, with_volatile_columns
 from iotdb_cluster.tables.select.bind.scopes import ColumnScope, Relation, RelationField, only_field, qualifier_of
 from iotdb_cluster.tables.select.bind.windows import named_windows, ordering
@@ -58,16 +59,44 @@ INLINED_CHARS_MAX = 500  # length of an expression that the enclosing query may 
 class _Item:
     """An entry of the select list: an expression, or a column from the expansion of `*`.
 
-    `matched` is the column that COLUMNS stands for in the expression.
+    `matched` is the column that COLUMNS stands for in the expression. `key_spelling` is set if there are grouping sets.
     """
 
     label: str | None
     source: exp.Expr | RelationField
     matched: RelationField | None = None
+    key_spelling: Hashable = None
 
     def value(self, compiler: SqlCompiler) -> SqlValue:
-        compiler = compiler if self.matched is None else for_column(compiler, self.matched)
-        return self.source.value if isinstance(self.source, RelationField) else compiler.value(self.source)
+        if compiler.written_keys and self.key_spelling in compiler.written_keys:
+            return compiler.written_keys[self.key_spelling]
+        if isinstance(self.source, RelationField):
+            return self.source.value
+        return self._compiler(compiler).value(self.source)
+
+    def spelling(self, compiler: SqlCompiler) -> Hashable:
+        if isinstance(self.source, RelationField):
+            return self.source.value.sql
+        return self._compiler(compiler).spelling(self.source)
+
+    def key(self, compiler: SqlCompiler) -> GroupKey:
+        value = self.value(compiler)
+        return GroupKey(value, value.sql if self.key_spelling is None else self.key_spelling)
+
+    def _compiler(self, compiler: SqlCompiler) -> SqlCompiler:
+        return compiler if self.matched is None else for_column(compiler, self.matched)
+
+
+def _with_spellings(items: Sequence[_Item], compiler: SqlCompiler) -> list[_Item]:
+    """Give each item its spelling. A repeated one is another key if its position or alias names it."""
+    repetitions: Counter[Hashable] = Counter()
+    spelled = []
+    for item in items:
+        spelling = item.spelling(compiler)
+        count = repetitions[spelling]
+        repetitions[spelling] += 1
+        spelled.append(replace(item, key_spelling=(count, spelling) if count else spelling))
+    return spelled
 
 
 def _without_sort_key(field: RelationField, order: Sequence[OrderTerm]) -> RelationField:
@@ -99,6 +128,7 @@ class SelectBinder:
         distinct = node.args.get("distinct") if isinstance(node, exp.Select) else None
         self._distinct_on = distinct and distinct.args.get("on")
         self._distinct = bool(distinct and not self._distinct_on)
+        self._has_grouping_sets = has_grouping_sets(node)
         self._conditions: list[SqlValue] = []
         self._added: set[Sql] = set()  # the computed columns that the rows already have
         options = limit.args.get("limit_options") if (limit := node.args.get("limit")) else None
@@ -108,13 +138,13 @@ class SelectBinder:
 
     def bind(self) -> Relation:
         node, state = self._node, self._select_state
-        items = self._items()
+        items = _with_spellings(self._items(), self._rows) if self._has_grouping_sets else self._items()
         rows = self._where()
         grouping = self._grouping(items)
         compiler = replace(self._rows, clause="the select list", windows=named_windows(node))
         if grouping is not None:
             arguments = replace(self._rows, clause="an aggregate function")
-            compiler = replace(compiler, order=grouping.order, rows=arguments)
+            compiler = replace(compiler, order=grouping.order, rows=arguments, written_keys=grouping.written_keys)
         fields = [self._field(item, compiler) for item in items]
         order = self._order(fields, compiler)
         having = self._having(compiler)
@@ -312,42 +342,43 @@ class SelectBinder:
         if not isinstance(node, exp.Select):
             raise semantic_error("an aggregate function is not allowed in ORDER BY here")
         sets = [[]] if group is None else self._grouping_sets(group, items)
-        check_comparable(*(key.type for keys in sets for key in keys))
+        check_comparable(*(key.value.type for keys in sets for key in keys))
         numeric_keys = self._select_state.numeric_keys
         for _ in range(NESTED_KEYS_MAX):
-            if group is None or not (added := {key.sql for keys in sets for key in keys if key.derivation}):
+            if group is None or not (added := {key.sql for keys in sets for key, _ in keys if key.derivation}):
                 break
             numeric_keys |= added
             sets = self._grouping_sets(group, items)  # a key that contains another must now match the select list
         return GroupByBinder(self._workspace, self._source, sets, self._select_state)
 
-    def _grouping_sets(self, group: exp.Group, items: Sequence[_Item]) -> list[list[SqlValue]]:
+    def _grouping_sets(self, group: exp.Group, items: Sequence[_Item]) -> list[list[GroupKey]]:
         allow_only(group, "expressions", "all")
         compiler = replace(self._rows, clause="GROUP BY")
         if group.args.get("all") and not group.expressions:
-            return [[item.value(compiler) for item in items if not self._reads_other_rows(item)]]
+            return [[item.key(compiler) for item in items if not self._reads_other_rows(item)]]
         if not group.expressions:
             raise syntax_error("GROUP BY needs at least one expression")
         sets = expand_sets(group.expressions, lambda node: self._key(node, items, compiler))
         if group.args.get("all") is False:  # GROUP BY DISTINCT
-            return list({frozenset(key.sql for key in keys): keys for keys in sets}.values())
+            return list({frozenset(key.spelling for key in keys): keys for keys in sets}.values())
         return sets
 
     def _reads_other_rows(self, item: _Item) -> bool:
         calls = () if isinstance(item.source, RelationField) else calls_in(item.source, self._workspace.dialect)
         return any(function.kind is not SqlFunctionKind.SCALAR for function, _ in calls)
 
-    def _key(self, node: exp.Expr, items: Sequence[_Item], compiler: SqlCompiler) -> SqlValue:
+    def _key(self, node: exp.Expr, items: Sequence[_Item], compiler: SqlCompiler) -> GroupKey:
         """Translate a key of GROUP BY. A name is an input column if there is one, and otherwise an alias."""
         number = position_literal(node, self._workspace)
         if number is not None:
-            return items[position(number, len(items), "GROUP BY")].value(compiler)
+            return items[position(number, len(items), "GROUP BY")].key(compiler)
         if isinstance(node, exp.Column) and not node.table and only_field(self._source.fields, node.name) is None:
             named = [item for item in items if item.label is not None and item.label.lower() == node.name.lower()]
-            alias = only_field([RelationField(item.label, item.value(compiler)) for item in named], node.name)
-            if alias is not None:
-                return alias.value
-        return compiler.value(node)
+            keys = [item.key(compiler) for item in named]
+            if only_field([RelationField(node.name, key.value) for key in keys], node.name) is not None:
+                return keys[0]
+        value = compiler.value(node)
+        return GroupKey(value, compiler.spelling(node) if self._has_grouping_sets else value.sql)
 
     def _order(self, fields: Sequence[RelationField], compiler: SqlCompiler) -> list[OrderTerm]:
         """Translate ORDER BY. A name is a result column if there is one, and otherwise an input column."""

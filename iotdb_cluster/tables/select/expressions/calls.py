@@ -21,6 +21,7 @@ from iotdb_cluster.tables.select.expressions.types import (
     AS_NUMBER,
     BOOLEAN,
     DOUBLE,
+    MICRO_TIMESTAMP,
     POSTGRES_STRINGS,
     SQL_TYPES,
     Type,
@@ -82,6 +83,11 @@ class Parameter:
     shared: bool = False
     optional: bool = False
     default: str | None = None  # lets a call leave it out, although the time follows it
+
+    @property
+    def table_types(self) -> str:
+        """The names of the accepted types that table sessions have."""
+        return ", ".join(type_name(kind) for kind in self.accepts if kind not in (*POSTGRES_STRINGS, MICRO_TIMESTAMP))
 
 
 X = Parameter("x")
@@ -283,9 +289,9 @@ class TableSqlFunction:
         pairs = [(self.parameters[min(index, len(self.parameters) - 1)], value) for index, value in enumerate(values)]
         for parameter, value in pairs:
             if parameter.accepts and value.type is not None and value.type not in parameter.accepts:
-                accepted = ", ".join(type_name(kind) for kind in parameter.accepts if kind not in POSTGRES_STRINGS)
                 raise semantic_error(
-                    f"{parameter.name} in {self.signature} cannot be {type_name(value.type)}: it accepts {accepted}"
+                    f"{parameter.name} in {self.signature} cannot be {type_name(value.type)}: "
+                    f"it accepts {parameter.table_types}"
                 )
         shared = common_type((value.type for parameter, value in pairs if parameter.shared), self.name)
         return [widen(value, _target(parameter, value, shared)) for parameter, value in pairs]

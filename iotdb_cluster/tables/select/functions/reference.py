@@ -11,10 +11,8 @@ from iotdb_cluster.tables.select.expressions.types import (
     AS_TIME,
     INTEGERS,
     MICRO_TIMESTAMP,
-    POSTGRES_STRINGS,
     STRING_TYPES,
     Type,
-    type_name,
 )
 
 _INTRODUCTION = """\
@@ -89,6 +87,5 @@ def _row(function: TableSqlFunction) -> str:
 
 
 def _types(parameter: Parameter) -> str:
-    return _TYPE_GROUPS.get(parameter.accepts) or ", ".join(
-        type_name(kind) for kind in parameter.accepts if kind not in (*POSTGRES_STRINGS, MICRO_TIMESTAMP)
-    )
+    accepted = tuple(kind for kind in parameter.accepts if kind is not MICRO_TIMESTAMP)
+    return _TYPE_GROUPS.get(accepted) or parameter.table_types

@@ -31,7 +31,7 @@ def _reduce_subquery(plan: QueryPlan, node: Filter, condition: Condition) -> Non
     facts = condition.facts
     # Above a grouping, the facts name a subquery that the condition has replaced.
     for subquery in set(subqueries_in(facts.existing_rows or facts.missing_rows)) & {*subqueries_in(condition.sql)}:
-        root = subquery.root
+        root = subquery.root  # only EXISTS reads this plan: an equal subquery whose rows matter has another
         if not isinstance(root, Select) or root.order or root.is_distinct or root.offset or root.limit == 0:
             continue
         if isinstance(matches := root.input, Filter) and (inner := _unfiltered_scan(matches.input)) is not None:

@@ -13,7 +13,7 @@ from iotdb_cluster.tables.select.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.tables.select.expressions.types import DATE, NUMBERS, TIMESTAMP
 from iotdb_cluster.tables.select.expressions.values import ColumnNames, SqlValue, column_value
 from iotdb_cluster.tables.select.plan.conditions import Condition
-from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, Filter, PlanNode, UnaryNode
+from iotdb_cluster.tables.select.plan.nodes import Aggregate, AggregateStep, Compute, Filter, PlanNode, TableRead
 from iotdb_cluster.tables.select.plan.query import QueryPlan
 from iotdb_cluster.tables.select.plan.scans import ScanPlan, StateScanPlan
 from iotdb_cluster.tables.select.plan.table_rows import TableRows, table_rows
@@ -90,14 +90,14 @@ def _scan_forms_groups(node: Aggregate, rows: TableRows, partials: StateScanPlan
 
 
 def read_end_row(plan: QueryPlan, node: PlanNode, rows: TableRows, *, newest: bool) -> PlanNode:
-    """Make the scan at or below `node` read only each device's last or first row, and return the node's replacement.
+    """Make a scan at or anywhere below `node` read only each device's last or first row. Return the node's replacement.
 
     This is possible without a row filter, or with IS NOT NULL on the only field that is read.
     """
-    if isinstance(node, UnaryNode):
-        node.input = read_end_row(plan, node.input, rows, newest=newest)
-        return node
     scan = rows.scan
+    if not isinstance(node, TableRead) or node.scan is not scan:
+        node.replace_inputs(lambda source: read_end_row(plan, source, rows, newest=newest))
+        return node
     used = plan.used_columns()
     fields = {
         name: column_value(name, column.type)

@@ -328,6 +328,16 @@ class QueryParser(Parser):
         if not self._match(TokenType.R_BRACKET):
             self.raise_error("Expected ]")
 
+    def _parse_cube_or_rollup(self, with_prefix: bool = False) -> exp.Cube | exp.Rollup | None:
+        """Parse ROLLUP or CUBE. Unlike sqlglot, accept conditions such as `kw > 5` as keys."""
+        if with_prefix or not self._match_set((TokenType.CUBE, TokenType.ROLLUP)):
+            return super()._parse_cube_or_rollup(with_prefix)
+        kind = exp.Cube if self._prev.token_type is TokenType.CUBE else exp.Rollup
+        return self.expression(kind(expressions=self._parse_wrapped_csv(self._parse_disjunction)))
+
+    def _parse_grouping_set(self) -> exp.Expr | None:
+        return self._parse_grouping_sets() or self._parse_cube_or_rollup() or self._parse_disjunction()
+
     def _parse_bracket(self, this: exp.Expr | None = None) -> exp.Expr | None:
         """Leave subscripts to `postfix`: sqlglot would adjust their literals, which are placeholders here."""
         return this

@@ -307,6 +307,8 @@ class PostgresRules(TypeRules):
                     for kind in (STRING, DOUBLE, *accepted)
                     if kind in accepted and converts_implicitly(value, kind)
                 ]
+                if not targets and value.type in DATE_TIMES and TIMESTAMP in accepted:
+                    targets = [TIMESTAMP]  # to a client, a time in microseconds has the same type as a stored one
                 if not targets:
                     raise no_function(function.name, values)
                 arguments.append(self.cast(value, targets[0]))

@@ -224,3 +224,10 @@ SELECT count(*) BETWEEN 1 AND 100 / count(*) FROM readings WHERE id < 0
 SELECT -id BETWEEN 1 AND (id || 'x')::int FROM readings ORDER BY id
 SELECT has_table_privilege('missing', 'SELECT')
 SELECT sum(random()) = sum(random()) FROM readings
+SELECT grp, meter, loud, sum(n) FROM (SELECT meter AS grp, meter, upper(meter) AS loud, n FROM readings) q GROUP BY ROLLUP (grp, meter, loud) ORDER BY 1, 2, 3, 4
+SELECT meter, meter::varchar, grouping(meter::varchar), count(*) FROM readings GROUP BY CUBE (1, 2) ORDER BY 1, 2, 3, 4
+SELECT time, extract(hour FROM time), time::timestamp, count(*) FROM readings GROUP BY ROLLUP (time, time::timestamp) ORDER BY 1, 2, 3, 4
+SELECT n > 3, ok IS NULL, count(*) FROM readings GROUP BY CUBE (n > 3, ok IS NULL) ORDER BY 1, 2, 3
+SELECT id, (SELECT max(cost) FROM events e WHERE e.meter = r.meter GROUP BY r.meter) FROM readings r ORDER BY id
+SELECT id, g.* FROM readings r, LATERAL (SELECT r.site, count(*) FROM events e WHERE e.meter = r.meter GROUP BY ROLLUP (r.site)) g ORDER BY 1, 2, 3
+SELECT id FROM readings r WHERE EXISTS (SELECT code FROM events e WHERE e.meter = r.meter) AND n = ANY (ARRAY(SELECT code FROM events e WHERE e.meter = r.meter)) ORDER BY id

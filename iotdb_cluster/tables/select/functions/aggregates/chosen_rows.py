@@ -13,9 +13,9 @@ from iotdb_cluster.tables.select.expressions.calls import (
 )
 from iotdb_cluster.tables.select.expressions.picks import RowPick
 from iotdb_cluster.tables.select.expressions.tree import Sql
-from iotdb_cluster.tables.select.expressions.types import AS_TIME, TIMESTAMP
+from iotdb_cluster.tables.select.expressions.types import AS_TIME, MICRO_TIMESTAMP, TIMESTAMP
 
-_TIME = Parameter("time", AS_TIME, TIMESTAMP, optional=True)
+_TIME = Parameter("time", (*AS_TIME, MICRO_TIMESTAMP), TIMESTAMP, optional=True)
 _ENDS = {"min": "first", "max": "last"}
 
 

@@ -26,6 +26,7 @@ from iotdb_cluster.tables.select.expressions.types import (
     DOUBLE,
     DURATION,
     FLOATS,
+    INSTANTS,
     INT32,
     INT64,
     INTEGERS,
@@ -33,13 +34,12 @@ from iotdb_cluster.tables.select.expressions.types import (
     NUMBERS,
     SQL_TYPES,
     STRING,
-    TIMESTAMP,
     ArrayType,
     type_name,
 )
 from iotdb_cluster.tables.select.expressions.values import SqlValue, bind, computed_value, constant, failure, widen
 
-_VALUE = Parameter("x", (*AS_NUMBER, TIMESTAMP))
+_VALUE = Parameter("x", (*AS_NUMBER, *INSTANTS))
 
 
 def _ranked(call: SqlCall) -> tuple[Sql, Sql, Sql]:
@@ -94,7 +94,7 @@ def _value_at(rank: Sql, call: SqlCall) -> Sql:
 
 
 def _in_memory(build: Callable[..., Sql], call: SqlCall) -> Sql | None:
-    is_plain = len(call.values) == 1 and not call.distinct and call.values[0].type in (*AS_NUMBER, TIMESTAMP)
+    is_plain = len(call.values) == 1 and not call.distinct and call.values[0].type in _VALUE.accepts
     return build(call, in_memory=True) if is_plain else None
 
 
@@ -176,7 +176,7 @@ def _percentiles(
 
 def _interpolated(rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlValue]) -> SqlValue:
     value, fraction = (*values, constant(0.5, DOUBLE))[:2]
-    value = value if value.type in (TIMESTAMP, DURATION, INTERVAL) else rules.cast(value, DOUBLE)
+    value = value if value.type in (*INSTANTS, DURATION, INTERVAL) else rules.cast(value, DOUBLE)
     return _percentiles(_continuous, rules, (value, fraction), apply)
 
 

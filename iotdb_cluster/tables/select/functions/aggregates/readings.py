@@ -21,32 +21,38 @@ from iotdb_cluster.tables.select.expressions.values import bind, failure
 
 _METHODS = ("linear", "previous")
 _VALUE, _TIME = Parameter("x", AS_NUMBER), Parameter("time", (*AS_TIME, MICRO_TIMESTAMP), optional=True)
+_TIED_READINGS = "two different readings have the same time: group the rows by device"
+_EARLIER_TIMES = " RANGE BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW EXCLUDE GROUP"
+
+
+def _reading(call: SqlCall) -> Sql:
+    """Return the value of a row, or null if the row has no time or FILTER excludes it."""
+    return Sql("CASE WHEN {} IS NOT NULL THEN {} END", call.sql[-1], call.apply_filter(call.sql[0]))
 
 
 def _step(call: SqlCall) -> ReadingStep:
+    """Compare a reading with the previous row of its group. Of several copies, only the first has a step."""
     if call.neighbors is not None:
         return call.neighbors.step(call.filtered(call.values[0]), call.values[-1])
-    value, time = call.apply_filter(call.sql[0]), call.sql[-1]
-    value, order = Sql("CASE WHEN {} IS NOT NULL THEN {} END", time, value), Sql(" ORDER BY {}", time)
+    value = _reading(call)
+    time = call.sql[-1]
     previous, previous_time = (
-        call.window(GroupWindow(Sql("lag({} IGNORE NULLS)", sql), order, call.device))
+        call.window(GroupWindow(Sql("lag({} IGNORE NULLS)", sql), Sql(" ORDER BY {}", time), call.device))
         for sql in (value, Sql("CASE WHEN {} IS NOT NULL THEN {} END", value, time))
     )
-    refusal = failure("two different readings have the same time: group the rows by device")
     checked = Sql(
         "CASE WHEN {time} = {previous_time} AND {value} <> {previous} THEN {refusal} ELSE {previous} END",
         time,
         previous_time,
         value,
         previous,
-        refusal,
+        failure(_TIED_READINGS),
     )
     return ReadingStep(value, checked, Sql("CASE WHEN {} IS NOT NULL THEN {} - {} END", value, time, previous_time))
 
 
-def counter_step(call: SqlCall) -> Sql:
-    """Return SQL for a counter's increase since the previous reading. Integers are subtracted exactly."""
-    value, previous, _ = _step(call)
+def _growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
+    """Return SQL for a counter's increase from one reading to the next. Integers are subtracted exactly."""
     exact = "DOUBLE" if call.values[0].type in FLOATS else "HUGEINT"
     step = partial(Sql, "CAST(CASE WHEN {v} < {p} THEN {v} ELSE CAST({v} AS {exact}) - {p} END AS DOUBLE)")
     if value.name and previous.name:
@@ -54,9 +60,29 @@ def counter_step(call: SqlCall) -> Sql:
     return bind(step("v", "p", exact), v=value, p=previous)
 
 
+def _counter_diff(call: SqlCall) -> Sql:
+    """Return the growth since the last reading with an earlier time, which is the same for all copies of a row."""
+    if call.neighbors is not None:  # stored rows have no copies
+        value, previous, _ = _step(call)
+        return _growth(call, value, previous)
+    value = _reading(call)
+    latest = GroupWindow(Sql("last_value({} IGNORE NULLS)", value), Sql(" ORDER BY {}", call.sql[-1]), call.device)
+    earlier = latest._replace(order=latest.order + _EARLIER_TIMES)
+    # The default frame ends with the last row that has the current time.
+    previous = Sql(
+        "CASE WHEN {} <> {} THEN {} ELSE {} END",
+        value,
+        call.window(latest),
+        failure(_TIED_READINGS),
+        call.window(earlier),
+    )
+    return _growth(call, value, previous)
+
+
 def _increase(call: SqlCall, partials: Partials | None = None) -> Sql:
-    growth = _total("sum", counter_step(call), partials)
-    return Sql("coalesce({}, CASE WHEN {} > 0 THEN 0 END)", growth, _total("count", _step(call).value, partials))
+    value, previous, _ = _step(call)
+    growth = _total("sum", _growth(call, value, previous), partials)
+    return Sql("coalesce({}, CASE WHEN {} > 0 THEN 0 END)", growth, _total("count", value, partials))
 
 
 def _time_weighted_average(call: SqlCall, partials: Partials | None = None) -> Sql:
@@ -66,6 +92,8 @@ def _time_weighted_average(call: SqlCall, partials: Partials | None = None) -> S
     value, previous, elapsed = _step(call)
     height = Sql("({} + {}) / 2", previous, value) if method.lower() == "linear" else previous
     duration = Sql("CAST({} AS DOUBLE)", elapsed)
+    if call.neighbors is None:  # if no time elapses, each device counts once, however often its reading is repeated
+        value = Sql("CASE WHEN {} IS NULL THEN {} END", elapsed, value)
     return Sql(
         "coalesce({} / nullif({}, 0), {} / {})",
         _total("sum", Sql("{} * {}", height, duration), partials),
@@ -94,9 +122,11 @@ READING_FUNCTIONS = (
                "The mean over the time between each device's first and last reading in the group. The value changes "
                "evenly between readings, or is held with the method `'previous'` instead of `'linear'`.",
                "time_weighted_avg(n) -> 6.0", split=_time_weighted_average),
-    TableSqlFunction("counter_diff", (_VALUE, _TIME), DOUBLE, counter_step,
+    TableSqlFunction("counter_diff", (_VALUE, _TIME), DOUBLE, _counter_diff,
                      "The growth of a counter since the device's previous reading among the rows that pass `WHERE`. "
-                     "A decrease is a reset to 0.", "counter_diff(n) -> null, 0.0, 6.0", fallible=True,
-                     is_per_device=True, from_neighbors=lambda call, rows: counter_step(replace(call, neighbors=rows))),
+                     "A decrease is a reset to 0. All [copies of a row](table-queries.md#counters-and-gaps) get the "
+                     "same result.", "counter_diff(n) -> null, 0.0, 6.0", fallible=True,
+                     is_per_device=True,
+                     from_neighbors=lambda call, rows: _counter_diff(replace(call, neighbors=rows))),
 )
 # fmt: on
