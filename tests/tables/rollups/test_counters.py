@@ -1,12 +1,19 @@
 """Materialized views keep the steps of counters, including those across the edges of windows."""
 
 import random
+from datetime import UTC
 from typing import Any
 
 import pytest
 
 from iotdb_cluster.cluster.coordinator.tables.rollups.reads import RollupReads
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.tables.rollups.counters import with_previous_readings
+from iotdb_cluster.tables.select.execute.options import TableQueryOptions
+from iotdb_cluster.tables.select.parse.literals import split_statement
+from iotdb_cluster.tables.select.planner import translate
+from tests.support.memory_tables import MemoryTables
 from tests.support.simulated_backups import run_job
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -121,6 +128,20 @@ def test_views_of_many_forms_can_have_a_counter(sql: SqlSession) -> None:
         sql(f"INSERT INTO meters (time, meter, model, kw, note) VALUES {', '.join(map(repr, rows))}")
         for number, query in enumerate(queries):
             assert sorted(refreshed(sql, f"v{number}"), key=repr) == sorted(sql(query), key=repr) != [], query
+
+
+def test_only_the_latest_values_of_the_selected_devices_are_read_before_a_range() -> None:
+    tables = MemoryTables().create("m", "meter STRING TAG, model STRING ATTRIBUTE, kwh DOUBLE, starts INT32")
+    options = TableQueryOptions(ParseContext(UTC))
+    query = (
+        "SELECT date_bin(1h, time), model, sum(counter_diff(kwh)), max(counter_diff(starts)) "
+        "FROM m WHERE meter = 'a' GROUP BY 1, 2"
+    )
+    scans = translate(options.workspace(split_statement(query)), tables.table, extension=with_previous_readings).scans
+    rows, *earlier = (scan.for_range(HOUR, WEEK) for scan in scans)
+    assert (rows.low, rows.high) == (HOUR, WEEK)
+    assert [(scan.high, scan.partials and scan.partials.ends) for scan in earlier] == [(HOUR - 1, ("last",))] * 2
+    assert [scan.choices for scan in scans] == [{"meter": {"a"}}] * 3
 
 
 def test_source_can_lack_tags_or_lie_in_the_tree(trial: Trial, sql: SqlSession) -> None:
