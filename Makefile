@@ -16,11 +16,15 @@ FLIPS ?= 2000
 MB ?= 2048
 START ?= 1
 PRECISION ?= ms
+FRESH_SEED := $(shell date +%s)
 export PYTHONPATH := $(CURDIR)
 unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must share compiled bytecode
 
 TARGETS := $(shell sed -nE 's/^([a-z][a-z-]*):.*/\1/p' Makefile)
-EVERYDAY := test test-slow lint check ci format docs bench soak env help
+EVERYDAY := test ci test-full release lint check format docs bench soak env help
+RELEASE_CHECKS := mutants fresh-seeds sim-zones powercut bitflips storage-model raft-oracle \
+	conformance agree agree-postgres agree-rules agree-types fuzz fuzz-sql fuzz-postgres upgrade test-clients \
+	failover soak-membership soak-steady soak-fleet soak-mixed soak-mqtt soak-gray
 .PHONY: $(TARGETS)
 names = $(sort $(patsubst $(1)-%,%,$(filter $(1)-%,$(TARGETS))))
 
@@ -56,15 +60,34 @@ env:             ## create the virtual environments for the tests
 			--requirement requirements/newest-client.txt && \
 		cp requirements/newest-client.txt $(CLIENT_VENV)/.installed; }
 
-test: env        ## the quick tests of every package: about five minutes on 2 cores
-	$(PYTEST) -n 2 -m "not slow"
+test: env        ## the fast tests and a smoke test on three nodes: 2 minutes
+	.ci/with-tools test $(PYTEST) -n 2 --tier test
+
+ci: env          ## what CI runs: lint, test, and each property of the slow tests once
+	$(MAKE) -j 2 lint test
+	$(MAKE) test-slow
+
+test-full: ci    ## ci, and all other tests
+	$(MAKE) test-rest
+
+release: test-full ## test-full, mutants, fresh seeds, long comparisons and soak tests
+	@echo "To repeat these seeds: make release FRESH_SEED=$(FRESH_SEED)"
+	.ci/with-tools release $(MAKE) --keep-going $(RELEASE_CHECKS) \
+		SEED=$(FRESH_SEED) START=$(FRESH_SEED) JOBS=$(if $(filter file,$(origin JOBS)),2,$(JOBS)) SKIP_BASELINE=1
 
 # Three workers, because many of these tests wait for timeouts.
-test-slow: env   ## all other tests
-	$(PYTEST) -n 3 -m slow
+test-slow: env   ## the tests that ci adds to test
+	.ci/with-tools ci $(PYTEST) -n 3 --tier ci
 
-test-times: env  ## all tests, then the duration of each directory and of each test that takes 2 s or more
-	$(PYTEST) -n 2 --times --durations 0 --durations-min 2
+test-rest: env   ## the tests that test-full adds to ci
+	.ci/with-tools full $(PYTEST) -n 3 --tier full
+
+durations: env   ## write tests/durations.txt from the latest runs of test, test-slow and test-rest
+	$(PY) -m tests.support.durations
+
+fresh-seeds: env ## 1,000 seeds of sim and 300 of sim-membership, from START
+	$(MAKE) sim SEEDS=1000
+	$(MAKE) sim-membership SEEDS=300
 
 package: env     ## build the package, install it into a separate environment, and test it with the stock client
 	$(PY) -m pytest -q -s tests/cli/test_installed_package.py
@@ -79,10 +102,6 @@ lint: env        ## formatting, lint and types
 
 check: lint      ## lint, import rules, generated documents, mutant patches
 	$(PY) -m pytest -q tests/repo tests/mutants
-
-ci: env          ## what CI runs: lint, test and test-slow
-	$(MAKE) -j 2 lint test
-	$(MAKE) test-slow
 
 format: env      ## format the code
 	$(PY) -m ruff format .

@@ -1,10 +1,8 @@
-"""Command-line options, the order of test files, and fixtures for clusters of real processes."""
+"""Command-line options, and fixtures for clusters of real processes."""
 
 import gc
 import hashlib
-import itertools
 import signal
-from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 from functools import lru_cache
@@ -16,9 +14,11 @@ import pytest
 from bench.harness.processes import RELEASED_OFFSET, hold
 from iotdb_cluster.cli.local_cluster.loopback import spawn
 from tests.support import required_tools
+from tests.support.durations import TIERS
 from tests.support.fork_server import ForkServers
 from tests.support.postgres_port import PostgresNode, postgres_node
 from tests.support.processes import Processes
+from tests.support.tiers import Tiers
 from tests.support.write_interfaces import Target, reserved_port
 
 GC_THRESHOLDS = (50_000, 20, 20)  # the same as in a node
@@ -33,11 +33,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--histories", type=int, default=300, help="random histories of membership (tests/partition)")
     parser.addoption("--histories-from", type=int, default=1, help="the seed of the first one")
     parser.addoption("--fork-nodes", action="store_true", help="start nodes faster (tests/support/fork_server.py)")
-    parser.addoption("--times", action="store_true", help="print how long the tests of each directory take")
+    parser.addoption("--tier", choices=TIERS, help="run only the tests of this tier (tests/support/tiers.py)")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(required_tools)
+    config.pluginmanager.register(Tiers())
     # A suite started in the background ignores Ctrl-C, and its child processes would too.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -48,41 +49,10 @@ def pytest_sessionstart() -> None:
     hold(RELEASED_OFFSET)
 
 
-@pytest.hookimpl(trylast=True)  # after -m has deselected tests
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Start the longest files first, by the seconds of their `slow` markers, so that all workers finish together."""
-    durations = {
-        (item.path, node.name.partition("[")[0]): marker.kwargs.get("seconds", 0)
-        for item in items
-        for node, marker in item.iter_markers_with_node("slow")
-    }
-    seconds = Counter[Path]()
-    for (path, _), duration in durations.items():
-        seconds[path] += duration
-    counts = Counter(item.path for item in items)  # of the other files, those with few tests tend to take longest
-    items.sort(key=lambda item: (-seconds[item.path], counts[item.path]))
-
-
 def pytest_collection_finish() -> None:
     """Keep the garbage collector from scanning thousands of test items and modules again and again."""
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
-
-
-def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """`--times`: print the seconds per directory, summed over all phases and workers."""
-    if not config.getoption("times"):
-        return
-    seconds: dict[str, float] = {}
-    for report in itertools.chain(*terminalreporter.stats.values()):
-        if isinstance(report, pytest.TestReport):
-            directory = "/".join(report.nodeid.split("/")[:2])
-            seconds[directory] = seconds.get(directory, 0.0) + report.duration
-    terminalreporter.section("time by directory")
-    terminalreporter.write_line("| directory | seconds |\n|---|---|")
-    for directory, total in sorted(seconds.items()):
-        terminalreporter.write_line(f"| `{directory}` | {total:.0f} |")
-    terminalreporter.write_line(f"| all | {sum(seconds.values()):.0f} |")
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -5,7 +5,7 @@
 
 Starts three nodes on free ports, builds this directory's programs outside the repository, and runs each against all
 nodes. Java needs a JDK and Maven, Go its module proxy, and the newest Python client `make env`. Prints one JSON object
-per target, with "skipped" if a tool is missing. Exits with 0 only if no target failed.
+per target, with "skipped" if a tool is missing, which is a failure if CI=true. Exits with 0 only if no target failed.
 
 The PostgreSQL clients read the sample database from a separate node; node-postgres needs npm. Superset and pgAdmin
 take minutes to install, and run only if they are named.
@@ -228,7 +228,7 @@ def main() -> int:
             try:
                 outcome = TARGETS[target](cluster, scratch)
             except MissingToolError as missing:
-                outcome = {"ok": True, "skipped": str(missing)}
+                outcome = {"ok": os.environ.get("CI") != "true", "skipped": str(missing)}
             except (RuntimeError, subprocess.TimeoutExpired) as error:
                 outcome = {"ok": False, "error": str(error)}
             all_passed &= bool(outcome["ok"])

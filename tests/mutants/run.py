@@ -3,6 +3,9 @@
 A patch has two header lines, `Bug: DESCRIPTION` and `Suite: python -m pytest TEST ...` (or another Python command),
 followed by the output of `git diff -U1`. A suite must pass without the patch, and exit with code 1 with it. Suites run
 in temporary copies of the working tree. The last line of output is a JSON summary.
+
+`make ci` runs every suite without the patch. If one is too long for that, a third line `CI: python -m pytest TEST ...`
+names a shorter one, and both must find the bug.
 """
 
 from __future__ import annotations
@@ -52,6 +55,11 @@ class Mutant:
     path: Path
     bug: str
     suite: Command
+    ci_suite: Command  # what `make ci` runs; usually the same
+
+    @property
+    def suites(self) -> list[Command]:
+        return list(dict.fromkeys((self.ci_suite, self.suite)))
 
     @property
     def files(self) -> list[str]:
@@ -70,10 +78,17 @@ class MutantResult:
 
 def load_mutant(path: Path) -> Mutant:
     """Parse the header of a patch. Raises InvalidPatchError."""
-    bug, suite, *_ = [*path.read_text().splitlines(), "", ""]
+    bug, suite, third, *_ = [*path.read_text().splitlines(), "", "", ""]
     if not bug.startswith("Bug: ") or not suite.startswith("Suite: python "):
         raise InvalidPatchError(f"{path.name}: the first two lines must be 'Bug: ...' and 'Suite: python ...'")
-    return Mutant(path.stem, path, bug.removeprefix("Bug: "), tuple(shlex.split(suite.removeprefix("Suite: "))))
+    command = tuple(shlex.split(suite.removeprefix("Suite: ")))
+    ci_command = tuple(shlex.split(third.removeprefix("CI: "))) if third.startswith("CI: ") else command
+    return Mutant(path.stem, path, bug.removeprefix("Bug: "), command, ci_command)
+
+
+def load_mutants() -> list[Mutant]:
+    """Parse all patches. Raises InvalidPatchError."""
+    return [load_mutant(path) for path in sorted(PATCH_DIRECTORY.glob("*.patch"))]
 
 
 def git_apply(tree: Path, mutant: Mutant, *options: str) -> str:
@@ -190,7 +205,7 @@ def check_baseline(tree: Path, mutants: Sequence[Mutant], jobs: int) -> bool:
     """Return whether the suites of all mutants pass without any patch."""
     # Only this run forks nodes. A single suite starts too few of them to make up for starting the fork servers.
     options = ("--fork-nodes", f"--numprocesses={jobs if jobs > 1 else 0}", "--dist=loadfile")
-    for command in merge_suites((mutant.suite for mutant in mutants), options):
+    for command in merge_suites((suite for mutant in mutants for suite in mutant.suites), options):
         exit_code, output = run_suite(tree, command, BASELINE_TIMEOUT_S)
         if exit_code != 0:
             print(f"{tail(output)}\nThe suites do not pass without a patch, so no mutant was run.")
@@ -199,12 +214,15 @@ def check_baseline(tree: Path, mutants: Sequence[Mutant], jobs: int) -> bool:
 
 
 def run_mutant(tree: Path, mutant: Mutant) -> MutantResult:
-    """Apply a patch, run its suite and revert the patch."""
+    """Apply a patch, run its suites and revert the patch."""
     started = time.monotonic()
     if error := git_apply(tree, mutant):
         return MutantResult("the patch does not apply", error)
     remove_bytecode(tree, mutant)
-    exit_code, output = run_suite(tree, mutant.suite)
+    for suite in mutant.suites:
+        exit_code, output = run_suite(tree, suite)
+        if exit_code != 1 or OUTDATED_NAME.search(output):
+            break
     if error := git_apply(tree, mutant, "--reverse"):
         raise InvalidPatchError(f"{mutant.name} cannot be reverted: {error}")
     remove_bytecode(tree, mutant)
@@ -259,8 +277,7 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=1, help="the number of suites to run at once")
     parser.add_argument("--skip-baseline", action="store_true", help="assume that the suites pass without a patch")
     options = parser.parse_args()
-    patches = sorted(PATCH_DIRECTORY.glob("*.patch"))
-    mutants = [load_mutant(path) for path in patches if not options.only or path.stem in options.only]
+    mutants = [mutant for mutant in load_mutants() if not options.only or mutant.name in options.only]
     if unknown := set(options.only) - {mutant.name for mutant in mutants}:
         parser.error(f"no such mutant: {', '.join(sorted(unknown))}")
     if options.jobs < 1:

@@ -23,7 +23,7 @@ def test_every_patch_applies_and_its_suite_exists() -> None:
             offenders.append(f"{path.name} must change the product and nothing else")
         if error := runner.git_apply(ROOT, mutant, "--check"):
             offenders.append(f"{path.name} does not apply: {error}")
-        tests = [word.partition("::")[0] for word in mutant.suite if word.startswith("tests/")]
+        tests = [word.partition("::")[0] for word in (*mutant.suite, *mutant.ci_suite) if word.startswith("tests/")]
         offenders += [f"{path.name} names {name}, which does not exist" for name in tests if not (ROOT / name).exists()]
     assert not offenders, "\n".join(offenders)
 
@@ -77,6 +77,12 @@ def test_a_mutant_is_found_only_if_its_bug_fails_the_suite(tree: Path, jobs: int
     assert (tree / "product.py").read_text() == PRODUCT
 
 
+def test_the_suite_for_ci_must_also_find_the_bug(tree: Path) -> None:
+    path = make_mutant(tree.parent / "bug.patch", "return 2").path
+    path.write_text(path.read_text().replace("suite.py\n", "suite.py\nCI: python -c 'import product'\n"))
+    assert runner.run_mutant(tree, runner.load_mutant(path)).outcome == "NOT FOUND"
+
+
 def test_a_failing_baseline_and_an_outdated_patch_are_reported(tree: Path) -> None:
     mutant = make_mutant(tree.parent / "bug.patch", "return 2")
     assert runner.check_baseline(tree, [mutant], jobs=1)
@@ -90,7 +96,7 @@ def test_merged_suites_select_the_tests_of_each_suite(tree: Path) -> None:
     for name in "abc":
         (tree / f"tests/test_{name}.py").write_text("".join(f"def test_{letter}(): pass\n" for letter in "xyz"))
     arguments = [("tests/test_a.py", "-k", "test_x or test_y"), ("tests/test_b.py::test_z",), ("tests/test_c.py",)]
-    unmerged = [("python", "suite.py"), (*runner.PYTEST, "tests", "--times")]
+    unmerged = [("python", "suite.py"), (*runner.PYTEST, "tests", "--fork-nodes")]
     suites = [(*runner.PYTEST, *words) for words in arguments] + unmerged
     *others, merged = runner.merge_suites(suites, ("--collect-only",))
     assert others == unmerged

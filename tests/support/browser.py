@@ -17,8 +17,7 @@ MARKUP = "<img src=x onerror=alert(1)>"
 TIMEOUT_MS = 60_000
 
 pytest.importorskip("playwright", reason="the packages of requirements/dev.lock are not installed")
-if not CHROMIUM:
-    pytest.skip("there is no Chromium on this machine (apt install chromium)", allow_module_level=True)
+NEEDS_CHROMIUM = pytest.mark.skipif(not CHROMIUM, reason="there is no Chromium on this machine (apt install chromium)")
 
 
 @contextmanager

@@ -12,7 +12,7 @@ Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 def _fail_if_skipped(report: Report) -> Report:
     if os.environ.get("CI") == "true" and report.skipped and not hasattr(report, "wasxfail"):
         report.outcome = "failed"
-        report.longrepr = f"{report.longrepr[2]}\nCI must run every test: install what this one needs in .ci/run"
+        report.longrepr = f"{report.longrepr[2]}\nA tier must run all its tests: install this tool in .ci/with-tools"
     return report
 
 

@@ -10,11 +10,21 @@ from urllib.parse import parse_qs
 
 import pytest
 
-from tests.support.browser import MARKUP, console_tab, expect_texts, log_in, saved_csv, search_field, start_page, zoom
+from tests.support.browser import (
+    MARKUP,
+    NEEDS_CHROMIUM,
+    console_tab,
+    expect_texts,
+    log_in,
+    saved_csv,
+    search_field,
+    start_page,
+    zoom,
+)
 from tests.support.http_calls import HttpCaller
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=31)
+pytestmark = [pytest.mark.slow(seconds=31), NEEDS_CHROMIUM]
 
 START_MS, POINTS = 1_700_000_000_000, 6_000  # one per second
 ENDLESS_QUERY = "SELECT count(t) FROM root.plant.boiler1 GROUP BY ([0, 1800000000000), 1ms) HAVING count(t) > 5"

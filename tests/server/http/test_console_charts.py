@@ -12,14 +12,24 @@ from typing import Any
 
 import pytest
 
-from tests.support.browser import MARKUP, console_tab, expect_texts, log_in, saved_csv, search_field, start_page, zoom
+from tests.support.browser import (
+    MARKUP,
+    NEEDS_CHROMIUM,
+    console_tab,
+    expect_texts,
+    log_in,
+    saved_csv,
+    search_field,
+    start_page,
+    zoom,
+)
 from tests.support.commands import run_nodetool
 from tests.support.http_calls import HttpCaller
 from tests.support.mqtt_packets import Link, connect, publish
 from tests.support.processes import Processes
 from tests.support.write_interfaces import reserved_port
 
-pytestmark = pytest.mark.slow(seconds=25)
+pytestmark = [pytest.mark.slow(seconds=25), NEEDS_CHROMIUM]
 
 DEVICES, SILENT = 5_000, (17, 4_711)  # the silent ones send only at the first tick
 START_NS, TICK_NS, TICKS = 1_700_006_400 * 10**9, 3_600 * 10**9, 3  # hourly from 2023-11-15T00:00:00Z
