@@ -144,6 +144,16 @@ def test_resend_waits_for_the_first_execution_and_is_refused(trial: Trial, sql: 
     assert values(sql) == {1}
 
 
+def test_first_execution_is_dropped_if_its_resend_overtakes_it(trial: Trial, sql: SqlSession) -> None:
+    with interrupted(trial, INCREMENT, CorrectionReads, "count_columns") as client:
+        disconnect(trial, client)
+        assert send(trial, connect(trial, 2)) == APPLIED
+    trial.simulation.run_until(2_000)
+    assert values(sql) == {1}
+    assert send(trial, connect(trial, 2)) == APPLIED
+    assert values(sql) == {2}
+
+
 def test_resend_is_applied_if_the_coordinator_dies_before_the_commit(trial: Trial, sql: SqlSession) -> None:
     with interrupted(trial, INCREMENT, CorrectionReads, "compute"):
         trial.crash(1)

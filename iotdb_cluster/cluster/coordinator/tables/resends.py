@@ -22,7 +22,7 @@ from iotdb_cluster.cluster.transport.receipt_messages import TRACE_RESULTS, Resu
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.data.receipt_entries import OpenReceipt, Receipt, SettleReceipts
-from iotdb_cluster.rpc.deliveries import Delivery
+from iotdb_cluster.rpc.deliveries import Delivery, DeliveryState
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.corrections import RowCorrection
@@ -93,6 +93,8 @@ class ResendGuard:
         earlier = await self._open(attempt, OpenReceipt(receipt))
         attempt.has_receipt = True
         earlier = [item for item in earlier if not self._issued.shares_response(item.token, attempt.issued.delivery)]
+        if earlier and attempt.issued.delivery.state is DeliveryState.LOST:  # its own resend may have overtaken it
+            raise not_executed("its client has disconnected, and an equal statement has been applied")
         fates = await self._fates(earlier, node.world.clock.monotonic_ms() - attempt.arrival_ms)
         attempt.received = [item.token for item in earlier if fates[item.token] is ResultFate.RECEIVED]
         if (lost := next((item for item in earlier if fates[item.token] is ResultFate.LOST), None)) is not None:
