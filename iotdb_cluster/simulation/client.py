@@ -129,7 +129,7 @@ class SimulatedClient:
         self._stream: _Stream | None = None
         self._session = 0
         self._statement = 0
-        self.crashed_before_response = False  # whether the last call failed because of that
+        self._last_transport: asyncio.BaseTransport | None = None  # that of the last call, even if it is closed
 
     async def _connect(self) -> _Stream:
         host, port = self._address
@@ -157,21 +157,28 @@ class SimulatedClient:
 
     async def call(self, method: str, **fields: Any) -> Any:
         """Call a Thrift method with the session id and these request fields. Return the response, even an error."""
-        self.crashed_before_response = False
-        stream = self._stream
+        self._last_transport = None
         try:
             async with asyncio.timeout(self._timeout_s):
+                stream = self._stream
                 if stream is None or stream.closed:
                     stream = await self._connect()
+                self._last_transport = stream.transport
                 return await self._exchange(stream, method, self._request(method, fields))
         except TimeoutError:
             self.disconnect()
             raise OutcomeUnknown(f"no response to {method}") from None
         except OutcomeUnknown:
-            if stream is not None and isinstance(own := stream.transport, SimulatedTransport) and own.peer is not None:
-                self.crashed_before_response = own.peer.has_crashed and own.peer.writes < own.writes
             self.disconnect()
             raise
+
+    @property
+    def is_unanswered(self) -> bool:
+        """Whether the node's end of the connection has closed or crashed before it wrote the last call's response."""
+        own = self._last_transport
+        if not isinstance(own, SimulatedTransport) or own.peer is None:
+            return False
+        return own.peer.is_closing() and own.peer.writes < own.writes
 
     def _request(self, method: str, fields: dict[str, Any]) -> Any:
         spec = getattr(client().TSIService, f"{method}_args").thrift_spec

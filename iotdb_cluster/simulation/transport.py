@@ -79,7 +79,6 @@ class SimulatedTransport(asyncio.Transport):
         self.number = 0
         self.port = 0  # the listener's port
         self.broken = False
-        self.has_crashed = False
         self.writes = 0
         self._out = outgoing
         self._in = incoming
@@ -302,7 +301,6 @@ class SimulatedTransport(asyncio.Transport):
 
     def close_silently(self) -> None:
         """Close this endpoint without notifying its protocol, because its node has crashed."""
-        self.has_crashed = True
         self._lost = self._closing = self._ended = True
         if self._delivery is not None:
             self._delivery.cancel()

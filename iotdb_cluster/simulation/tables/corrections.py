@@ -58,6 +58,7 @@ class CalibrationWorkload(TableWorkload):
             f"UPDATE plant.gauges SET t = t - 0.5, trail = concat(trail, ' {number}'), "
             "odd = CASE WHEN odd IS NULL THEN true END "
             f"WHERE k IN ({', '.join(map(repr, devices))}) AND time >= {low} AND {bound}",
+            rng,
             may_be_rejected=True,
         )
         require(request.outcome.name != "REJECTED" or "unfinished" in request.message, "a final error", request)

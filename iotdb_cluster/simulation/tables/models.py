@@ -122,10 +122,9 @@ class UpdateWorkload(TableWorkload):
         self._updates: dict[str, FinishedRequest] = {}
 
     async def act(self, session: SimulatedTableSession, rng: random.Random) -> None:
-        del rng
         number = str(next(self._numbers))
         statement = f"UPDATE plant.assets SET trail = concat(trail, ' {number}')"
-        self._updates[number] = await session.execute_with_resend(statement)
+        self._updates[number] = await session.execute_with_resend(statement, rng)
 
     async def check(self, session: SimulatedTableSession) -> None:
         rows = await session.select("SELECT trail FROM plant.assets")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
@@ -20,6 +21,9 @@ from iotdb_cluster.simulation.nodes import CLIENT_PORT
 from iotdb_cluster.simulation.world import Simulation
 
 TIMEOUT_MS = 15_000
+IMPATIENT_SHARE = 0.2  # of the resendable statements; their clients give up within PATIENCE_S
+PATIENCE_S = 0.1
+RECONNECT_S = 0.01
 ALREADY_APPLIED = "has already been applied"
 _INTERNAL_ERROR = CURRENT_DIALECT.status.code(CallerError(Status.INTERNAL_SERVER_ERROR, ""))
 
@@ -99,16 +103,25 @@ class SimulatedTableSession:
         outcome = outcome_of_code(status.code, CURRENT_DIALECT, status.message, status.needRetry)
         return self._finish(statement, invoked, outcome, status.message or "", may_be_rejected)
 
-    async def execute_with_resend(self, statement: str, *, may_be_rejected: bool = False) -> FinishedRequest:
-        """Execute a statement like a driver: if the node crashes before it responds, resend it to another node.
+    async def execute_with_resend(
+        self, statement: str, rng: random.Random, *, may_be_rejected: bool = False
+    ) -> FinishedRequest:
+        """Execute a statement like a driver, which may give up early, and resends it if it gets no response.
 
-        A response that was written just before a crash may count as received, so that case is not resent.
+        A response that the node has written may count as received if the node then fails, so that case is not resent.
         """
-        first = await self.execute(statement, may_be_rejected=may_be_rejected)
-        others = [name for name in self._nodes if name != self.node and self._simulation.is_running(name)]
-        if not self._client.crashed_before_response or not others:
+        invoked = next(self.events)
+        try:
+            async with asyncio.timeout(rng.uniform(0, PATIENCE_S) if rng.random() < IMPATIENT_SHARE else None):
+                first = await self.execute(statement, may_be_rejected=may_be_rejected)
+        except TimeoutError:
+            self._client.disconnect()
+            await asyncio.sleep(RECONNECT_S)
+            first = self._finish(statement, invoked, WriteOutcome.UNKNOWN, "the client gave up")
+        running = [name for name in self._nodes if self._simulation.is_running(name)]
+        if not self._client.is_unanswered or not running:
             return first
-        with closing(SimulatedTableSession(self._simulation, self._nodes, others[0], self.events)) as session:
+        with closing(SimulatedTableSession(self._simulation, self._nodes, rng.choice(running), self.events)) as session:
             second = await session.execute(statement, may_be_rejected=True)
         is_applied = second.succeeded or ALREADY_APPLIED in second.message
         outcome = WriteOutcome.STORED if is_applied else WriteOutcome.UNKNOWN
