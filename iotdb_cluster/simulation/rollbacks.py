@@ -69,7 +69,8 @@ class Rollback:
             self._keep_down(self._names)
             down.append(self._ahead)
         self._keep_down(down)
-        simulation.run_until(PORTS_OPEN_MS)
+        if kind != "wipe":  # a wiped node must be refused even by peers that have not opened their replicas yet
+            simulation.run_until(PORTS_OPEN_MS)
         current = take_image(self._disk)
         self._nemesis.event_log.append(f"{simulation.now_ms / 1000:.3f} {victim} starts after a rollback: {kind}")
         put_back(self._disk, self._without_newest_segments(current) if kind == "lost segments" else earlier)

@@ -230,6 +230,26 @@ def test_seed_with_different_cluster_name_is_refused(nodes: ManualNodes) -> None
 # --- a corrupt log ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(seconds=5)
+def test_node_whose_log_segments_were_deleted_exits_with_advice(nodes: ManualNodes) -> None:
+    nodes.write(1, seeds=1, default_replica_num=1)
+    nodes.start(1)
+    nodes.until_serving(1)
+    peer = TranscriptSession("127.0.0.1", nodes.member(1).client_port, {})
+    assert peer.run_sql("INSERT INTO root.loss.d(timestamp, s) VALUES (1, 1)") == ["ok"]
+    assert peer.run_sql("FLUSH") == ["ok"]
+    peer.close()
+    nodes.running[1].terminate()
+    nodes.running[1].wait()
+    for path in (nodes.directory / "node1").rglob("*.log"):
+        path.unlink()
+    code, output = nodes.fails(1)
+    assert code == 4
+    assert "write-ahead log (segment-*.log) is missing" in output
+    assert "restore a backup" in output
+    assert "Traceback" not in output
+
+
 @pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize(("flushed", "left"), [(False, 3), (True, 6)], ids=["only in the log", "in files too"])
 def test_node_with_corrupt_log_starts_only_with_accept_loss(nodes: ManualNodes, flushed: bool, left: int) -> None:
