@@ -63,7 +63,8 @@ def bucket_starts(zone, seconds, width_minutes, offset_minutes=0):
             if (clock - MONDAY_MINUTES - offset_minutes) % width_minutes == 0 or clock - 1 != previous_clock:
                 start = minute
         else:
-            peak = max(peak, clock) if peak and peak // DAY_MINUTES == clock // DAY_MINUTES else clock
+            keeps_peak = width_minutes % DAY_MINUTES and peak and peak // DAY_MINUTES == clock // DAY_MINUTES
+            peak = max(peak, clock) if keeps_peak else clock
             start = first_seen.setdefault((peak - MONDAY_MINUTES - offset_minutes) // width_minutes, minute)
         starts[minute] = 60 * start
         previous_clock = clock

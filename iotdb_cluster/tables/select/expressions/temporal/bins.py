@@ -64,8 +64,8 @@ class Bins:
     that start is taken at the row's own offset, so an hour that occurs twice is two windows.
 
     The windows of `time_bucket` are `is_bucket`, and never start after their rows. With `keeps_offset`, a clock change
-    also starts a window. Otherwise a window starts when the clock first reaches or passes its start, and lasts until
-    the next one does. Only if the clock goes back over midnight do the rows return to the windows of their date.
+    also starts a window. Otherwise a window starts when the clock first reaches or passes its start. Rows return to an
+    earlier window only if it has whole days or months, or if the clock goes back over midnight.
     """
 
     calendar: Calendar
@@ -80,7 +80,7 @@ class Bins:
     @property
     def follows_clock_back(self) -> bool:
         """Whether a row's window is that of its own wall-clock time, even if the clock has shown a later one."""
-        return not self.is_bucket or self.keeps_offset or not (self.span_us % DAY_US or self.origin % DAY_US)
+        return not self.is_bucket or self.keeps_offset or not self.span_us % DAY_US
 
     @property
     def to_label(self) -> Conversion:
