@@ -316,6 +316,7 @@ def test_read_only_mode_refuses_corrections(sql: SqlSession) -> None:
         with pytest.raises(CallerError, match=r"(?i)read.only"):
             sql(text)
     sql("SET SYSTEM TO RUNNING")
+    assert stored(sql) == ROWS
     assert sql.counts("DELETE FROM m WHERE time > 0") == {"deleted": len(ROWS) - 3}
 
 
