@@ -52,6 +52,24 @@ groups:
           description: >-
             This is extrapolated from the last six hours. Set a TTL, add a node, or get a larger disk.
 
+      - alert: IotdbScrubOverdue
+        expr: iotdb_scrub_overdue > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not verified all its files for two scrub intervals"
+          description: >-
+            Damage in old data stays unnoticed. Raise `scrub_throughput_mb_per_sec` if a pass takes too long.
+
+      - alert: IotdbScrubCannotRepair
+        expr: iotdb_scrub_unrepaired > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has damaged files that it cannot repair"
+          description: >-
+            `iotdb doctor` names them. See docs/recovery.md, Damage found by scrubbing.
+
       - alert: IotdbDamagedData
         expr: iotdb_damaged_units > 0
         for: 15m

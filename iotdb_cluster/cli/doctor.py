@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict
+from datetime import UTC, datetime
 from typing import Any
 
 import click
@@ -40,6 +41,21 @@ def _hosts(nodes: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
     return [{"host": host, "zone": zone, "nodes": ids} for (zone, host), ids in sorted(members.items())]
 
 
+def _scrubs(nodes: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """Return when each responding node last finished verifying its files, as Unix ms or None."""
+    reporting = [row for row in nodes if "report" in row]
+    return [{"node": row["node"], "completed_ms": row["report"].get("scrubbed_ms") or None} for row in reporting]
+
+
+def _describe_scrubs(scrubs: Iterable[Mapping[str, Any]]) -> str:
+    """Describe the last complete scrub of the node whose files have gone unverified the longest."""
+    oldest = min(scrubs, key=lambda row: row["completed_ms"] or 0, default=None)
+    if oldest is None or oldest["completed_ms"] is None:
+        return "last complete scrub: none yet" + (f" on {oldest['node']}" if oldest else "")
+    time = datetime.fromtimestamp(oldest["completed_ms"] // 1000, UTC)
+    return f"last complete scrub: {time:%Y-%m-%d %H:%M} UTC on {oldest['node']}, and no earlier on any other node"
+
+
 @click.command(context_settings={"help_option_names": ["--help"]})
 @click.option("-h", "--host", default="127.0.0.1", show_default=True)
 @click.option("-p", "--port", type=int, default=31999, show_default=True, help="The nodetool port of any node.")
@@ -70,14 +86,15 @@ def doctor(host: str, port: int, as_json: bool) -> int:
     report = findings(*responses)
     has_problems = any(finding.wrong for finding in report)
     hosts = _hosts(responses[0].get("placement", {}).get("nodes", ()))
+    scrubs = _scrubs(responses[0]["nodes"])
     if as_json:
-        click.echo(
-            json.dumps({"ok": not has_problems, "findings": [asdict(finding) for finding in report], "hosts": hosts})
-        )
+        listed = [asdict(finding) for finding in report]
+        click.echo(json.dumps({"ok": not has_problems, "findings": listed, "hosts": hosts, "scrubs": scrubs}))
     else:
         for row in hosts:
             zone = f", zone {row['zone']}" if row["zone"] else ""
             click.echo(f"host {row['host']}{zone}: nodes {', '.join(map(str, row['nodes']))}")
+        click.echo(_describe_scrubs(scrubs))
         for finding in report:
             click.echo(
                 f"{'WRONG ' if finding.wrong else 'advice'}  {finding.node + ' ' if finding.node else ''}{finding.what}"

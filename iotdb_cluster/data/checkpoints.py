@@ -121,6 +121,22 @@ def newest_files(files: FileSystem, directory: str) -> tuple[int, int, list[tupl
     return int(index), int(term), contents
 
 
+def verify_checkpoint(files: FileSystem, directory: str, index: int) -> int:
+    """Read the files of the checkpoint at `index` from the disk, and return their size. Raises CorruptData, OSError."""
+
+    def read(name: str) -> memoryview:
+        path = f"{directory}/{name}"
+        files.drop_cache(path)
+        return _ENVELOPE.open(read_file(files, path), path)[1]
+
+    name = f"state-{index:020d}.ckpt"
+    content = read(name)
+    state, _ = unpack(content)
+    if state["position"][0] != index:
+        raise CorruptData(f"{directory}/{name}: is outdated: it ends at entry {state['position'][0]}")
+    return len(content) + sum(len(read(other)) for names in _referenced_files(state) for other in names)
+
+
 def _referenced_files(state: dict[str, Any]) -> tuple[list[str], list[str]]:
     """Return the names of the schema files and of the import files that a checkpoint's state refers to."""
     schemas = [SchemaBlob(database_id, index, None).name for database_id, index in state["schemas"]]

@@ -29,6 +29,7 @@ from iotdb_cluster.data.checkpoints import (
     expected_shards,
     load_newest,
     newest_files,
+    verify_checkpoint,
     write_checkpoint,
 )
 from iotdb_cluster.data.cleanup import (
@@ -237,7 +238,7 @@ class DataGroup:
         self._directory = directory
         self._published = index
         self.replay_end = 0  # the last index of the log at startup
-        self.needs_checkpoint = False  # the newest one does not record the positions that the shards' files have
+        self.needs_checkpoint = False  # the newest one is damaged, or lacks the positions that the shards' files have
         self.last_drop = 0  # log index of the last database drop since opening; not replicated
         self.last_deletions: dict[int, int] = {}  # the same for deletions of points, by database
         self.inserted: dict[int, int] = {}  # points by slot since opening, to measure load; not replicated
@@ -1018,6 +1019,16 @@ class DataGroup:
     @property
     def directory(self) -> str:
         return self._directory
+
+    def verify_checkpoint(self) -> int:
+        """Check the newest checkpoint on disk, and return its size. Call on a worker. Raises CorruptData or OSError."""
+        return verify_checkpoint(self._files, self._directory, self._published) if self._published else 0
+
+    def request_full_checkpoint(self) -> None:
+        """Ask for a checkpoint that writes all of its files, instead of referring to those of the last one."""
+        self.needs_checkpoint = True
+        self._schema_files = {}
+        self._import_files = {}
 
     def read_checkpoint(self) -> tuple[int, int, list[tuple[str, bytes]]]:
         """Read the newest checkpoint as (index, term, files), for `copy`. Call on a worker. Raises CorruptData."""

@@ -98,6 +98,10 @@ class FileSystem(Protocol):
     def sync_directory(self, path: str) -> None: ...
     def free_bytes(self, path: str) -> int: ...
     def lock(self, path: str) -> File: ...
+    def drop_cache(self, path: str) -> None:
+        """Evict a file's unmodified pages from the system's cache, if possible, so that reads reach the disk."""
+        ...
+
     def overwrite_in_place(self, path: str) -> None:
         """Disable copy-on-write for new files in a directory, if possible, so that overwrites need no free space."""
         ...
@@ -372,6 +376,14 @@ class RealFileSystem:
             fcntl.ioctl(descriptor, _SET_FLAGS, new_flags.to_bytes(4, sys.byteorder) + bytes(4))
         except OSError:  # the file system has no such attribute
             return
+        finally:
+            os.close(descriptor)
+
+    def drop_cache(self, path: str) -> None:
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            if hasattr(os, "posix_fadvise"):  # macOS lacks it
+                os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
         finally:
             os.close(descriptor)
 

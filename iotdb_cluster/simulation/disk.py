@@ -217,6 +217,9 @@ class SimulatedDisk:
     def overwrite_in_place(self, path: str) -> None:
         """Do nothing: only `copy_on_write` decides how this disk overwrites pages."""
 
+    def drop_cache(self, path: str) -> None:
+        """Do nothing: a flipped bit is visible to reads at once."""
+
     def free_bytes(self, path: str) -> int:
         self._check_read("open", path)
         if self.capacity is None:
@@ -600,6 +603,9 @@ class DiskMount:
 
     def overwrite_in_place(self, path: str) -> None:
         self._live_disk().overwrite_in_place(path)
+
+    def drop_cache(self, path: str) -> None:
+        self._live_disk().drop_cache(path)
 
     def lock(self, path: str) -> File:
         return self._live_disk().lock(path)

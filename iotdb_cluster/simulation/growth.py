@@ -41,6 +41,7 @@ from iotdb_cluster.simulation.nodes import (
     NODES,
     node_name,
     node_settings,
+    scrub_settings,
     send_nodetool_command,
     shard_settings,
     small_groups,
@@ -131,6 +132,7 @@ class GrowthScenario:
             read_timeout_ms=READ_TIMEOUT_MS,
             inference=InferenceRules(floating=DataType.DOUBLE),
             **shard_settings(self.seed, name),
+            **scrub_settings(self.seed),
         )
 
     def _main(self, name: str, joins: bool) -> Callable[[World], Coroutine[Any, Any, None]]:

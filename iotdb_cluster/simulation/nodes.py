@@ -79,6 +79,11 @@ def shard_settings(seed: int, name: str) -> dict[str, Any]:
     return {"partition_shards": rng.choice((0, 2, 3, 5)), "shard_min_devices": rng.choice((1, 1, 2)), **cleanup}
 
 
+def scrub_settings(seed: int) -> dict[str, Any]:
+    """Return settings under which two thirds of the runs scrub every few seconds. The others leave damage unnoticed."""
+    return {"scrub_interval_ms": 4_000} if seed % 3 else {}
+
+
 @contextmanager
 def small_groups() -> Iterator[None]:
     """Lower the storage thresholds, so that tiny fleets get row groups as well as table groups of several pages."""

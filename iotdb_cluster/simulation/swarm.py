@@ -39,6 +39,7 @@ from iotdb_cluster.simulation.nodes import (
     SERVES_AGAIN_MS,
     node_name,
     node_settings,
+    scrub_settings,
     send_nodetool_command,
     shard_settings,
     small_groups,
@@ -197,6 +198,7 @@ class Swarm:
             leader_lease=shape.leader_lease,
             inference=InferenceRules(floating=DataType.DOUBLE),
             **shard_settings(self.seed, name),
+            **scrub_settings(self.seed),
         )
 
     def _main(self, name: str) -> Callable[[World], Coroutine[Any, Any, None]]:

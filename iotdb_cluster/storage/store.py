@@ -505,6 +505,22 @@ class Store:
         with self._lock:
             self._garbage_shards.append(old)
 
+    def verify_manifest(self, shard_id: ShardId) -> int:
+        """Check a shard's own manifest on disk, if it has one, and return its size. Raises SystemFault. Blocks."""
+        if (shard := self._shards.get(shard_id)) is None:
+            return 0
+        with shard.lock:
+            return 0 if shard.manifest is None or shard.dropped or shard_id in self.corrupt else shard.manifest.verify()
+
+    def rewrite_manifest(self, shard_id: ShardId) -> None:
+        """Write a shard's own manifest again, from memory. Raises SystemFault. Blocks."""
+        if (shard := self._shards.get(shard_id)) is None:
+            return
+        with shard.lock:
+            if shard.manifest is not None and not shard.dropped and shard_id not in self.corrupt:
+                make_directory(self.files, shard.directory)
+                shard.manifest.rewrite()
+
     def verify_file(self, shard_id: ShardId, name: str) -> None:
         """Verify a chunk file's checksum on a worker, and mark its shard as corrupt if that fails."""
         shard = self._shards.get(shard_id)

@@ -1,7 +1,5 @@
 """Makes a replica of a simulated cluster lose points in a way that no check of its own files can reveal."""
 
-from dataclasses import replace
-
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.server.findings import Finding, findings
 from iotdb_cluster.storage import ShardId
@@ -23,13 +21,11 @@ def shard_of(trial: Trial, path: str, partition: int) -> tuple[int, ShardId]:
 
 
 def lose_files(trial: Trial, node: int, group: int, shard_id: ShardId) -> None:
-    """Leave a shard as if it had been loaded from a valid manifest that lacks its files."""
-    shard = trial.machines(node)[group].data.store._shards[shard_id]
-    assert shard.files, "flush first"
-    shard.files = []
-    shard.state = replace(shard.state, files={})
-    shard.sequence += 1
-    shard.is_confirmed = False
+    """Replace a shard of one replica with an empty one that claims to be flushed up to the same position."""
+    store = trial.machines(node)[group].data.store
+    position, generation = store.position(shard_id), store.generation(shard_id)
+    store.drop_shard(shard_id)
+    store.open_shard(shard_id, position, generation)
 
 
 def point_counts(trial: Trial, group: int, shard: ShardId) -> dict[int, int | None]:

@@ -43,6 +43,8 @@ RELOADABLE_SETTINGS = frozenset(
         "query_memory_bytes",
         "query_series_max",
         "query_timeout_ms",
+        "scrub_bytes_per_s",
+        "scrub_interval_ms",
         "table_query_pushdown",
         "read_lag_max",
         "read_timeout_ms",
@@ -446,6 +448,10 @@ _ENGINE: list[ConfigKey] = [
     ConfigKey("compaction_write_throughput_mb_per_sec", ENGINE_FILE, "renamed", "",
         "merge_write_throughput_mb_per_sec in "
         "0.13", "compaction_bytes_per_s", "megabytes"),
+    _e("scrub_interval_ms", "604800000", "scrub_interval_ms", "count", "time between the beginnings of two passes in "
+       "which the node verifies and repairs all its files; 0 disables them"),
+    _e("scrub_throughput_mb_per_sec", "8", "scrub_bytes_per_s", "megabytes", "rate limit for the reads of those "
+       "passes, in MiB/s"),
     _e("query_timeout_threshold", "60000", "query_timeout_ms", "positive", "timeout of a query in ms; a call may set "
        "another one"),
     _e("max_deduplicated_path_num", "1000", "query_series_max", "positive", "maximum number of series or columns in "

@@ -121,6 +121,8 @@ class Settings:
     memtable_flush_age_ms: int = limits.MEMTABLE_FLUSH_AGE_MS
     shared_shards_min: int = limits.SHARED_SHARDS_MIN
     compaction_bytes_per_s: int = limits.COMPACTION_BYTES_PER_S
+    scrub_interval_ms: int = 604_800_000  # 0: never
+    scrub_bytes_per_s: int = 8 * limits.MIB
     log_segment_bytes: int = limits.LOG_SEGMENT_BYTES
     log_bytes_max: int = limits.LOG_BYTES_MAX
     joins: bool = False  # if true, a node without an id joins the cluster of the seeds

@@ -23,6 +23,7 @@ from iotdb_cluster.cluster.log.remedies import advising_on_lost_files, lost_file
 from iotdb_cluster.cluster.log.replica_log import ReplicaLog
 from iotdb_cluster.cluster.log.segment import segment_numbers
 from iotdb_cluster.cluster.log.starts import StartHistory
+from iotdb_cluster.cluster.log.verification import verify_segment
 
 __all__ = [
     "AppendRecord",
@@ -46,4 +47,5 @@ __all__ = [
     "segment_numbers",
     "set_identifier",
     "submit_and_wait",
+    "verify_segment",
 ]

@@ -35,6 +35,7 @@ from iotdb_cluster.cluster.log.segment import (
     segment_numbers,
     segment_path,
 )
+from iotdb_cluster.cluster.log.verification import SegmentContent
 from iotdb_cluster.common.errors import CorruptData, SystemFault, check
 from iotdb_cluster.common.histogram import Stopwatch
 from iotdb_cluster.common.limits import (
@@ -142,6 +143,8 @@ class DurableLog:
         self._free: list[Segment] = []
         self._shrink_requested = False
         self._probe_requested = False
+        self._is_renewing = False  # a damaged segment is being created again
+        self._lost: Sequence[tuple[int, int]] = ()  # accepted losses: first and last sequence
         self._deletion_failed = False  # deleting another segment could then leave a gap in the numbers
         self._log_id = 0
         self.sequence = 0  # of the last batch that was synced
@@ -270,6 +273,7 @@ class DurableLog:
             if not batch.segment.first_sequence:
                 batch.segment.first_sequence = batch.header.sequence
                 self._in_use.append(batch.segment)
+        self._lost = scan.lost
         self._free.extend(segment for segment in self._segments.values() if not segment.first_sequence)
         if scan.chain:
             last = scan.chain[-1]
@@ -342,6 +346,60 @@ class DurableLog:
                 behind = end - segment_starts[position >> 32] - (position & 0xFFFFFFFF)
                 result.append(LogPin(replica, log.compacted[0] + 1, behind))
         return sorted(result, key=lambda pin: -pin.bytes_behind)
+
+    # --- damage found while running -----------------------------------------------------------------------------------
+    def segment_contents(self) -> list[SegmentContent]:
+        """Return what each segment must have on disk, apart from those with an accepted loss, whose batches vary."""
+        contents = [SegmentContent(segment, range(0)) for segment in self._free]
+        end = self.sequence + 1
+        for segment in reversed(self._in_use):
+            batches = range(segment.first_sequence or end, end)
+            has_loss = any(first <= batches.stop and last >= batches.start - 1 for first, last in self._lost)
+            contents.append(SegmentContent(segment, range(0) if has_loss else batches))
+            end = batches.start
+        return contents
+
+    def retire_segment(self, content: SegmentContent) -> bool:
+        """Have a segment that failed its verification replaced. Return False if that content is obsolete anyway.
+
+        The caller must compact the replicas in `pins_damaged_segment`, and `probe` while `has_damaged_segments`.
+        """
+        segment, batches = content
+        if self._segments.get(segment.number) is not segment or (batches and segment.first_sequence != batches.start):
+            return False
+        segment.is_damaged = True
+        return True
+
+    @property
+    def has_damaged_segments(self) -> bool:
+        return self._is_renewing or any(segment.is_damaged for segment in self._segments.values())
+
+    def pins_damaged_segment(self) -> list[int]:
+        """Return the replicas with entries in a damaged segment, or before one: segments are freed in order."""
+        closed = list(self._in_use)[:-1]
+        while closed and not closed[-1].is_damaged:
+            closed.pop()
+        numbers = {segment.number for segment in closed}
+        return [
+            replica
+            for replica, log in self._replicas.items()
+            if log.oldest_position is not None and log.oldest_position >> 32 in numbers
+        ]
+
+    def _must_leave_segment(self) -> bool:
+        current = self._in_use[-1]
+        return current.is_damaged and current.first_sequence > 0 and not all(free.is_damaged for free in self._free)
+
+    async def _renew_segment(self, damaged: Segment) -> None:
+        try:
+            self._add_segment(await self._run_on_worker(Pool.UPKEEP, self._create_segment, damaged.number))
+        except OSError as exception:
+            logger.warning("cannot replace %s yet: %s", damaged.path, exception)
+            self._add_segment(damaged)
+            self._spare_timer = asyncio.get_running_loop().call_later(SPARE_PAUSE_MS / 1000, self._try_spares)
+        else:
+            damaged.file.close()
+        self._is_renewing = False
 
     # --- writing ------------------------------------------------------------------------------------------------------
     def submit(self, records: Sequence[Record], done: Callable[[], None]) -> None:
@@ -529,7 +587,7 @@ class DurableLog:
 
     async def _allocate(self, batch: _Batch, length: int) -> None:
         """Assign a batch its sequence number, segment and offset, switching segments if it does not fit."""
-        if self._end + length > self._in_use[-1].size:
+        if self._end + length > self._in_use[-1].size or self._must_leave_segment():
             if not self._free:
                 if self._spares is not None:
                     await asyncio.wait({self._spares})
@@ -595,7 +653,7 @@ class DurableLog:
     # --- segments -----------------------------------------------------------------------------------------------------
     def _switch_segment(self) -> None:
         """Continue in the free segment with the lowest number, because only the highest one can be deleted."""
-        segment = min(self._free, key=lambda segment: segment.number)
+        segment = min(self._free, key=lambda segment: (segment.is_damaged, segment.number))
         self._free.remove(segment)
         self._in_use.append(segment)
         self._end = FIRST_BATCH_OFFSET
@@ -605,7 +663,8 @@ class DurableLog:
 
     def _spares_needed(self) -> int:
         """Return how many free segments it takes to have `spare_segments` of preallocated space (R)."""
-        return max(0, self._options.spare_segments - self._is_nearly_empty())
+        must_leave = bool(self._in_use) and self._in_use[-1].is_damaged
+        return max(int(must_leave), self._options.spare_segments - self._is_nearly_empty())
 
     def _has_surplus(self, free_max: int) -> bool:
         """Return whether more than `free_max` segments are free, including the one with the highest number."""
@@ -659,7 +718,12 @@ class DurableLog:
             return
         self._spares = None
         needed = self._spares_needed()
-        if self._has_surplus(max(free_max, needed)):
+        damaged = next((segment for segment in self._free if segment.is_damaged), None)
+        if damaged is not None and self._spare_timer is None:
+            self._free.remove(self._segments.pop(damaged.number))
+            self._is_renewing = True
+            self._spares = asyncio.ensure_future(self._renew_segment(damaged))
+        elif self._has_surplus(max(free_max, needed)):
             segment = self._segments.pop(max(self._segments))
             self._free.remove(segment)
             self._spares = asyncio.ensure_future(self._delete_segment(segment))

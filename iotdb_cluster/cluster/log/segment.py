@@ -38,6 +38,7 @@ class Segment:
     size: int
     log_id: int
     first_sequence: int = 0
+    is_damaged: bool = False  # its file is corrupt or lost, so it is to be freed and created again
 
 
 def segment_path(directory: str, number: int) -> str:

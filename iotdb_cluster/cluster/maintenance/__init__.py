@@ -1,4 +1,4 @@
-"""A node's background work: checkpoints and flushes, compaction, expiry, cleanup and content digests."""
+"""A node's background work: checkpoints and flushes, compaction, expiry, cleanup, scrubbing and content digests."""
 
 from __future__ import annotations
 

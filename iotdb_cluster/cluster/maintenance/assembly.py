@@ -15,6 +15,7 @@ from iotdb_cluster.cluster.maintenance.freezing import stores_view
 from iotdb_cluster.cluster.maintenance.grace_timer import GraceTimer
 from iotdb_cluster.cluster.maintenance.memory_pressure import MemoryPressure
 from iotdb_cluster.cluster.maintenance.memtable_sorting import sort_memtables
+from iotdb_cluster.cluster.maintenance.scrubber import Scrubber
 from iotdb_cluster.cluster.replicas import (
     AdmissionControl,
     Bandwidth,
@@ -53,6 +54,7 @@ class Maintenance:
         CensusServing(node, comparison)
         self.cleanup = MetadataCleanup(node)
         checkpointer = self.checkpointer = Checkpointer(node, machine, self.points)
+        self.scrubber = Scrubber(node, machine, checkpointer, comparison)
         self.freed_memory = FreedMemory(node)
         self.memory_pressure = MemoryPressure(node, checkpointer.memory_bytes)
         disk = DiskSpace(node.world, node.settings, lambda: node.log.lacks_spares)
@@ -93,5 +95,5 @@ class Maintenance:
         expiry = Expiry(node, gossip, health, checkpointer)
         services = (checkpointer, gossip, self.compaction, leadership, expiry, receiver, links, StepDown(node, links))
         self.loops = [service.run for service in services]
-        self.loops += [vitals.run, health.run, self.cleanup.run, self.cleanup.resume, comparison.run]
+        self.loops += [vitals.run, health.run, self.cleanup.run, self.cleanup.resume, comparison.run, self.scrubber.run]
         self.loops += [ClockKeeper(node, gossip).run, GraceTimer(node).run, partial(sort_memtables, node)]

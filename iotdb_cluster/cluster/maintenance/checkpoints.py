@@ -12,10 +12,11 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
 
 from iotdb_cluster.cluster.log import CompactRecord, submit_and_wait
 from iotdb_cluster.cluster.maintenance.disk_work import DiskWork
@@ -28,6 +29,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Status, System
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import MAINTENANCE_THREADS, MIB
 from iotdb_cluster.data.copies import GroupCopy
+from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.query.requests import FlushTasksInfo
 from iotdb_cluster.raft import ConfState, RaftSnapshot
 from iotdb_cluster.runtime.tasks import completes_within, gather_all
@@ -35,6 +37,7 @@ from iotdb_cluster.runtime.world import disk_is_full
 from iotdb_cluster.storage import AnyFlushJob, PinnedShard, ShardId, Store
 
 logger = logging.getLogger(__name__)
+T = TypeVar("T")
 
 ROUND_MS = 200
 BUDGET_SHARE = 0.4  # The largest group is flushed if all memtables together exceed this share of their allowance.
@@ -149,6 +152,14 @@ class Checkpointer:
                     raise
                 logger.warning("group %d: cannot remove all obsolete files yet: %s", group_id, error)
 
+    async def run_between_flushes(self, group_id: int, work: Callable[[DataGroup], T]) -> T | None:
+        """Call `work` on a worker while a group's replica is neither flushed nor removed. Return None if it is gone."""
+        if group_id not in self._node.machines:
+            return None
+        async with self._status(group_id).lock:
+            machine = self._node.machines.get(group_id)
+            return None if machine is None else await self._node.world.workers.run(work, machine.data)
+
     async def forget(self, group_id: int) -> None:
         """Discard the status of a group that was closed on this node, and wait for its running flush to end."""
         status = self._statuses.pop(group_id, None)
@@ -193,6 +204,7 @@ class Checkpointer:
         for group in self._node.driver.groups.values():
             entry_count = group.log.last_index() - group.log.first_index() + 1
             usage[group.replica] = max(usage.get(group.replica, 0.0), entry_count / settings.log_entries_max)
+        usage.update(dict.fromkeys(self._node.log.pins_damaged_segment(), math.inf))  # a start could not read it
         return usage
 
     def _track_log_growth(self) -> None:
@@ -297,6 +309,7 @@ class Checkpointer:
                 logger.warning("cannot checkpoint the meta group at index %d: %s", snapshot.index, error)
                 return
             self._meta.checkpointed = max(self._meta.checkpointed, snapshot.index)  # a newer snapshot may have arrived
+            self._meta.checkpoints_written += 1
         elif not frees_space:
             return
         keep = self._meta.checkpointed if over_limit else self._meta.compactable_index

@@ -86,7 +86,7 @@ class Operations:
             membership.commands["placement"],
             sickness,
             coordinator.port.service.published,
-            maintenance.comparison.findings,
+            maintenance,
         )
         commands.extend({**membership.commands, **backup_commands.commands, **load.commands, **checkup.commands})
         commands.extend(pending_expiry.commands)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import posixpath
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
 from typing import Any
 
@@ -12,6 +12,7 @@ from msgspec import to_builtins
 
 from iotdb_cluster.cluster.config import comparable_values
 from iotdb_cluster.cluster.coordinator import correction_findings
+from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.operations.creation_gaps import creation_gaps
 from iotdb_cluster.cluster.operations.mqtt_findings import mqtt_findings
 from iotdb_cluster.cluster.operations.sickness_report import SicknessReport
@@ -43,9 +44,9 @@ class Checkup:
         placement: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]],
         sickness: SicknessReport,
         published: PublishedMessages,
-        damage: Callable[[], Iterable[tuple[bool, str, str]]],
+        maintenance: Maintenance,
     ) -> None:
-        self._damage = damage
+        self._maintenance = maintenance
         self._sickness = sickness
         self._published = published
         self._placement = placement
@@ -106,9 +107,11 @@ class Checkup:
                 *node.line_counters.findings(node.world.clock.monotonic_ms()),
                 *mqtt_findings(node, self._published),
                 *correction_findings(node),
-                *self._damage(),
+                *self._maintenance.comparison.findings(),
+                *self._maintenance.scrubber.findings(),
             ],
             zone_rules=await node.world.workers.run(load_all_rules, pool=Pool.SHORT),
+            scrubbed_ms=self._maintenance.scrubber.progress.completed_ms,
         )
 
     async def _sync_ms(self) -> float | None:

@@ -69,6 +69,7 @@ class MetricsCollector:
             self._raft_metrics,
             self._log_metrics,
             self._storage_metrics,
+            self._scrub_metrics,
             self._metadata_metrics,
             self._rollup_metrics,
             self._memory_metrics,
@@ -327,6 +328,16 @@ class MetricsCollector:
             "Snapshots being sent from this node to lagging replicas",
             len(self._maintenance.sender.progress()),
         )
+
+    def _scrub_metrics(self) -> Iterator[Metric]:
+        scrubber = self._maintenance.scrubber
+        text = "Unix time at which this node last finished verifying all its files; 0 if it never has"
+        yield _scalar("scrub_completed_timestamp_seconds", text, scrubber.progress.completed_ms / 1000)
+        yield _scalar("scrub_overdue", "1 if that was more than two scrub intervals ago", int(scrubber.is_overdue))
+        yield _scalar("scrub_read_bytes_total", "Bytes that scrubbing has verified", scrubber.checks.read_bytes)
+        yield _scalar("scrub_repairs_total", "Damaged files for which scrubbing has started a repair", scrubber.repairs)
+        text = "Shards, checkpoints and logs with damage that scrubbing cannot repair"
+        yield _scalar("scrub_unrepaired", text, len(scrubber.progress.unrepaired))
 
     def _memory_metrics(self) -> Iterator[Metric]:
         memory = self._node.memory

@@ -227,6 +227,11 @@ class ReplicaComparison:
             for batch in _batches(machine.data.store, shards):
                 await self._compare(group_id, batch, silent)
 
+    async def compare_unconfirmed(self, group_id: int, shards: Sequence[ShardId]) -> None:
+        """Compare those of the shards that are not confirmed yet, and record any difference."""
+        if (machine := self._node.machines.get(group_id)) is not None:
+            await self.compare(group_id, _unconfirmed(machine.data.store, shards))
+
     def findings(self) -> Iterator[tuple[bool, str, str]]:
         """Yield (is a problem, description, remedy) for the shards that have or had fewer points than elsewhere."""
         differences = sorted(self._differences.values(), key=lambda difference: difference.outvoted_ms is not None)

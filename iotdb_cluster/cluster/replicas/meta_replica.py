@@ -42,6 +42,7 @@ class MetaMachine:
         self.members_index = 0
         self.checkpointed = 0
         self.checkpoint_requested = False
+        self.checkpoints_written = 0  # by this process
         self._received: tuple[int, int, MetaState] | None = None  # index, term and state of a staged snapshot
 
     async def state_at_end_of(self, log: ReplicaLog) -> MetaState:
@@ -99,6 +100,16 @@ class MetaMachine:
     def write_checkpoint(self, snapshot: RaftSnapshot) -> None:
         """Write a checkpoint file. Runs on a worker, and may raise OSError."""
         self._write(snapshot)
+
+    def verify_checkpoint(self) -> int:
+        """Read the checkpoint in effect from the disk, and return its size. Raises CorruptData or OSError. Blocks."""
+        if not (index := self.checkpointed):
+            return 0
+        self._files.drop_cache(self._checkpoint_path(index))
+        snapshot = self._read(index)
+        if snapshot.index != index:
+            raise CorruptData(f"{self._checkpoint_path(index)}: is outdated: it ends at entry {snapshot.index}")
+        return len(snapshot.data)
 
     def receive(self, snapshot: RaftSnapshot) -> None:
         """Stage a received snapshot, which takes effect once the log has its `InstallRecord` record.

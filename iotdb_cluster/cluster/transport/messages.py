@@ -543,6 +543,7 @@ class CheckupReport(PeerMessage, frozen=True):
     warnings: list[str]
     line_findings: Sequence[tuple[bool, str, str]] = ()  # see `LineCounters.findings`
     zone_rules: str = ""  # the version of its time zone rules; 0.5.0 reports none
+    scrubbed_ms: int = 0  # the Unix time at which its last complete pass of scrubbing ended; 0 if there was none
 
 
 class RelayedCall(WithBuffers, frozen=True, kw_only=True):

@@ -105,7 +105,7 @@ class Manifest:
     def create(cls, files: FileSystem, directory: str, state: ManifestState) -> Manifest:
         """Create a manifest durably in an existing directory."""
         manifest = cls(files, directory, state)
-        manifest._rewrite()
+        manifest.rewrite()
         return manifest
 
     @classmethod
@@ -114,7 +114,7 @@ class Manifest:
         manifest = cls(files, directory, ManifestState())
         manifest._records.load(lambda record: manifest.state.apply(record, directory))
         if manifest._records.is_long:
-            manifest._rewrite()
+            manifest.rewrite()
         return manifest
 
     @staticmethod
@@ -129,7 +129,7 @@ class Manifest:
         if self._records.needs_rewrite:
             self.state, before = state, self.state
             try:
-                self._rewrite()
+                self.rewrite()
             except SystemFault:
                 self.state = before
                 raise
@@ -141,7 +141,12 @@ class Manifest:
         self._records.append(_payload(record))
         self.state = state
 
-    def _rewrite(self) -> None:
+    def verify(self) -> int:
+        """Check the file on disk, and return its size. Raises CorruptData or SystemFault."""
+        return self._records.verify()
+
+    def rewrite(self) -> None:
+        """Durably replace the file with one that has only the current state."""
         self._records.rewrite(_payload(self.state.to_json()))
 
     def remove(self) -> None:

@@ -70,6 +70,10 @@ class MirroredRecordFile:
         """Durably replace both copies with a checkpoint."""
         self._change_both(lambda file: file.rewrite(checkpoint))
 
+    def verify(self) -> int:
+        """Verify both copies on disk, and return their total size. Raises CorruptData or SystemFault."""
+        return sum(file.verify() for file in self._copies)
+
     def _change_both(self, change: Callable[[RecordFile], None]) -> None:
         try:
             for file in self._copies:

@@ -21,7 +21,7 @@ from crc32c import crc32c
 
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.runtime.world import FileSystem, disk_is_full
+from iotdb_cluster.runtime.world import FileSystem, disk_is_full, file_checksum
 from iotdb_cluster.storage.disk.durable import append_and_sync, open_file, replace_atomically
 
 RECORD = struct.Struct("<III")
@@ -102,12 +102,14 @@ class RecordFile:
         self._header = header
         self._appendable = False
         self._size = 0
+        self._crc = 0  # of the whole file, while it is appendable
         self._checkpoint_bytes = 0
 
     def load(self, apply: Callable[[dict[str, Any]], None]) -> None:
         """Apply the records of an existing file, and truncate a torn tail. Raises CorruptData."""
         with open_file(self._files, self.path) as file:
-            self._size, self._checkpoint_bytes = replay(self.path, self._header, file.read(0, file.size()), apply)
+            data = file.read(0, file.size())
+            self._size, self._checkpoint_bytes = replay(self.path, self._header, data, apply)
             # Sync even an intact file: its last records may only be in the page cache.
             file.truncate(self._size)
             try:
@@ -118,6 +120,7 @@ class RecordFile:
                 file.truncate(self._size)
                 file.sync()
                 return  # the next change rewrites the file
+        self._crc = crc32c(_CLOSE, crc32c(memoryview(data)[: self._size]))
         self._size += len(_CLOSE)
         self._appendable = True
 
@@ -139,6 +142,7 @@ class RecordFile:
             for frame in (_frame(record), _CLOSE):
                 append_and_sync(file, self.path, self._size, frame)
                 self._size += len(frame)
+                self._crc = crc32c(frame, self._crc)
         self._appendable = True
 
     def rewrite(self, checkpoint: bytes) -> None:
@@ -147,7 +151,21 @@ class RecordFile:
         self._appendable = False
         replace_atomically(self._files, self.path, f"{self.path}.new", data)
         self._size = self._checkpoint_bytes = len(data)
+        self._crc = crc32c(data)
         self._appendable = True
+
+    def verify(self) -> int:
+        """Check that the disk has exactly what was written, and return its size. Raises CorruptData or SystemFault.
+
+        After a failed change the content is unknown, and nothing is checked.
+        """
+        if not self._appendable:
+            return 0
+        with open_file(self._files, self.path) as file:
+            self._files.drop_cache(self.path)
+            if (file.size(), file_checksum(file)) != (self._size, self._crc):
+                raise CorruptData(f"{self.path}: is corrupt, truncated or outdated")
+        return self._size
 
     def close(self) -> None:
         """Reject appends until the next `rewrite`."""

@@ -132,6 +132,17 @@ class SharedFiles:
             else:
                 self.states[name] = state
 
+    def verify_manifest(self) -> int:
+        """Check both copies of the manifest on disk, and return their size. Raises CorruptData or SystemFault."""
+        with self.publishing:
+            return self._records.verify()
+
+    def rewrite_manifest(self) -> None:
+        """Write both copies of the manifest again, from memory. Raises SystemFault."""
+        with self.publishing:
+            self._records.close()
+            self.publish({})
+
     def supersede(self, name: str) -> None:
         """Ignore a shard's entry in the shared manifest from now on, because it has its own manifest."""
         self.states.pop(name, None)

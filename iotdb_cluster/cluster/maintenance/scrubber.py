@@ -1,0 +1,161 @@
+"""Schedules the passes in which a node verifies all its files, and reports their results. See docs/design/damage.md."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
+from iotdb_cluster.cluster.maintenance.scrub_checks import ScrubChecks
+from iotdb_cluster.cluster.maintenance.scrub_progress import (
+    LOG_ITEM,
+    ScrubItem,
+    ScrubProgress,
+    load_progress,
+    store_progress,
+)
+from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, ReplicaComparison
+from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.storage import ShardId
+
+logger = logging.getLogger(__name__)
+
+ROUND_MS = 60_000  # between checks whether a pass is due; the first one leaves the disk to a starting node
+RECHECK_MS = 600_000  # between attempts to repair what is still damaged
+STORE_MS = 10_000  # a restart repeats about this much of a pass
+SHARDS_PER_COMPARISON = 32
+OVERDUE_INTERVALS = 2
+UNREPAIRED_MAX = 1_000
+FINDINGS_MAX = 20
+_DAY_MS = 86_400_000
+
+
+class Scrubber:
+    """Verifies and repairs all files of a node, once per `scrub_interval_ms`. `repairs` counts since its start."""
+
+    def __init__(
+        self, node: NodeContext, meta: MetaMachine, checkpointer: Checkpointer, comparison: ReplicaComparison
+    ) -> None:
+        self._node = node
+        self._comparison = comparison
+        self.checks = ScrubChecks(node, meta, checkpointer, self._record_repair)
+        self.progress = ScrubProgress(node.world.clock.wall_ms())
+        self.repairs = 0
+        self._stored: ScrubProgress | None = None
+        self._store_ms = 0.0  # when the progress of a pass is next stored
+        self._recheck_ms = 0.0
+
+    # --- results ------------------------------------------------------------------------------------------------------
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether no pass has ended for much longer than the interval."""
+        interval_ms, progress = self._node.settings.scrub_interval_ms, self.progress
+        age_ms = self._node.world.clock.wall_ms() - (progress.completed_ms or progress.created_ms)
+        return 0 < OVERDUE_INTERVALS * interval_ms < age_ms
+
+    def findings(self) -> Iterator[tuple[bool, str, str]]:
+        """Yield (is a problem, description, remedy) for overdue passes, remaining damage and recent repairs."""
+        progress, now_ms = self.progress, self._node.world.clock.wall_ms()
+        if self.is_overdue:
+            days = (now_ms - (progress.completed_ms or progress.created_ms)) / _DAY_MS
+            remedy = "keep the node running, and raise scrub_throughput_mb_per_sec if a pass takes too long"
+            yield True, f"scrubbing is overdue: its files have not all been verified for {days:.1f} days", remedy
+        for _, reason in progress.unrepaired[:FINDINGS_MAX]:
+            yield True, f"scrubbing cannot repair this: {reason}", "see docs/recovery.md, Damage found by scrubbing"
+        if progress.last_repair and now_ms - progress.last_repair_ms < self._node.settings.scrub_interval_ms:
+            remedy = "it is repaired automatically; check the disk, and replace it if this recurs"
+            yield False, f"scrubbing found damage: {progress.last_repair}", remedy
+
+    def _record_repair(self, reason: str) -> None:
+        logger.warning("scrubbing repairs damage: %s", reason)
+        self.repairs += 1
+        self.progress = replace(self.progress, last_repair=reason, last_repair_ms=self._node.world.clock.wall_ms())
+
+    # --- passes -------------------------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Run the passes that are due, continuing one that a restart has interrupted, until cancelled."""
+        world, settings = self._node.world, self._node.settings
+        self._stored = await world.workers.run(load_progress, world.files, settings.system_path)
+        self.progress = self._stored or self.progress
+        while True:
+            await asyncio.sleep(min(ROUND_MS, settings.scrub_interval_ms or ROUND_MS) / 1000)
+            await self._recheck_if_due()
+            # A beginning in the future means that the clock was wrong.
+            is_due = not 0 <= world.clock.wall_ms() - self.progress.began_ms < settings.scrub_interval_ms
+            if settings.scrub_interval_ms and (is_due or self.progress.last_item is not None):
+                await self._run_pass()
+            await self._store()
+
+    async def _run_pass(self) -> None:
+        node = self._node
+        self.checks.forget_shared_files()
+        if self.progress.last_item is None:
+            began_ms = node.world.clock.wall_ms()
+            await self._check(LOG_ITEM)
+            self.progress = replace(self.progress, began_ms=began_ms, last_item=LOG_ITEM)
+        for group_id in (META_GROUP, *sorted(node.machines)):
+            await self._advance(ScrubItem(group_id))
+            shards = self._remaining_shards(group_id)
+            for start in range(0, len(shards), SHARDS_PER_COMPARISON):
+                if not node.settings.scrub_interval_ms:
+                    return
+                await self._scrub_shards(group_id, shards[start : start + SHARDS_PER_COMPARISON])
+        self.progress = replace(self.progress, completed_ms=node.world.clock.wall_ms(), last_item=None)
+        logger.info("scrubbing has verified all files; %d are still damaged", len(self.progress.unrepaired))
+
+    def _remaining_shards(self, group_id: int) -> list[ShardId]:
+        machine = self._node.machines.get(group_id)
+        shards = [] if machine is None else machine.data.store.shards()
+        last_item = self.progress.last_item or LOG_ITEM
+        return shards[bisect_right(shards, last_item, key=lambda shard: ScrubItem(group_id, *shard)) :]
+
+    async def _scrub_shards(self, group_id: int, shards: Sequence[ShardId]) -> None:
+        await self._comparison.compare_unconfirmed(group_id, shards)
+        for shard in shards:
+            await self._advance(ScrubItem(group_id, *shard))
+            await self._recheck_if_due()
+
+    async def _advance(self, item: ScrubItem) -> None:
+        """Verify an item unless this pass is beyond it, and store the progress from time to time."""
+        if item <= (self.progress.last_item or LOG_ITEM):
+            return
+        await self._check(item)
+        self.progress = replace(self.progress, last_item=item)
+        if self._node.world.clock.monotonic_ms() >= self._store_ms:
+            await self._store()
+
+    async def _check(self, item: ScrubItem) -> None:
+        reason = await self.checks.check(item)
+        unrepaired = dict(self.progress.unrepaired)
+        if reason and item not in unrepaired:
+            logger.error("scrubbing cannot repair this: %s", reason)
+        unrepaired.pop(item, None)
+        if reason and len(unrepaired) < UNREPAIRED_MAX:
+            unrepaired[item] = reason
+        self.progress = replace(self.progress, unrepaired=tuple(unrepaired.items()))
+
+    async def _recheck_if_due(self) -> None:
+        """Verify the damaged items again, so that a finding ends soon after the operator has removed its cause."""
+        clock = self._node.world.clock
+        if clock.monotonic_ms() < self._recheck_ms:
+            return
+        began_ms = clock.monotonic_ms()
+        if self.progress.unrepaired:
+            self.checks.forget_shared_files()
+        for item, _ in self.progress.unrepaired:
+            await self._check(item)
+        # Much damage must leave most of the time to the pass.
+        self._recheck_ms = clock.monotonic_ms() + max(RECHECK_MS, 10 * (clock.monotonic_ms() - began_ms))
+
+    async def _store(self) -> None:
+        world, progress = self._node.world, self.progress
+        if progress != self._stored:
+            await world.workers.run(store_progress, world.files, self._node.settings.system_path, progress)
+            self._stored = progress
+            self._store_ms = world.clock.monotonic_ms() + STORE_MS
