@@ -28,6 +28,7 @@ from iotdb_cluster.cluster.transport.proposals import (
     RetryStep,
     step_after,
 )
+from iotdb_cluster.cluster.transport.receipt_messages import TRACE_RESULTS, ResultFate, TraceResults
 from iotdb_cluster.cluster.transport.request_ids import RequestIds
 from iotdb_cluster.cluster.transport.rollup_messages import (
     AWAIT_REFRESH,
@@ -57,6 +58,7 @@ __all__ = [
     "REPLICA_EMPTY_SHARDS",
     "REPLICA_LIVE_HASHES",
     "ROLLUP_STATUS",
+    "TRACE_RESULTS",
     "AwaitRefresh",
     "BlocksByShard",
     "Calls",
@@ -79,9 +81,11 @@ __all__ = [
     "RequestIds",
     "RequestT",
     "ResponseT",
+    "ResultFate",
     "RetryStep",
     "RollupStatus",
     "SchemaResponse",
+    "TraceResults",
     "TrackerResponse",
     "Waits",
     "encode_body",

@@ -7,8 +7,7 @@ from collections import OrderedDict
 from dataclasses import dataclass
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.cluster.transport.receipt_messages import TRACE_RESULTS, ResultFate, TraceResults
+from iotdb_cluster.cluster.transport import TRACE_RESULTS, Deadline, ResultFate, TraceResults
 from iotdb_cluster.rpc.deliveries import Delivery, DeliveryState
 
 ISSUED_MAX = 10_000

@@ -18,7 +18,7 @@ from iotdb_cluster.cluster.coordinator.tables.issued_receipts import SETTLE_MS_M
 from iotdb_cluster.cluster.coordinator.tables.rollups.health import time_text
 from iotdb_cluster.cluster.coordinator.tables.statement_queue import TurnCheck, not_executed
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport.receipt_messages import TRACE_RESULTS, ResultFate, TraceResults
+from iotdb_cluster.cluster.transport import TRACE_RESULTS, ResultFate, TraceResults
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.data.receipt_entries import OpenReceipt, Receipt, SettleReceipts
