@@ -21,7 +21,7 @@ from iotdb_cluster.cluster.replicas.comparison import (
     describe_shard,
 )
 from iotdb_cluster.cluster.replicas.context import NodeContext
-from iotdb_cluster.cluster.replicas.data_replica import DataMachine
+from iotdb_cluster.cluster.replicas.data_replica import NO_COPY_REMEDY, DataMachine
 from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery
 from iotdb_cluster.cluster.replicas.gossip import Gossip, LowWaterMarks
 from iotdb_cluster.cluster.replicas.health import Health
@@ -38,6 +38,7 @@ from iotdb_cluster.cluster.replicas.vitals import Vitals
 
 __all__ = [
     "DISK_FULL_ADVICE",
+    "NO_COPY_REMEDY",
     "SETTLE_MS",
     "SKEW_MS_MAX",
     "SLOW_MARGIN_MS",

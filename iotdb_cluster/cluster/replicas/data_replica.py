@@ -11,6 +11,8 @@ from iotdb_cluster.data.entries import has_points
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.raft import ConfState, Entries, EntryType, RaftSnapshot, SnapshotNotReady
 
+NO_COPY_REMEDY = "Put back the file, or restore a backup: see docs/recovery.md, A lost data file"
+
 
 class DataMachine:
     """Adapts a `DataGroup` to the Raft driver's state machine interface.

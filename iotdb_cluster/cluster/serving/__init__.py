@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.serving.census import CensusServing
 from iotdb_cluster.cluster.serving.compared_inserts import ComparedInserts
-from iotdb_cluster.cluster.serving.points import NO_COPY_REMEDY, PointServing
+from iotdb_cluster.cluster.serving.points import PointServing
 from iotdb_cluster.cluster.serving.schema import SchemaServing
 from iotdb_cluster.cluster.serving.writes import WriteServing
 
 __all__ = [
-    "NO_COPY_REMEDY",
     "CensusServing",
     "ComparedInserts",
     "PointServing",

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass
 
-from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
+from iotdb_cluster.cluster.replicas import NO_COPY_REMEDY, NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.cluster.transport.messages import ReadPoints
@@ -33,7 +33,6 @@ from iotdb_cluster.storage import ScanCounters
 
 logger = logging.getLogger(__name__)
 
-NO_COPY_REMEDY = "Put back the file, or restore a backup: see docs/recovery.md, A lost data file"
 SCARCE_IDLE_MS_MAX = 2_000  # while memory is scarce, idle cursors end early; the coordinator reopens them if needed
 _ONE_PULL = Pull((0,))
 

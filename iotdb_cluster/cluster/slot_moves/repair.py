@@ -13,8 +13,13 @@ import logging
 
 from iotdb_cluster.cluster.maintenance import Checkpointer
 from iotdb_cluster.cluster.multiraft import Channel, RaftGroup
-from iotdb_cluster.cluster.replicas import NodeContext, ReplicaComparison, local_replica, wait_until_applied
-from iotdb_cluster.cluster.serving import NO_COPY_REMEDY
+from iotdb_cluster.cluster.replicas import (
+    NO_COPY_REMEDY,
+    NodeContext,
+    ReplicaComparison,
+    local_replica,
+    wait_until_applied,
+)
 from iotdb_cluster.cluster.slot_moves.file_copy import ChecksumMismatch, CopyServer, FileFetcher, listed_files
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import (
