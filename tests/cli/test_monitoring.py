@@ -145,9 +145,11 @@ def test_doctor_passes_healthy_cluster_and_reports_dead_node(cluster: Processes)
     assert "warning" not in settled_status(cluster).stdout
     healthy = run_iotdb("doctor", "-p", port, "--json")
     assert (healthy.returncode, json.loads(healthy.stdout)["ok"]) == (0, True), healthy.stdout
+    assert {tuple(row) for row in json.loads(healthy.stdout)["scrubs"]} == {("node", "completed_ms")}
     cluster.kill(2)
     degraded = run_iotdb("doctor", "-p", port)
     assert degraded.returncode == 2, degraded.stdout
+    assert re.search(r"last complete scrub: (none yet|[-\d]+ [:\d]+ UTC) on 127.0.0.1", degraded.stdout)
     assert re.search(rf"WRONG +127.0.0.1:\d+:\d+:{cluster.member(2).client_port} does not respond", degraded.stdout)
     unreachable = run_iotdb("doctor", "-p", str(cluster.member(2).nodetool_port))
     assert (unreachable.returncode, "no node responds" in unreachable.stderr) == (1, True)
