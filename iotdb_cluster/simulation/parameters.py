@@ -19,6 +19,7 @@ FAULT_KINDS: Final = (
 )  # fmt: skip
 FAVORED_KINDS: Final = ("stale leader", "stall in an election")  # three times as frequent, as they need lucky timing
 DOMAIN_KINDS: Final = ("domain crash", "domain partition")  # in all runs whose nodes share hosts or zones
+FILE_KINDS: Final = ("lost file",) * 4  # in a share of the runs, and frequent there, as most losses are harmless
 LEFT_OUT: Final = ("down", "cut off", "deaf", "mute", "paused")
 LEFT_SICK: Final = ("slow syncs", "stalled syncs", "slow CPU", "slow links", "one way")  # such a node may stay a leader
 SLOW_EVERYWHERE: Final = ("slow CPUs", "long round trips")

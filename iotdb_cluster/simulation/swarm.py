@@ -48,6 +48,7 @@ from iotdb_cluster.simulation.nodes import (
 )
 from iotdb_cluster.simulation.parameters import (
     DOMAIN_KINDS,
+    FILE_KINDS,
     LEFT_OUT,
     LEFT_SICK,
     SLOW_EVERYWHERE,
@@ -75,7 +76,6 @@ FLEET_SHARE = 0.5  # fraction of the seeds that also have fleet clients
 FLEET_CLIENTS, FLEET_BURSTS = 2, 7  # bursts per client
 TABLES_SHARE = 0.6  # fraction of the other seeds that have table clients
 LOST_FILES_SHARE = 0.3  # fraction of the seeds in which one node loses files
-LOST_FILES_WEIGHT = 4  # their frequency, relative to other faults
 LOST_FILES_FLUSH_BYTES = 1_024  # so that there are files to lose
 TABLE_BURSTS = 8
 PORTS = {
@@ -152,7 +152,7 @@ class Swarm:
         self.plan = FaultPlan.draw(rng)
         self.workload = RegisterWorkload.draw(rng)
         if random.Random(f"lost files:{self.seed}").random() < LOST_FILES_SHARE:
-            self.plan.kinds += ("lost file",) * LOST_FILES_WEIGHT
+            self.plan.kinds += FILE_KINDS
             self.shape.flush_bytes = LOST_FILES_FLUSH_BYTES
         if set(SLOW_EVERYWHERE) & set(self.plan.kinds) and rng.random() < LONG_TIMEOUT_SHARE:
             self.shape.timeout_ms = LONG_TIMEOUT_MS

@@ -143,6 +143,14 @@ def test_corrupt_shard_that_was_opened_after_the_checkpoint_is_rebuilt_from_the_
     assert {partition: replica.points(partition) for partition in PARTITIONS} == replica.model
 
 
+def test_file_that_is_deleted_from_a_running_replica_makes_its_shard_corrupt() -> None:
+    replica, _, _ = filled()
+    replica.files.remove(f"{UNITS}/{DATABASE_ID}.0.1/000001.chunk")
+    with pytest.raises(CorruptData, match="is missing"):
+        replica.points(0)
+    assert replica.group.corrupt_shards().keys() == {FIRST}
+
+
 def test_small_file_of_another_shard_is_noticed_despite_its_equal_size() -> None:
     replica, _, current = filled()
     own, foreign = (f"{UNITS}/{DATABASE_ID}.{partition}.1/000001.chunk" for partition in (1, 2))

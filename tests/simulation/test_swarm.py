@@ -16,7 +16,7 @@ from iotdb_cluster.cluster.replicas.step_down import StepDown
 from iotdb_cluster.dialects import DIALECTS
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nemesis import Nemesis
-from iotdb_cluster.simulation.parameters import DOMAIN_KINDS, FAULT_KINDS, FaultPlan
+from iotdb_cluster.simulation.parameters import DOMAIN_KINDS, FAULT_KINDS, FILE_KINDS, FaultPlan
 from iotdb_cluster.simulation.swarm import Swarm, SwarmFailure, run_seed
 from iotdb_cluster.simulation.world import Simulation
 from iotdb_cluster.sql.parser import current_parser, is_warm
@@ -114,7 +114,9 @@ def test_simulation_detects_a_leader_that_keeps_its_groups_with_a_stalled_disk(m
 def test_every_fault_kind_has_an_injector() -> None:
     with Simulation(1) as simulation:
         nemesis = Nemesis(simulation, random.Random(1), (), {}, Swarm(1).plan, lambda *_: None, {})
-    assert set(nemesis.injectors) == {kind.removeprefix("leader ") for kind in (*FAULT_KINDS, *DOMAIN_KINDS)}
+    assert set(nemesis.injectors) == {
+        kind.removeprefix("leader ") for kind in (*FAULT_KINDS, *DOMAIN_KINDS, *FILE_KINDS)
+    }
 
 
 def test_random_fault_plans_cover_every_fault_kind() -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import base64
 import random
 
+from crc32c import crc32c
+
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import FileInfo
@@ -25,7 +27,7 @@ def test_version_3_chunk_file_is_still_readable() -> None:
     disk = SimulatedDisk(random.Random(1))
     disk.make_directories("/data")
     disk.open("/data/1.chunk", create=True).write(0, FILE)
-    info = FileInfo("1.chunk", "/data/1.chunk", len(FILE), 0, (1, 2), (1, 2), (0, 0), 0, 290)
+    info = FileInfo("1.chunk", "/data/1.chunk", len(FILE), crc32c(FILE), (1, 2), (1, 2), (0, 0), 0, 290)
     (table,) = ChunkFile(disk, info, FileCache(1 << 20)).multi_device_groups()
     for device in range(3):
         rows, numbers = table.rows_of(f"root.sg.d{device}"), range(device, 30, 3)

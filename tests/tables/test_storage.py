@@ -175,9 +175,9 @@ def test_restore_handles_long_attributes_and_keeps_table_ids_unique() -> None:
     ],
 )
 def test_drop_column_keeps_data_of_concurrently_renamed_column_or_table(concurrent: AnyChange, query: str) -> None:
-    async def overtaken(node: Any, change: AnyChange, deadline: Any) -> None:
+    async def overtaken(node: Any, change: AnyChange, deadline: Any, *conditions: Any) -> None:
         await change_catalog(node, concurrent, deadline)
-        await change_catalog(node, change, deadline)
+        await change_catalog(node, change, deadline, *conditions)
 
     with Trial(1, nodes=1, replication=1) as trial:
         sql = SqlSession(trial)

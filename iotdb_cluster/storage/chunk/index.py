@@ -25,7 +25,7 @@ from iotdb_cluster.storage.chunk.pages import FieldReader, PageReader
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL, decode_bytes, encode_bytes
 from iotdb_cluster.storage.codecs.ids import pack_nested
 from iotdb_cluster.storage.codecs.pages import encode_values
-from iotdb_cluster.storage.disk.durable import open_file
+from iotdb_cluster.storage.disk.durable import open_listed_file
 from iotdb_cluster.storage.rows.device_names import NAMES_PER_STEP, DeviceNames
 from iotdb_cluster.storage.types import FileInfo
 
@@ -53,7 +53,7 @@ class FileIndex(NamedTuple):
 def load_index(files: FileSystem, info: FileInfo, pages: PageReader) -> FileIndex:
     """Read and verify a chunk file's header, trailer and index. Raises CorruptData."""
     path, length = info.path, layout.TRAILER.size + 4
-    with open_file(files, path) as file:
+    with open_listed_file(files, path) as file:
         info.check_size(file.size())
         header = file.read(0, layout.HEADER.size)
         trailer = file.read(max(0, info.bytes - length), length)

@@ -10,13 +10,14 @@ import numpy as np
 from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, spread
-from iotdb_cluster.common.errors import CorruptData, SystemFault
+from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import File, FileSystem
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.codecs.ids import Codec, take_nested
 from iotdb_cluster.storage.codecs.numbers import PageRanges, decode_ranges, decode_slice
 from iotdb_cluster.storage.codecs.pages import decode_bits, decode_values
+from iotdb_cluster.storage.disk.durable import read_fault
 
 LZ4_FACTOR_MAX = 260  # LZ4 never shrinks data by more, which bounds what a corrupt length can allocate
 CHEAP_FACTOR = 64  # STRIDE and RUNS pages that compress this much are cheaper to decode than to cache
@@ -102,8 +103,8 @@ class PageReader:
     def read(self, offset: int, length: int, crc: int, description: str) -> bytes:
         try:
             data = (self._file or self._open()).read(offset, length)
-        except OSError as error:  # inlined from `disk_faults`, which would cost as much as the read
-            raise SystemFault(f"{self.path}: {error}") from error
+        except OSError as error:  # a context manager would cost as much as the read
+            raise read_fault(self.path, error) from error
         if len(data) != length or crc32c(data) != crc:
             raise CorruptData(f"{self.path}: {description} at {offset} ({length} bytes) does not match its checksum")
         return data

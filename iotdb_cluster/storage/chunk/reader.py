@@ -22,7 +22,7 @@ from iotdb_cluster.storage.chunk.index import DeviceDirectory, FileIndex, load_d
 from iotdb_cluster.storage.chunk.multi_device_reader import DeviceSource, MultiDeviceGroup
 from iotdb_cluster.storage.chunk.pages import FieldReader, PageReader, PageRecord
 from iotdb_cluster.storage.codecs.numbers import PageRanges
-from iotdb_cluster.storage.disk.durable import open_file
+from iotdb_cluster.storage.disk.durable import open_listed_file
 from iotdb_cluster.storage.rows.device_set import device_shape
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet
@@ -92,7 +92,7 @@ class ChunkFile:
 
     def verify(self) -> None:
         """Read the whole file and verify its checksum. Raises CorruptData on a mismatch."""
-        with open_file(self._files, self.info.path) as file:
+        with open_listed_file(self._files, self.info.path) as file:
             crc = file_checksum(file)
         if crc != self.info.crc32c:
             raise CorruptData(f"{self.info.path}: does not match its checksum")
@@ -109,7 +109,7 @@ class ChunkFile:
         """Return the index of a file in an older format without caching it, or None if the format is current."""
         if self._index is not None:
             return self._index if self._index.version < layout.STATISTICS_VERSION else None
-        with open_file(self._files, self.info.path) as file:
+        with open_listed_file(self._files, self.info.path) as file:
             if file.read(0, layout.HEADER.size) == layout.HEADER.pack(layout.MAGIC, layout.STATISTICS_VERSION):
                 return None
         with closing(PageReader(self._files, self.info.path, self.cache)) as pages:

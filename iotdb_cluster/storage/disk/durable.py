@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
-from iotdb_cluster.common.errors import SystemFault
+from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.runtime.world import File, FileSystem, make_durable_directories, replace_file
 
 BUFFER_BYTES = 1 << 20  # bytes gathered before a write
@@ -28,6 +28,22 @@ def open_file(files: FileSystem, path: str) -> Iterator[File]:
     """Open an existing file for the duration of a `with` block, converting OSError to SystemFault."""
     with disk_faults(path), closing(files.open(path)) as file:
         yield file
+
+
+def read_fault(path: str, error: OSError) -> SystemFault:
+    """Return the error for a failed read of a file that a manifest lists. A missing one is corrupt, not unavailable."""
+    is_missing = isinstance(error, FileNotFoundError | NotADirectoryError)
+    return CorruptData(f"{path}: is missing") if is_missing else SystemFault(f"{path}: {error}")
+
+
+@contextmanager
+def open_listed_file(files: FileSystem, path: str) -> Iterator[File]:
+    """Open a file that a manifest lists for the duration of a `with` block. Raises the errors of `read_fault`."""
+    try:
+        with closing(files.open(path)) as file:
+            yield file
+    except OSError as error:
+        raise read_fault(path, error) from error
 
 
 class SyncedWriter:

@@ -15,7 +15,7 @@ from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.runtime.world import FileSystem, read_file
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
-from iotdb_cluster.storage.disk.durable import disk_faults, open_file
+from iotdb_cluster.storage.disk.durable import disk_faults, open_listed_file
 from iotdb_cluster.storage.disk.filenames import ABSENT, GENERATION_SHIFT, MANIFEST, directory_number, parse_shard_name
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
 from iotdb_cluster.storage.shards.shard import Shard
@@ -125,7 +125,7 @@ class ShardLoader:
             if info.part_of is not None:
                 shard.files.append(self._shared.open_part(shard_id, info))
                 continue
-            with open_file(self._files, info.path) as file:
+            with open_listed_file(self._files, info.path) as file:
                 info.check_size(file.size())
             shard.files.append(ChunkFile(self._files, info, self._cache))
         shard.sort_files()

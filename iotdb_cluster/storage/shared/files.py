@@ -18,7 +18,7 @@ from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
-from iotdb_cluster.storage.disk.durable import disk_faults, make_directory, open_file
+from iotdb_cluster.storage.disk.durable import disk_faults, make_directory, open_listed_file
 from iotdb_cluster.storage.disk.filenames import (
     MANIFEST,
     MANIFEST_COPY,
@@ -181,7 +181,7 @@ class SharedFiles:
                 whole = FileInfo(
                     chunk_name(number), info.path, size, info.crc32c, NO_POSITION, NO_POSITION, NO_POSITION, 0, 0
                 )
-                with open_file(self._files, info.path) as file:
+                with open_listed_file(self._files, info.path) as file:
                     whole.check_size(file.size())
                 shared = self._shared[number] = SharedFile(ChunkFile(self._files, whole, self._cache))
             elif shared.file.info.bytes != size:

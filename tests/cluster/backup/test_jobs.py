@@ -79,7 +79,8 @@ class BackupSource(Capturer):
         )
         bandwidth = Bandwidth(self.context)
         self.copies = CopyServer(self.context, bandwidth)
-        super().__init__(self.context, self._create_copy, self.copies, FileFetcher(self.context, bandwidth))
+        comparison = SimpleNamespace(confirm_group=barrier)
+        super().__init__(self.context, self._create_copy, comparison, self.copies, FileFetcher(self.context, bandwidth))
         self.files: tuple[CopiedFile, ...] = ()
         self._wait = wait
         self.released = 0

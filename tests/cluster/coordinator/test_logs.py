@@ -43,7 +43,7 @@ def test_slow_query_and_tracing_logs_record_query_details(logged: Any, caplog: p
         trial.execute("TRACING ON")
         trial.run(trial.client(1).query("SELECT count(x) FROM root.a.d"))
         facts = logged("tracing")
-        assert {"MatchSeries", "Aggregate"} <= facts[-2]["stages"].keys() | facts[0]["stages"].keys()
+        assert {"MatchSeries", "Aggregate"} <= facts[0]["stages"].keys()
         nodes = {entry["node"]: entry["calls"] for entry in facts if "node" in entry}
         assert nodes.keys() <= set(trial.numbers)
         assert {"read schema", "points"} <= set().union(*nodes.values())

@@ -323,6 +323,7 @@ class CheckpointHarness:
                 bytes_written=0,
                 has_grown=False,
                 pins_old_segment=lambda _: False,
+                pins_damaged_segment=list,
                 shrink=lambda: None,
                 pins=lambda: self.pins,
             ),
@@ -499,6 +500,7 @@ def test_flush_completes_after_its_caller_is_cancelled() -> None:
             applied=1,
             published=1,
             last_drop=0,
+            needs_checkpoint=False,
         )
         machine = SimpleNamespace(data=data, members=None, members_index=0, members_known=True, replaced=[])
         harness = CheckpointHarness({7: machine}, {})
