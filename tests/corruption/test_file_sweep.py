@@ -63,6 +63,7 @@ def test_single_node_continues_without_a_shard_only_if_the_loss_is_accepted() ->
         assert isinstance(cluster.read(VICTIM), CallerError)
         (finding,) = doctor(cluster, "corrupt data")
         assert "A lost data file" in finding.do
+        assert f".dense from 0 to {PARTITION_MS - 1}: " in finding.what
         later = SqlSession(cluster)(f"SELECT time, v FROM dense WHERE time >= {PARTITION_MS}")
         assert dict(later) == {time: value for time, value in stopped.rows["dense"].items() if time >= PARTITION_MS}
 

@@ -40,6 +40,7 @@ from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import Pool, is_file_damage
 from iotdb_cluster.storage import ShardId, ShardReader, Store
 from iotdb_cluster.storage.read.point_count import count_points
+from iotdb_cluster.tables.display import DisplayNames
 
 logger = logging.getLogger(__name__)
 
@@ -71,11 +72,12 @@ class _Difference:
 
 
 def describe_shard(node: NodeContext, shard: ShardId) -> str:
-    """Name a shard by its database and time range."""
+    """Name a shard by its table or tree database, and its time range."""
     database = node.meta.state.database(shard.database_id)
-    path = f"database {shard.database_id}" if database is None else database.path
+    names = DisplayNames(node.meta.state.tables.all_tables())
+    name = f"database {shard.database_id}" if database is None else names.of(database.path)
     low, high = partition_bounds(key_partition(shard.shard_key), node.partition_interval)
-    return f"{path} from {low} to {high}"
+    return f"{name} from {low} to {high}"
 
 
 async def caught_up_replica(
