@@ -1018,7 +1018,10 @@ class Store:
             self._garbage_shards = list(filterfalse(set(ready).__contains__, self._garbage_shards))
         for file in [*files, *(file for shard in ready for file in shard.files)]:
             if isinstance(file, FilePart):
-                paths += self.shared.release_part(file)
+                unused = self.shared.release_part(file)
+                # A shard that could not be loaded may have a part in the file, but does not count as a user.
+                with self._lock:
+                    (self._leftovers if self.corrupt else paths).extend(unused)
             else:
                 file.close()
         paths += [file.info.path for file in files if isinstance(file, ChunkFile)]

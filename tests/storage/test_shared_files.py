@@ -374,6 +374,25 @@ def test_one_corrupt_shared_manifest_is_restored_from_its_copy(name: str, away: 
         store_model.flush(history.store)
 
 
+def test_shared_file_is_kept_for_a_shard_that_could_not_be_loaded() -> None:
+    disk = SimulatedDisk(random.Random(1))
+    history = History(disk, random.Random(1))
+    history.write_some()
+    store_model.flush(history.store)
+    damaged, *others = history.store.shards()
+    digest, kept = history.store.digest(damaged), set(disk.list("/data/store/shared"))
+    history.store.close()
+    store = open_store(disk, expected={damaged: ExpectedShard(flushed=(9, 9))})  # its manifest looks outdated
+    assert others
+    assert set(store.corrupt) == {damaged}
+    for shard in others:
+        store.drop_shard(shard, (1, 1_000))
+    store.collect_garbage()
+    assert set(disk.list("/data/store/shared")) >= kept
+    store.close()
+    assert open_store(disk).digest(damaged) == digest
+
+
 def test_losing_both_shared_manifests_marks_all_their_shards_corrupt() -> None:
     disk = SimulatedDisk(random.Random(1))
     history = History(disk, random.Random(1))
