@@ -363,7 +363,10 @@ class Handoff:
             raise SystemFault(f"{self._directory}: {error}") from error
         for name in names:
             if name.isdecimal():
-                slots = self.stage(int(name)).note()
+                try:
+                    slots = self.stage(int(name)).note()
+                except CorruptData:  # like a missing note, this only lets the stage be removed once its move has ended
+                    slots = None
                 slots_by_move[int(name)] = runs_of(()) if slots is None else tuple(tuple(run) for run in slots)
         return slots_by_move
 

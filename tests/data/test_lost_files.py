@@ -6,14 +6,15 @@ from collections.abc import Callable
 
 import pytest
 
-from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.data.checkpoints import FLUSHED
 from iotdb_cluster.data.cleanup_entries import CloseShards, MarkShards
 from iotdb_cluster.data.entries import DropDatabaseEntry, OpenShard
 from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.runtime.world import replace_file
 from iotdb_cluster.simulation.disk_images import DiskImage, put_back, take_image
 from iotdb_cluster.simulation.file_loss import Damage, FileLoss, possible_losses
-from iotdb_cluster.storage import ShardId
+from iotdb_cluster.storage import ShardId, StagedShard
 from tests.data.test_group import DATABASE_ID, SLOT, Log
 
 DIRECTORY = "/data/group1"
@@ -186,3 +187,28 @@ def test_checkpoint_of_an_earlier_release_reveals_a_missing_shard_and_is_renewed
     replica.restart_with(manifest.applied_to(take_image(replica.files), older))
     assert replica.group.corrupt_shards().keys() == {FIRST}
     assert replica.group.needs_checkpoint
+
+
+def test_every_loss_in_the_stage_of_a_slot_move_is_noticed_before_the_source_drops_its_copy() -> None:
+    replica, _, current = filled()
+    stage = replica.group.stage(7)
+    stage.begin([[SLOT, SLOT, 2]])
+    pinned = replica.group.store.pin_files(FIRST)
+    for info in pinned.files:
+        replace_file(replica.files, f"{stage.make_shard_directory(pinned.name)}/{info.name}", current[info.path])
+    shards = [StagedShard(pinned.name, pinned.manifest, 2)]
+    for job in stage.prepare_finish(shards):
+        job()
+    checksum = stage.finish(shards)
+    staged = take_image(replica.files)
+    losses = [loss for loss in possible_losses(staged, {}, "/data") if loss.path.startswith(stage.directory)]
+    assert len(losses) > 20
+    for loss in losses:
+        put_back(replica.files, loss.applied_to(staged, {}))
+        assert replica.group.stages().keys() <= {7}
+        try:
+            stage.check_files()
+            is_complete = stage.durable_checksum() == checksum
+        except SystemFault:
+            is_complete = False
+        assert is_complete == loss.path.endswith("/note"), loss

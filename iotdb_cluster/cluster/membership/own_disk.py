@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -21,6 +22,8 @@ from iotdb_cluster.cluster.replicas import promise_ms
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.runtime.world import World
 
+logger = logging.getLogger(__name__)
+
 
 @dataclass(frozen=True, slots=True)
 class OwnDisk:
@@ -34,6 +37,8 @@ class OwnDisk:
 def open_own_disk(world: World, settings: Settings, on_fault: Callable[[BaseException], None]) -> OwnDisk:
     """Count this start and recover the log. Raises `NodeOutdated`, or CorruptData with advice if files are lost."""
     files = world.files
+    if settings.accepts_log_loss:
+        logger.warning("--accept-loss discards damaged data instead of reporting it: remove it before the next start")
     history = StartHistory(files, settings.system_path)
     has_segments = bool(segment_numbers(files, settings.wal_path))
     if settings.replaces and not has_segments:

@@ -109,6 +109,8 @@ class MoveTarget:
         while (fetch := self._fetching.get(move)) is not None:
             await self._stop(fetch)
         try:
+            if move not in self._staged:  # an earlier process has staged them
+                await self._node.world.workers.run(data.stage(move).check_files)
             return await self._node.world.workers.run(data.stage(move).durable_checksum)
         except SystemFault as error:
             logger.warning("move %d: the staged files cannot be read: %s", move, error)

@@ -174,6 +174,16 @@ class MoveStage:
             self._files.sync_directory(self.directory)  # its writer may have died right after renaming the marker
         return complete[0]
 
+    def check_files(self) -> None:
+        """Raise SystemFault if a complete stage has lost a manifest or a chunk file, or a part of one."""
+        _, directories = self.completed() or (0, {})
+        for directory in directories.values():
+            with disk_faults(directory):
+                manifest = read_file(self._files, f"{directory}/{MANIFEST}")
+            for info in Manifest.read(directory, manifest).files.values():
+                with open_file(self._files, info.path) as file:
+                    info.check_size(file.size())
+
     def completed(self) -> tuple[int, dict[ShardId, str]] | None:
         """Return the checksum and the directory of each shard, or None if the stage is incomplete.
 
