@@ -13,7 +13,7 @@ from bench.fleet.data import Fleet
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.slow(seconds=13)
+@pytest.mark.slow
 def test_fleet_benchmark_verifies_results_before_and_after_flush_and_restart() -> None:
     options = ["--small", "--devices", "60", "--ticks", "9", "--seconds", "0", "--only", "here", "--fleets", "untidy"]
     command, environment = (

@@ -19,7 +19,7 @@ from bench.history.targets import targets
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.slow(seconds=20)
+@pytest.mark.slow
 def test_history_benchmark_results_match_duckdb() -> None:
     sizes = ["--small", "--meters=21", "--weeks=2", "--billion-points=1", "--hosts=9", "--trucks=9"]
     command = [sys.executable, "-m", "bench.history", *sizes, "--parts", "billion", "tree", "untidy", "analytics"]

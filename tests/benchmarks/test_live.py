@@ -10,7 +10,7 @@ from bench.harness.processes import ROOT
 from bench.live.__main__ import targets
 
 
-@pytest.mark.slow(seconds=10)
+@pytest.mark.slow
 def test_live_benchmark_results_match_duckdb() -> None:
     options = ["--meters=40", "--weeks=1", "--seconds=1", "--parts", "rest", "--phases", "saturated", "with_reports"]
     command = [sys.executable, "-m", "bench.live", *options]

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=26)
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 

@@ -36,7 +36,7 @@ def run(name: str, *words: str, cwd: Path = ROOT, **variables: str) -> subproces
     )  # fmt: skip
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [*SCRIPTS, *(f"iotdb {command}" for command in COMMANDS)])
 def test_help_exits_with_0_and_names_the_command(name: str) -> None:
     script, *command = name.split()
@@ -50,7 +50,7 @@ def test_help_exits_with_0_and_names_the_command(name: str) -> None:
     assert "python -m" not in text
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_usage_error_exits_with_1_and_names_the_command() -> None:
     for name, *words in (("start-cluster.sh", "--nonsense"), ("stop-node.sh", "a", "b"), ("iotdb", "start", "x")):
         process = run(name, *words)
@@ -68,7 +68,7 @@ def test_version_option_prints_package_version(words: list[str]) -> None:
     assert run(*words, "--version").stdout == f"iotdb-cluster {iotdb_cluster.__version__}\n"
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 def test_commands_do_not_import_modules_from_current_directory(tmp_path: Path) -> None:
     (tmp_path / "iotdb_cluster").mkdir()
     for name in ("numpy.py", "click.py", "iotdb_cluster/__init__.py"):
@@ -80,7 +80,7 @@ def test_commands_do_not_import_modules_from_current_directory(tmp_path: Path) -
             assert "of the current directory" not in process.stdout + process.stderr
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_bash_completion_suggests_commands_and_options() -> None:
     def completed(text: str) -> set[str]:
         process = run("iotdb", _IOTDB_COMPLETE="bash_complete", COMP_WORDS=text, COMP_CWORD=str(len(text.split()) - 1))

@@ -14,7 +14,7 @@ import pytest
 import iotdb_cluster
 from tests.support import processes
 
-pytestmark = pytest.mark.slow(seconds=66)
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 SOURCE = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "iotdb_cluster", "thrift", "docs", "conf", "deploy")

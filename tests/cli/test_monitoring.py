@@ -24,7 +24,7 @@ from tests.support.processes import Processes
 ROOT = Path(__file__).parents[2]
 PROMETHEUS_METRICS = {"up": {"job", "instance"}}
 pytestmark = [
-    pytest.mark.slow(seconds=5),
+    pytest.mark.slow,
     pytest.mark.parametrize("cluster", [{"nodes": 2}], indirect=True, scope="module"),
 ]
 TARGET_LABELS = {"job", "instance"}  # labels that Prometheus adds to every scraped metric

@@ -8,7 +8,7 @@ import pytest
 from tests.support.guides import GuideShell
 from tests.support.processes import free_offset
 
-pytestmark = pytest.mark.slow(seconds=35)
+pytestmark = pytest.mark.slow
 
 
 def test_operations_guide_commands_run_as_written(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ import pytest
 from tests.support.guides import GuideShell
 from tests.support.processes import free_offset
 
-pytestmark = pytest.mark.slow(seconds=15)
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

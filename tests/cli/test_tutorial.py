@@ -11,7 +11,7 @@ import pytest
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster
 from tests.support import processes
 
-pytestmark = pytest.mark.slow(seconds=30)
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 STEP = re.compile(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```)?", re.MULTILINE | re.DOTALL)

@@ -8,7 +8,7 @@ import pytest
 from tests.cluster import durability
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=50)
+pytestmark = pytest.mark.slow
 
 
 def verified(trial: durability.DurabilityTrial) -> dict[str, Any]:

@@ -7,7 +7,7 @@ import pytest
 from tests.cluster import failover
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=33)
+pytestmark = pytest.mark.slow
 
 
 def test_writes_resume_after_their_group_leader_is_killed(cluster: Processes) -> None:

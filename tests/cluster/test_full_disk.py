@@ -57,7 +57,7 @@ class FullDiskTrial(Trial):
         return {group: number for number, node in self.nodes.items() for group, _ in node.leading()}
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_low_disk_space_rejects_inserts_but_allows_deletes_flushes_and_elections() -> None:
     with FullDiskTrial(1) as trial:
         assert trial.write(300) is None
@@ -88,7 +88,7 @@ def test_low_disk_space_rejects_inserts_but_allows_deletes_flushes_and_elections
         trial.verify()
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_flush_fails_on_a_full_disk_and_succeeds_once_space_is_freed() -> None:
     """FLUSH fails on a full disk, and succeeds once space is freed.
 
@@ -116,7 +116,7 @@ def test_flush_fails_on_a_full_disk_and_succeeds_once_space_is_freed() -> None:
         trial.verify()
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_cluster_accepts_writes_until_a_majority_of_disks_is_full() -> None:
     with FullDiskTrial(3) as trial:
         assert trial.write(300) is None
@@ -136,7 +136,7 @@ def test_cluster_accepts_writes_until_a_majority_of_disks_is_full() -> None:
         trial.verify()
 
 
-@pytest.mark.slow(seconds=12)
+@pytest.mark.slow
 @pytest.mark.parametrize("copies", [False, True], ids=["overwrites in place", "copies on write"])
 @pytest.mark.parametrize("seed", [1, 4])
 def test_nodes_start_again_on_a_full_disk(seed: int, copies: bool) -> None:
@@ -166,7 +166,7 @@ def test_nodes_start_again_on_a_full_disk(seed: int, copies: bool) -> None:
         trial.verify()
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_failed_writes_leave_no_file_open() -> None:
     with FullDiskTrial(5) as trial:
         assert trial.write(300) is None

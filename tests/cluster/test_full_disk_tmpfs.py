@@ -11,7 +11,7 @@ import pytest
 from tests.support.processes import Processes
 from tests.support.replay import TranscriptSession
 
-pytestmark = pytest.mark.slow(seconds=36)
+pytestmark = pytest.mark.slow
 
 SIZE_MIB = 440
 RESERVE_MIB = 64

@@ -12,7 +12,7 @@ from tests.cluster import failover
 from tests.support import processes
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=24)
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ from tests.support import processes
 from tests.support.processes import Processes
 from tests.support.replay import TranscriptSession
 
-pytestmark = pytest.mark.slow(seconds=12)
+pytestmark = pytest.mark.slow
 
 JANUARY_2021 = 1_609_459_200
 DAY = 86_400

@@ -15,7 +15,7 @@ from tests.support.commands import run_nodetool, settled_status
 from tests.support.processes import Processes
 from tests.support.replay import TranscriptSession
 
-pytestmark = pytest.mark.slow(seconds=22)
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 NODE = r"127\.0\.0\.1:\d+:\d+:\d+"

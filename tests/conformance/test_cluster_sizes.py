@@ -7,7 +7,7 @@ import pytest
 from tests.support import replay
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=26)
+pytestmark = pytest.mark.slow
 
 TRANSCRIPTS = Path(__file__).parent / "transcripts"
 BATTERY = TRANSCRIPTS / "01_seed_battery.transcript"

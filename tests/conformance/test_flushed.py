@@ -7,7 +7,7 @@ import pytest
 from tests.conformance import run
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=19)
+pytestmark = pytest.mark.slow
 
 HERE = Path(__file__).parent
 STATEMENTS = 200

@@ -7,7 +7,7 @@ import pytest
 from tests.conformance import fuzz
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=9)
+pytestmark = pytest.mark.slow
 
 SECONDS = 6.0
 

@@ -16,7 +16,7 @@ import pytest
 from tests.support.newest_client import newest_python
 from tests.support.processes import ROOT, Processes
 
-pytestmark = pytest.mark.slow(seconds=140)
+pytestmark = pytest.mark.slow
 
 HERE = Path(__file__).parent
 # The 0.13 transcripts run last, because they leave a template behind.

@@ -8,7 +8,7 @@ import pytest
 from tests.support import replay
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=21)
+pytestmark = pytest.mark.slow
 
 TRANSCRIPTS = Path(__file__).parent / "transcripts"
 

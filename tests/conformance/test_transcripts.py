@@ -9,7 +9,7 @@ from tests.support.processes import Processes
 
 FILES = sorted((Path(__file__).parent / "transcripts").glob("*.transcript"))
 # Only the handwritten 0.12 transcripts are quick.
-CASES = [pytest.param(path, marks=() if path.name.startswith("0") else pytest.mark.slow(seconds=20)) for path in FILES]
+CASES = [pytest.param(path, marks=() if path.name.startswith("0") else pytest.mark.slow) for path in FILES]
 
 
 @pytest.mark.parametrize("path", CASES, ids=lambda path: path.stem)

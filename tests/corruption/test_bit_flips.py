@@ -10,7 +10,7 @@ SHORT = 40
 KINDS = ("chunk", "compacted chunk", "manifest", "checkpoint", "schema", "log segment", "identity", "incarnation")
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_flipped_bit_is_noticed_or_harmless(kind: str) -> None:
     assert kind in bit_flips.KINDS

@@ -16,7 +16,7 @@ from tests.corruption.file_sweep import VICTIM, StoppedCluster, check_alone, che
 from tests.support.silent_loss import doctor
 from tests.support.simulated_sessions import SqlSession
 
-pytestmark = pytest.mark.slow(seconds=120)
+pytestmark = pytest.mark.slow
 stopped_cluster = cache(file_sweep.stopped_cluster)
 
 

@@ -118,7 +118,7 @@ def rows_of(block: Block) -> list[Any]:
     ]
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @given(st.lists(blocks(), max_size=5))
 @settings(max_examples=150, deadline=None)
 def test_insert_entry_survives_encoding_and_decoding(written: list[Block]) -> None:

@@ -163,7 +163,7 @@ def test_digest_ignores_entries_applied_after_it_was_requested(seed: int) -> Non
     assert group.digest() != expected
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_replicas_with_equal_logs_have_equal_content_despite_flushes_and_restarts() -> None:
     taken: Counter[EntryKind] = Counter()
     for seed in range(12):
@@ -214,7 +214,7 @@ def run_replica(disk: SimulatedDisk, log: list[bytes], seed: int) -> None:
     group.checkpoint_now()
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_group_recovers_from_a_power_cut_at_any_disk_call() -> None:
     log = random_log(8, 90)
     plain = DataGroup.open(1, SimulatedDisk(), DIRECTORY)

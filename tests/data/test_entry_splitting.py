@@ -57,7 +57,7 @@ def write_cells(pieces: list[BlockPiece], into: Cells) -> int:
     return count
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @given(st.lists(blocks(), max_size=5), st.integers(1, 40))
 @settings(max_examples=120, deadline=None)
 def test_split_by_partition_keeps_every_cell_and_its_source_row(call: list[Block], interval: int) -> None:
@@ -79,7 +79,7 @@ def test_split_by_partition_keeps_every_cell_and_its_source_row(call: list[Block
     assert seen == total
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 @given(st.lists(blocks(), max_size=6))
 @settings(max_examples=120, deadline=None)
 def test_deduplicate_keeps_only_the_last_value_of_each_cell(call: list[Block]) -> None:
@@ -98,7 +98,7 @@ def test_deduplicate_keeps_only_the_last_value_of_each_cell(call: list[Block]) -
             )
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 @given(st.lists(blocks(), min_size=1, max_size=6), st.integers(260, 900))
 @settings(max_examples=120, deadline=None)
 def test_split_entries_fit_the_size_limit_and_apply_in_any_order(call: list[Block], bytes_max: int) -> None:

@@ -15,7 +15,7 @@ from iotdb_cluster.data import state as state_module
 from iotdb_cluster.data.handoff import Handoff
 from tests.data import handoff_model as model
 
-pytestmark = pytest.mark.slow(seconds=9)
+pytestmark = pytest.mark.slow
 
 
 def test_nothing_is_lost_or_duplicated_in_random_slot_moves() -> None:

@@ -7,12 +7,12 @@ import pytest
 from tests.data import protocol_model
 
 
-@pytest.mark.slow(seconds=13)
+@pytest.mark.slow
 def test_inserts_and_deletes_stay_consistent_under_random_message_schedules() -> None:
     assert protocol_model.run_schedules(1, 300) == []
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("part", "seed"),
     [

@@ -464,7 +464,7 @@ def run_target(disk: SimulatedDisk, source: Member, log: list[bytes]) -> DataGro
     return group
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_slot_move_target_recovers_from_a_power_cut_at_any_disk_call(source: Member, target: Member) -> None:
     source.begin(1, (0, 1))
     source.put(source.insert(1, [1, 2], 1))

@@ -363,7 +363,7 @@ REQUESTS = st.builds(
 )
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @given(st.lists(st.tuples(REQUESTS, STEPS), max_size=40), st.integers(0, 40))
 @settings(max_examples=150, deadline=None)
 def test_meta_state_restored_from_a_snapshot_applies_commands_identically(

@@ -8,7 +8,7 @@ from iotdb_cluster.meta import changes, moves
 from iotdb_cluster.partition import table
 from tests.partition.histories import History, SpreadHistory
 
-pytestmark = pytest.mark.slow(seconds=9)
+pytestmark = pytest.mark.slow
 
 SLOTS = 47  # few, so that a history is quick: nothing in plans depends on their number
 PER_TEST = 25

@@ -324,7 +324,7 @@ def test_planning_slot_moves_with_missing_groups_raises_invariant_violation() ->
         load_moves([1, 3], [1, 2], [1, 1])
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @given(st.integers(1, 9), st.integers(1, 4), st.data())
 @settings(max_examples=200, deadline=None)
 def test_join_and_leave_plans_balance_slots_with_minimal_movement(

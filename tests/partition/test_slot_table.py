@@ -118,7 +118,7 @@ def test_initial_slot_table_is_even_and_deterministic(nodes: set[int]) -> None:
     assert {table.owner(slot)[1] for slot in range(SLOTS)} == {1}
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, SLOTS - 1), st.integers(1, 3)), max_size=30))
 @settings(deadline=None)
 def test_slot_owner_updates_need_a_higher_epoch_and_match_a_dict(decisions: list[tuple[int, int]]) -> None:

@@ -7,7 +7,7 @@ import pytest
 from tests.query import agree
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=45)
+pytestmark = pytest.mark.slow
 
 QUERIES = 200
 

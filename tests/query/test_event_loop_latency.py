@@ -16,7 +16,7 @@ from tests.query.loop_monitor import WatchedNode
 from tests.support.processes import Processes
 from tests.support.replay import TranscriptSession
 
-pytestmark = pytest.mark.slow(seconds=30)
+pytestmark = pytest.mark.slow
 
 DEVICES, MEASUREMENTS, ROWS = 1_000, 10, 60_000
 TRIES = 3

@@ -32,7 +32,7 @@ def database() -> NaiveDatabase:
     return database
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("dialect", DIALECTS)
 def test_conditions_with_thousands_of_terms_return_correct_rows(database: NaiveDatabase, dialect: Dialect) -> None:
     def times(condition: str) -> list[int]:
@@ -72,7 +72,7 @@ DEEP = [
 ]
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("dialect", DIALECTS)
 def test_deeply_nested_expressions_are_rejected_without_an_internal_error(
     database: NaiveDatabase, dialect: Dialect

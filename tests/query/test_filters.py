@@ -133,7 +133,7 @@ def holds(condition: Any, time: int, value: float | None, negated: bool = False)
     return outcome != negated
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(conditions, some.lists(some.sampled_from([None, -1.5, 0.0, 1.0, 2.0, math.nan]), min_size=41, max_size=41))
 def test_compiled_condition_matches_row_by_row_evaluation(condition: Any, cells: list[float | None]) -> None:

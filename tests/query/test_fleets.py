@@ -130,7 +130,7 @@ def assert_same(rows: list[tuple[Any, ...]], expected: list[tuple[Any, ...]], te
         assert row == (pytest.approx(wanted, abs=1e-9) if "var" in text or "stddev" in text else wanted)
 
 
-@pytest.mark.slow(seconds=7)
+@pytest.mark.slow
 @pytest.mark.parametrize("text", STATEMENTS)
 def test_multi_device_plans_match_series_by_series_plans(
     database: FleetDatabase, text: str, monkeypatch: pytest.MonkeyPatch

@@ -58,7 +58,7 @@ def result(database: FleetDatabase, text: str, **context: Any) -> tuple[Any, ...
     return plan.header, rows.times.tolist(), [column.tolist() for column in rows.columns]
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("text", STATEMENTS)
 def test_multi_device_plans_match_series_by_series_plans_for_0_12_clients(
     database: FleetDatabase, text: str, monkeypatch: pytest.MonkeyPatch

@@ -90,7 +90,7 @@ def windows(draw: Any) -> list[tuple[int, int]]:
     return [(low, high - 1) for low, high in zip(edges[::2], edges[1::2], strict=False)]
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", list(NUMBERS))
 @settings(max_examples=60, deadline=None)
 @given(data=some.data())

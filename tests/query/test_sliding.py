@@ -146,7 +146,7 @@ def random_rows(database: NaiveDatabase, random: Random) -> dict[int, Row]:
     return dict(sorted(rows.items()))
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_aggregations_over_sliding_and_gapped_windows_match_plain_python(
     seed: int, monkeypatch: pytest.MonkeyPatch

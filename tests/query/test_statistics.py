@@ -191,7 +191,7 @@ def check_equivalence(history: History) -> None:
             assert canonical(session(text.format(" AND time > 0")), digits) == expected, text
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("STATISTICS_SEEDS", "1"))))
 def test_statistics_and_redundant_conditions_change_no_result(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, limit in SMALL_LIMITS.items():

@@ -20,7 +20,7 @@ QUERIES = {
 }
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(QUERIES))
 @pytest.mark.parametrize(
     "settings",

@@ -354,7 +354,7 @@ def _mark(replica: Replica, mark: bytes) -> None:
         return
 
 
-@pytest.mark.slow(seconds=12)
+@pytest.mark.slow
 @pytest.mark.parametrize("changes", [False, True], ids=["fixed", "changing"])
 @pytest.mark.parametrize("asynchronous", [False, True], ids=["sync", "async"])
 @pytest.mark.parametrize("seed", range(8))

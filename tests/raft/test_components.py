@@ -362,7 +362,7 @@ def test_entries_limit_returns_the_longest_prefix_within_the_byte_limit(sizes: l
     assert head.concat(entries.slice(5 + len(head), entries.last + 1)) == entries
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.data())
 def test_raft_log_matches_a_list_model(data: st.DataObject) -> None:

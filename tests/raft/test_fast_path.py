@@ -297,7 +297,7 @@ class Schedule:
         twins.both(lambda replica: replica.raw.update_commit(commit))
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_raft_fast_path_behaves_like_the_regular_path(seed: int) -> None:
     schedule = Schedule(seed)

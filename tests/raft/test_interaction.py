@@ -128,7 +128,7 @@ def test_script_listing_ignores_hidden_files_and_editor_backups(tmp_path: Path) 
 
 
 # --- etcd -------------------------------------------------------------------------------------------------------------
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_random_directives_give_the_same_output_as_etcd(harness: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Random test directives give the same output in this Raft core as in etcd's.
 
@@ -142,7 +142,7 @@ def test_random_directives_give_the_same_output_as_etcd(harness: Path, monkeypat
     assert min(figures.elections, figures.changes, figures.snapshots) > 10
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 def test_recorded_script_output_matches_etcd(harness: Path, tmp_path: Path) -> None:
     copies = []
     for path in SCRIPTS:
@@ -152,7 +152,7 @@ def test_recorded_script_output_matches_etcd(harness: Path, tmp_path: Path) -> N
     assert [copy.name for copy, path in zip(copies, SCRIPTS, strict=True) if copy.read_text() != path.read_text()] == []
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 @pytest.mark.usefixtures("harness")
 def test_raft_core_passes_the_interaction_scripts_of_etcd() -> None:
     """This Raft core passes the interaction test scripts in etcd's Go module."""
@@ -163,7 +163,7 @@ def test_raft_core_passes_the_interaction_scripts_of_etcd() -> None:
         assert interaction.difference(script, interaction.run_script(script, UPSTREAM_TICKS)) == "", path.name
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 def test_oracle_command_prints_its_plan_and_a_json_summary(harness: Path) -> None:
     command = [sys.executable, "-m", "tests.raft.oracle", "--n", "300", "--seed", "5", "--oracle", str(harness.parent)]
     done = subprocess.run(command, cwd=HERE.parents[1], capture_output=True, text=True, check=True)

@@ -13,7 +13,7 @@ from iotdb_cluster.raft.progress import Inflights, Progress
 from iotdb_cluster.raft.quorum import VoteResult, joint_committed_index, joint_vote_result
 from tests.raft import interaction, oracle
 
-pytestmark = pytest.mark.slow(seconds=2)
+pytestmark = pytest.mark.slow
 
 NO_LIMIT = (1 << 64) - 1
 WORDS = {VoteResult.WON: "VoteWon", VoteResult.LOST: "VoteLost", VoteResult.PENDING: "VotePending"}

@@ -67,7 +67,7 @@ def saved_version(trial: Trial, node: int) -> tuple[set[tuple[str, int]], set[st
         return content(target)
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_diverged_replicas_are_found_saved_and_replaced() -> None:
     with ReplacingTrial(1, **SETTINGS | {"replication": 3}) as trial:
         for name in DATABASES:

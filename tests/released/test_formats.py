@@ -77,7 +77,7 @@ def test_fragment_requests_and_responses_are_interchangeable_with_the_released_o
     assert response_fields(request, response) == response_fields(request, released_response)
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("release", [name.removeprefix("meta/") for name in PINNED if name.startswith("meta/")])
 def test_a_released_meta_log_replays_to_the_same_state(release: str, tmp_path: Path) -> None:
     archive = RELEASE.with_name(release) / "data.tar.xz"

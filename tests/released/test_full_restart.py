@@ -21,7 +21,7 @@ from tests.released.test_rolling_upgrade import (
 )
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=35)
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from tests.support import processes
 from tests.support.processes import Processes
 from tests.support.replay import TranscriptSession
 
-pytestmark = pytest.mark.slow(seconds=19)
+pytestmark = pytest.mark.slow
 
 DATA = Path(__file__).parent / "d08a80a"
 EVERYTHING = "SELECT * FROM root.plant.d1"

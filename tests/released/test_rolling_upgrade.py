@@ -19,7 +19,7 @@ from tests.released.fleet_load import FleetLoad, compact
 from tests.released.table_load import TableLoad, ViewLoad, execute
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=35)
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 PREVIOUS_RELEASE = "568a9a51"  # 0.5.0

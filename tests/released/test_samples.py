@@ -92,7 +92,7 @@ def compact_with_a_fleet(cluster: Processes, database: str) -> None:
     execute_as_0_12(ports[0], f"DELETE TIMESERIES {fleet.prefix}")
 
 
-@pytest.mark.slow(seconds=26)
+@pytest.mark.slow
 @pytest.mark.parametrize("archive", sorted(HERE.glob("*/data.tar.xz")), ids=lambda path: path.parent.name)
 def test_data_of_earlier_releases_opens_with_identical_query_results(archive: Path, tmp_path: Path) -> None:
     extract(archive, tmp_path)
@@ -110,7 +110,7 @@ def test_data_of_earlier_releases_opens_with_identical_query_results(archive: Pa
         assert not cluster.complaints()
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "archive",
     [*sorted(HERE.glob("*/backup.tar.xz")), *sorted(HERE.glob("*/repository.tar.xz"))],

@@ -30,7 +30,7 @@ def test_lint_detects_imports_by_file_path(code: str) -> None:
     assert any(map(imports_by_path, ast.walk(ast.parse(code))))
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_no_module_edits_sys_path_or_loads_by_path() -> None:
     offenders = [
         f"{path.relative_to(ROOT)}:{node.lineno}"

@@ -36,7 +36,7 @@ def private_names(node: ast.AST) -> list[str]:
     return []
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_private_member_use_in_tests_stays_within_limit() -> None:
     uses = []
     for path in [*ROOT.glob("tests/**/*.py"), *ROOT.glob("bench/**/*.py")]:

@@ -27,7 +27,7 @@ def statements(node: ast.AST) -> Iterator[ast.AST]:
             yield from statements(child)
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_no_function_exceeds_line_limit() -> None:
     offenders = [
         f"{path.relative_to(ROOT)}:{node.lineno} {node.name} has {lines} lines"
@@ -39,7 +39,7 @@ def test_no_function_exceeds_line_limit() -> None:
     assert not offenders, "\n".join(offenders)
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_modules_have_docstrings_and_no_assert_statements() -> None:
     offenders = []
     for path in PYTHON:

@@ -115,3 +115,8 @@ def test_every_sample_and_every_mutant_selects_a_test(pytestconfig: pytest.Confi
 def test_the_recorded_time_of_ci_is_within_its_limit() -> None:
     seconds = sum(duration.seconds for duration in read_durations(RECORDED) if duration.part != "rest")
     assert seconds <= CI_SECONDS_MAX, "select fewer slow tests in tests/tiers.toml, and renew the durations"
+
+
+def test_slow_markers_have_no_arguments() -> None:
+    marked = [path for path in (ROOT / "tests").rglob("*.py") if re.search(r"slow\(seconds=", path.read_text())]
+    assert not marked, "write `pytest.mark.slow`; `make durations` records how long tests take"

@@ -120,7 +120,7 @@ def bitmap(nulls: list[bool] | None) -> bytes:
     return b"\1" + sum(1 << index for index, null in enumerate(nulls) if null).to_bytes(len(nulls) // 8 + 1, "little")
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(tablet=columns(), method=st.sampled_from([LZ4, LZ4, UNCOMPRESSED, GZIP, ZSTD]), marked=st.booleans())
 def test_compressed_tablet_round_trips_for_all_encodings(tablet: Any, method: int, marked: bool) -> None:
@@ -233,7 +233,7 @@ def test_compressed_tablet_truncated_at_any_byte_is_rejected() -> None:
         assert refusal(GOOD_TIMES, GOOD_VALUES[:stop])
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 @settings(max_examples=500, deadline=None)
 @given(changes=st.lists(st.tuples(st.integers(0, len(GOOD_VALUES) - 1), st.integers(0, 255)), min_size=1, max_size=4))
 def test_corrupt_encoded_values_cause_no_internal_error(changes: list[tuple[int, int]]) -> None:
@@ -311,7 +311,7 @@ def test_concurrent_threads_decode_tablets_independently() -> None:
         assert all(pool.map(decode, range(4)))
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 def test_missing_wasmtime_gives_error_advising_to_disable_compression() -> None:
     program = """
 import sys
@@ -327,7 +327,7 @@ except CallerError as error:
     assert "wasmtime" in process.stdout.partition("disable compression in the client: ")[2]
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 def test_address_space_limit_gives_error_advising_to_disable_compression() -> None:
     """If a tablet decoder runs out of address space, the error advises disabling compression.
 

@@ -154,7 +154,7 @@ def check_tablet(decoded: Any, tablet: Any) -> None:
         assert decoded.columns[i].tolist() == expected
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(specs=st.lists(tablets(), min_size=1, max_size=3), wire=wires)
 def test_tablet_inserts_decode_to_original_values(specs: list[Any], wire: Wire) -> None:

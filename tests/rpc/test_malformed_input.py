@@ -82,7 +82,7 @@ def test_request_truncated_at_any_byte_is_malformed(wire: Wire, name: str) -> No
             read(wire, name, data[:stop])
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_mutated_request_decodes_or_raises_malformed_message(wire: Wire, name: str, seed: int) -> None:
     rng = random.Random(seed)

@@ -80,7 +80,7 @@ def test_unaligned_result_packing_matches_reference(rows: RowBatch) -> None:
         assert times == struct.pack(f">{len(kept)}q", *kept)
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(rows=batches(), bytes_max=st.integers(0, 400), count=st.integers(1, 30))
 def test_split_rows_respects_limits_and_loses_no_row(rows: RowBatch, bytes_max: int, count: int) -> None:
@@ -110,7 +110,7 @@ def test_rows_within_fills_most_of_byte_limit() -> None:
     assert 90 <= rows_within(rows, 17 * 100) <= 100
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(rows=batches(), bytes_max=st.integers(0, 300), count=st.integers(1, 30))
 def test_split_columns_respects_row_limit_and_loses_no_point(rows: RowBatch, bytes_max: int, count: int) -> None:

@@ -259,7 +259,7 @@ async def test_get_time_zone_works_from_another_connection(served: RunningServic
     assert (await second.call("getTimeZone", first.session)).timeZone == "Unknown time zone"
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 async def test_large_rows_are_split_across_responses(served: RunningService) -> None:
     count, text = 40, b"x" * limits.MIB
     header = ResultHeader(["t"], [DataType.TEXT], True, "SHOW")
@@ -278,7 +278,7 @@ async def test_large_rows_are_split_across_responses(served: RunningService) -> 
     assert seen == count
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 async def test_response_never_exceeds_client_frame_limit(served: RunningService) -> None:
     """A query response never exceeds the client's frame size limit.
 

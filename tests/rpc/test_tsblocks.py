@@ -40,7 +40,7 @@ def batches(draw: st.DrawFn) -> RowBatch:
     return RowBatch(np.array(times, np.int64), columns)
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(rows=batches(), swapped=st.booleans())
 def test_tsblock_encoding_round_trips(rows: RowBatch, swapped: bool) -> None:

@@ -57,7 +57,7 @@ def same(left: object, right: object) -> bool:
     return left == right
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @settings(max_examples=1_000)
 @given(st.data(), st.sampled_from(list(plain)))
 def test_parsing_a_column_matches_parsing_each_cell(data: st.DataObject, kind: ClientType) -> None:

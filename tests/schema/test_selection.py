@@ -59,7 +59,7 @@ def _tagged(path: str, name: str, kind: DataType) -> SeriesSpec:
     return SeriesSpec(path, kind, plain.encoding, tags={"k": name})
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(st.sets(PATHS, max_size=12), PATTERNS, CHOICES)
 def test_selected_series_and_their_counts_match_a_regex_model(

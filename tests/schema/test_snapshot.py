@@ -31,7 +31,7 @@ def change(rng: random.Random, tree: SchemaTree) -> None:
         pass
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 def test_schema_snapshots_keep_their_content_when_the_tree_changes(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.schema.device_index.PAGE_DEVICES_MAX", 4)
@@ -49,7 +49,7 @@ def test_schema_snapshots_keep_their_content_when_the_tree_changes(seed: int, mo
         assert SchemaTree.load(snapshot.dump()).dump() == data
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_search_by_tag_matches_a_full_tree_scan(seed: int) -> None:
     rng = random.Random(seed)

@@ -161,7 +161,7 @@ class TreeMachine(RuleBasedStateMachine):
         assert fresh.dump() == self.tree.dump()
 
 
-TestSchemaTreeMatchesModel = pytest.mark.slow(seconds=4)(TreeMachine.TestCase)
+TestSchemaTreeMatchesModel = pytest.mark.slow(TreeMachine.TestCase)
 TestSchemaTreeMatchesModel.settings = settings(max_examples=60, stateful_step_count=25, deadline=None)
 
 

@@ -168,7 +168,7 @@ async def test_handshake_cannot_be_replayed_and_never_contains_the_secret() -> N
 # --- clusters ---------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=11)
+@pytest.mark.slow
 def test_node_without_the_secret_is_rejected_with_a_configuration_hint(
     new_cluster: Callable[..., Processes], secret: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -204,7 +204,7 @@ def test_node_without_the_secret_is_rejected_with_a_configuration_hint(
         assert "refused a connection from" in cluster.log(1) + cluster.log(2)
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 def test_initial_member_without_the_secret_does_not_block_bootstrap(nodes: ManualNodes, secret: Path) -> None:
     for number in (1, 2, 3):
         nodes.write(number, **({} if number == 3 else {"cluster_secret_file": secret}))
@@ -217,7 +217,7 @@ def test_initial_member_without_the_secret_does_not_block_bootstrap(nodes: Manua
     nodes.until_serving(1, 2)
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 def test_member_restarted_without_the_secret_logs_the_missing_key(
     new_cluster: Callable[..., Processes], secret: Path
 ) -> None:
@@ -244,7 +244,7 @@ def set_keys(conf: Path, **keys: object) -> None:
     file.write_text(file.read_text() + "".join(f"{key}={value}\n" for key, value in keys.items()))
 
 
-@pytest.mark.slow(seconds=17)
+@pytest.mark.slow
 def test_the_secret_is_introduced_node_by_node_while_clients_write(
     new_cluster: Callable[..., Processes], secret: Path, tmp_path: Path
 ) -> None:

@@ -12,7 +12,7 @@ from iotdb.Session import Session
 from tests.support.commands import settled_status
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=15)
+pytestmark = pytest.mark.slow
 
 ADVICE = "the password of root is still 'root': ALTER USER root SET PASSWORD"
 _LISTENS = "0A"

@@ -52,7 +52,7 @@ async def code_of_login(host: str, port: int, user: str, password: str) -> int:
         writer.close()
 
 
-@pytest.mark.slow(seconds=14)
+@pytest.mark.slow
 async def test_failed_logins_delay_only_the_same_user_and_address(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=1, rpc_address="0.0.0.0") as cluster:
         (port,) = cluster.ports
@@ -109,7 +109,7 @@ def checked() -> Iterator[Logins]:
     world.workers.close()
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 async def test_login_queued_behind_failed_attempts_times_out(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logins, "FAILED_LOGINS_FREE", 0)
     monkeypatch.setattr(logins, "LOGIN_PAUSE_MS_FIRST", 2_000)
@@ -154,7 +154,7 @@ async def test_queued_logins_with_a_verified_password_pass_together(checked: Log
     assert checked.accepted == len(devices)
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 async def test_failed_login_tracking_is_bounded(checked: Logins, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logins, "FAILED_LOGINS_TRACKED_MAX", 10)
     await checked.check("root", "right", "10.0.0.1:5000")

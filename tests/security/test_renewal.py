@@ -106,7 +106,7 @@ def test_warnings_begin_30_days_before_a_certificate_or_its_authority_expires(tm
     assert "(rpc_tls_certificate) expires in 10 days" in client
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "reason"),
     [
@@ -226,7 +226,7 @@ def append(cluster: Processes, number: int, line: str) -> None:
         file.write(f"{line}\n")
 
 
-@pytest.mark.slow(seconds=12)
+@pytest.mark.slow
 def test_a_cluster_reports_renews_and_reloads(new_cluster: Callable[..., Processes], tmp_path: Path) -> None:
     lasting = issue(tmp_path / "lasting", 365)
     expiring = issue(tmp_path / "expiring", 10, lasting)

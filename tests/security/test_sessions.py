@@ -21,7 +21,7 @@ from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 from tests.support.write_interfaces import PASSWORD, Target, connect, rows_of, until
 
-pytestmark = pytest.mark.slow(seconds=8)
+pytestmark = pytest.mark.slow
 
 ROUTES = [
     ("/rest/v2/query", '{"sql": "SHOW DATABASES"}', 200),

@@ -36,7 +36,7 @@ from tests.support.manual_nodes import ManualNodes, script
 from tests.support.processes import Processes
 
 pytestmark = [
-    pytest.mark.slow(seconds=54),
+    pytest.mark.slow,
     pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed"),
 ]
 

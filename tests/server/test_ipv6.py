@@ -34,7 +34,7 @@ def nodes(tmp_path: Path) -> Iterator[ManualNodes]:
     manual_nodes.close()
 
 
-@pytest.mark.slow(seconds=11)
+@pytest.mark.slow
 def test_cluster_and_commands_work_with_ipv6_addresses(nodes: ManualNodes) -> None:
     for number in (1, 2):
         nodes.write(number, seeds=2)

@@ -92,7 +92,7 @@ async def until(condition: Callable[[], object]) -> None:
     pytest.fail("the condition did not become true")
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 async def test_active_small_writes_are_not_evicted_at_connection_limit(
     node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -107,7 +107,7 @@ async def test_active_small_writes_are_not_evicted_at_connection_limit(
     assert {await write.readline() for write in writes} == {b"HTTP/1.1 204 No Content\r\n"}
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 async def test_the_file_limit_is_shared_between_clients_and_ports(node: Node) -> None:
     node.released.set()
     assert [await node.connack() for _ in range(ALLOWED + 1)] == [ACCEPTED] * ALLOWED + [UNAVAILABLE]

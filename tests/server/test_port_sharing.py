@@ -18,7 +18,7 @@ from tests.support import mqtt_packets as mqtt
 from tests.support.processes import Processes
 from tests.support.write_interfaces import Target, connect, reserved_port, rows_of, unique, until
 
-pytestmark = pytest.mark.slow(seconds=6)
+pytestmark = pytest.mark.slow
 
 KEYS = {
     "enable_mqtt_service": "true",

@@ -61,7 +61,7 @@ def test_wait_for_occupied_port_times_out(monkeypatch: pytest.MonkeyPatch) -> No
         assert port_taken(port)
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_cluster_start_waits_for_port_used_by_outgoing_connection(
     new_cluster: Callable[..., Processes], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -84,7 +84,7 @@ def held_by_connections(*numbers: int) -> Iterator[None]:
         yield
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 def test_new_nodes_get_free_ports_and_keep_them(
     new_cluster: Callable[..., Processes], monkeypatch: pytest.MonkeyPatch
 ) -> None:

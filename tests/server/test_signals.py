@@ -57,14 +57,14 @@ def test_sighup_reloads_and_closing_the_terminal_stops() -> None:
         assert "its terminal was closed" in process.communicate(timeout=30)[0]
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_a_process_under_nohup_outlives_its_terminal() -> None:
     with in_terminal("nohup") as (process, terminal):
         os.close(terminal)
         assert_still_reloads(process)
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_a_process_that_lost_its_terminal_earlier_still_reloads() -> None:
     with in_terminal("disowned") as (process, terminal):
         assert_still_reloads(process)

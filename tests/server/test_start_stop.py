@@ -27,7 +27,7 @@ def nodes(tmp_path: Path) -> Iterator[ManualNodes]:
 # --- arguments and configuration: exit code 1 -------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=7)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "text"),
     [
@@ -61,7 +61,7 @@ def test_disabling_raft_log_persistence_is_rejected(nodes: ManualNodes) -> None:
     assert "is_enable_raft_log_persistence=false is not supported" in run.stderr
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 def test_start_node_rejects_directory_without_config_files(tmp_path: Path) -> None:
     for directory in (tmp_path, tmp_path / "nowhere"):
         run = script("start-node.sh", "-c", directory)
@@ -70,7 +70,7 @@ def test_start_node_rejects_directory_without_config_files(tmp_path: Path) -> No
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 def test_new_node_missing_from_seed_list_exits_with_3(nodes: ManualNodes) -> None:
     nodes.write(1, seed_nodes=f"{nodes.member(2).seed},{nodes.member(3).seed}")
     code, output = nodes.fails(1)
@@ -81,7 +81,7 @@ def test_new_node_missing_from_seed_list_exits_with_3(nodes: ManualNodes) -> Non
 # --- one node ---------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 def test_running_node_blocks_second_start_and_stops_cleanly(nodes: ManualNodes) -> None:
     member = nodes.write(1, seeds=1, default_replica_num=1)
     first = nodes.start(1)
@@ -107,7 +107,7 @@ def test_running_node_blocks_second_start_and_stops_cleanly(nodes: ManualNodes) 
     assert (again.returncode, again.stdout) == (1, "No IoTDB server to stop\n")
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_a_node_is_stopped_by_its_nodetool_port(nodes: ManualNodes) -> None:
     port = nodes.write(1, seeds=1).nodetool_port
     nodes.start(1, "-default_replica_num", "1")
@@ -118,7 +118,7 @@ def test_a_node_is_stopped_by_its_nodetool_port(nodes: ManualNodes) -> None:
     assert script("stop-node.sh", "-p", port).returncode == 1
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_sigterm_ends_a_node_that_waits_for_its_seeds(nodes: ManualNodes) -> None:
     nodes.write(1)
     process = nodes.start(1)
@@ -128,7 +128,7 @@ def test_sigterm_ends_a_node_that_waits_for_its_seeds(nodes: ManualNodes) -> Non
     assert "Traceback" not in nodes.output(1)
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 def test_nodetool_status_lists_missing_seed_nodes(nodes: ManualNodes) -> None:
     member = nodes.write(1)
     nodes.write(2)
@@ -146,7 +146,7 @@ def test_nodetool_status_lists_missing_seed_nodes(nodes: ManualNodes) -> None:
     nodes.until_serving(1, 2)
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_stale_pid_file_is_ignored(nodes: ManualNodes) -> None:
     member = nodes.write(1, seeds=1, default_replica_num=1)
     (member.directory / "node.pid").write_text(f"{os.getpid()}\n")  # the test's own process, which must not be stopped
@@ -173,7 +173,7 @@ def rows(port: int) -> list[str]:
     return response[1:]
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 def test_cluster_bootstraps_with_quorum_admits_late_seed_and_refuses_wiped_node(nodes: ManualNodes) -> None:
     for number in (1, 2, 3):
         nodes.write(number)
@@ -201,7 +201,7 @@ def test_cluster_bootstraps_with_quorum_admits_late_seed_and_refuses_wiped_node(
     assert insert(nodes.member(1).client_port, 3) == ["ok"]  # the other nodes keep serving
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_seed_config_mismatch_reports_key_and_both_values(nodes: ManualNodes) -> None:
     nodes.write(1, default_replica_num=2)
     nodes.write(2, default_replica_num=3)
@@ -214,7 +214,7 @@ def test_seed_config_mismatch_reports_key_and_both_values(nodes: ManualNodes) ->
         assert f"default_replica_num is {local} on this node and {remote} on the other node" in output
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_seed_with_different_cluster_name_is_refused(nodes: ManualNodes) -> None:
     nodes.write(1, cluster_name="one")
     nodes.write(2, cluster_name="two")
@@ -230,7 +230,7 @@ def test_seed_with_different_cluster_name_is_refused(nodes: ManualNodes) -> None
 # --- a corrupt log ----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_node_whose_log_segments_were_deleted_exits_with_advice(nodes: ManualNodes) -> None:
     nodes.write(1, seeds=1, default_replica_num=1)
     nodes.start(1)
@@ -250,7 +250,7 @@ def test_node_whose_log_segments_were_deleted_exits_with_advice(nodes: ManualNod
     assert "Traceback" not in output
 
 
-@pytest.mark.slow(seconds=10)
+@pytest.mark.slow
 @pytest.mark.parametrize(("flushed", "left"), [(False, 3), (True, 6)], ids=["only in the log", "in files too"])
 def test_node_with_corrupt_log_starts_only_with_accept_loss(nodes: ManualNodes, flushed: bool, left: int) -> None:
     nodes.write(1, seeds=1, default_replica_num=1)
@@ -292,7 +292,7 @@ def test_node_with_corrupt_log_starts_only_with_accept_loss(nodes: ManualNodes, 
         nodes.running[1].wait()
 
 
-@pytest.mark.slow(seconds=10)
+@pytest.mark.slow
 @pytest.mark.parametrize("port_owners", [(4, 5, 6), (2, 3, 1)], ids=["new ports", "ports of each other"])
 def test_cluster_recovers_after_all_nodes_change_address(nodes: ManualNodes, port_owners: tuple[int, ...]) -> None:
     """A cluster recovers after all of its nodes change their addresses.

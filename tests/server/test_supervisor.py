@@ -27,7 +27,7 @@ from tests.support import processes
 from tests.support.certificates import make_authority, make_certificate
 from tests.support.manual_nodes import ROOT, script
 
-pytestmark = pytest.mark.slow(seconds=50)
+pytestmark = pytest.mark.slow
 
 WAIT_S = 120
 WEEK_MS = 604_800_000

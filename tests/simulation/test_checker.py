@@ -81,7 +81,7 @@ def histories(draw: st.DrawFn) -> list[ClientOperation]:
     return history
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @settings(max_examples=500, deadline=None)
 @given(histories())
 def test_linearizability_checker_matches_brute_force_on_arbitrary_histories(operations: list[ClientOperation]) -> None:
@@ -146,7 +146,7 @@ def read_action(state: CellValues, kind: str, rng: random.Random) -> Action:
     return ReadCells(0, state)
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_linearizability_checker_matches_brute_force_on_nearly_valid_histories() -> None:
     """The linearizability checker agrees with a brute-force search on nearly valid histories.
 
@@ -177,7 +177,7 @@ def test_checker_accepts_long_linearizable_histories(seed: int) -> None:
     check_history("a", SeriesHistory(3, True, atomic_history(rng, 400, 3)))
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_checker_detects_a_stale_read_in_a_long_history(seed: int) -> None:
     rng = random.Random(seed)

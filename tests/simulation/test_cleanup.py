@@ -100,7 +100,7 @@ def test_expiry_removes_partitions_and_devices_according_to_the_removal_mode(
         assert sorted(sql("SELECT k, v FROM m")) == [("live", 1), ("plain", 2)]
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("retires", [True, False], ids=["empty partition", "only empty devices"])
 def test_write_before_any_step_of_a_cleanup_is_kept(retires: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     with Trial(2, nodes=2, replication=1, **SHARDED) as trial:
@@ -129,7 +129,7 @@ def test_write_before_any_step_of_a_cleanup_is_kept(retires: bool, monkeypatch: 
         assert kinds == {BeginCleanup, MarkShards, RemoveDevices, EndCleanup, *[CloseShards] * retires}
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_retired_partitions_can_be_written_again_after_slot_moves() -> None:
     with cluster_of(2, cleanup_interval_ms=200) as cluster:
         for change in (cluster.join, cluster.remove_last):
@@ -184,7 +184,7 @@ def run_with_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         trial.verify()
 
 
-@pytest.mark.slow(seconds=16)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 def test_rows_survive_cleanups_with_crashes(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     run_with_faults(seed, monkeypatch)

@@ -51,7 +51,7 @@ def median_s(simulation: Simulation) -> int:
     return sorted(node.clock.wall_ms() for node in simulation.nodes.values())[1] // 1_000
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "precision", "skew_ms"), [(1, "ms", 100.0), (3, "us", 60_000.0)])
 def test_continuous_query_writes_every_window_despite_leader_crashes(seed: int, precision: str, skew_ms: float) -> None:
     second = 1_000 * PER_MS[precision]
@@ -81,7 +81,7 @@ def test_continuous_query_writes_every_window_despite_leader_crashes(seed: int, 
         assert written == simulation.run(rows_of(client, query))
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_continuous_query_with_discard_policy_skips_windows_that_keep_failing(monkeypatch: pytest.MonkeyPatch) -> None:
     """A continuous query with the DISCARD policy skips windows that keep failing.
 

@@ -122,7 +122,7 @@ def test_users_see_only_the_series_that_they_may_read(fleet: Fleet) -> None:
     fleet.check(fleet.admin)
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_cached_results_are_invalidated_by_writes_deletes_and_ttl(fleet: Fleet) -> None:
     fleet.check(fleet.admin)
     fleet.trial.simulation.run_until(500)  # results are cached once this node's replicas have caught up

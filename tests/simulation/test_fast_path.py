@@ -64,7 +64,7 @@ async def fill(client: SimulatedClient) -> None:
     await client.execute("DELETE FROM root.a.d.s WHERE time > 2000 AND time < 2600")
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_fast_path_and_distributed_path_return_the_same_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     used_fast_path: list[bool] = []
     try_execute = LocalQueries.try_execute
@@ -105,7 +105,7 @@ async def insert(client: SimulatedClient, value: float) -> None:
             return
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("leader_lease", [False, True])
 @pytest.mark.parametrize("away", range(3))
 def test_node_cut_off_from_the_majority_serves_no_stale_read(
@@ -154,7 +154,7 @@ def record_paths(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return paths
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("short", [True, False])
 def test_query_result_is_cached_until_its_data_changes(monkeypatch: pytest.MonkeyPatch, short: bool) -> None:
     set_fast_path(monkeypatch, works=short)

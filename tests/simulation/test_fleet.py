@@ -61,7 +61,7 @@ def fill(trial: Trial) -> None:
     write_ticks(trial, range(7, 9))
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @pytest.mark.usefixtures("both_kinds_of_group")
 def test_fleet_data_moves_to_a_new_node() -> None:
     with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as trial:

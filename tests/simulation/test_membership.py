@@ -6,7 +6,7 @@ import pytest
 
 from iotdb_cluster.simulation.growth import run_sequence
 
-pytestmark = pytest.mark.slow(seconds=53)
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("seed", [1, 2, 4, 5, 6, 11, 12])  # in 2, 11 and 12 nodes share hosts

@@ -6,7 +6,7 @@ import pytest
 
 from iotdb_cluster.simulation.powercut import CutResult, run_cut, run_cuts
 
-pytestmark = pytest.mark.slow(seconds=33)
+pytestmark = pytest.mark.slow
 
 CALLS = range(7, 2_000, 50)
 

@@ -7,7 +7,7 @@ import pytest
 from iotdb_cluster.simulation.growth import run_sequence
 from iotdb_cluster.simulation.swarm import run_seed
 
-pytestmark = pytest.mark.slow(seconds=24)
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(("precision", "seed"), [("us", 551), ("us", 552), ("ns", 553), ("ns", 554)])

@@ -19,7 +19,7 @@ from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, NAMES, SERVES_AGAIN_MS, node_main, node_settings, until_serving
 from iotdb_cluster.simulation.world import Simulation
 
-pytestmark = pytest.mark.slow(seconds=5)
+pytestmark = pytest.mark.slow
 
 ROWS = 60_000
 VALUES = np.random.default_rng(1).permutation(ROWS).astype(">f8")

@@ -7,7 +7,7 @@ import pytest
 from iotdb_cluster.simulation.rollbacks import ROLLBACK_KINDS, RollbackPlan, draw_rollback
 from iotdb_cluster.simulation.swarm import Swarm
 
-pytestmark = pytest.mark.slow(seconds=30)
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("kind", ROLLBACK_KINDS, ids=lambda kind: kind.replace(" ", "_"))

@@ -57,7 +57,7 @@ def distant(request):
         yield trial
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_inline", [False, True])
 def test_round_trips_do_not_grow_with_devices_partitions_or_scans(distant, monkeypatch, is_inline):
     set_fast_path(monkeypatch, works=is_inline)
@@ -76,7 +76,7 @@ def test_round_trips_do_not_grow_with_devices_partitions_or_scans(distant, monke
     assert not excessive
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_inline", [False, True])
 def test_a_read_through_any_node_sees_the_write_that_was_just_acknowledged(distant, monkeypatch, is_inline):
     set_fast_path(monkeypatch, works=is_inline)

@@ -7,7 +7,7 @@ import pytest
 from iotdb_cluster.simulation.swarm import run_seed
 from tests.simulation.seeds import part
 
-pytestmark = pytest.mark.slow(seconds=50)
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("seed", part(2))

@@ -55,7 +55,7 @@ def depose_before_the_report(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) 
     return terms
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["series survive", "series are lost", "the meta leader changes"])
 def test_surviving_points_stay_readable_and_deletable_after_a_forced_recovery(
     case: str, monkeypatch: pytest.MonkeyPatch
@@ -138,7 +138,7 @@ def test_coordinators_drop_their_caches_when_a_node_starts_without_part_of_its_l
         assert (node, groups) == (context.id, [])
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_corrupt_shards_are_repaired_from_other_replicas(caplog: pytest.LogCaptureFixture) -> None:
     with cluster_of(4, replication=2) as cluster:
         cluster.fill(range(2))

@@ -156,7 +156,7 @@ def cluster_of(nodes: int, **settings: Any) -> Iterator[Cluster]:
         yield Cluster(simulation, nodes, **settings)
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_shards_survive_deletes_restarts_and_changes_of_the_cluster() -> None:
     with cluster_of(3) as cluster:
         cluster.fill(range(-1, 2))
@@ -202,7 +202,7 @@ def test_content_digests_and_backups_do_not_depend_on_the_shard_count(monkeypatc
         cluster.check()
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_a_sharded_backup_is_restored_into_longer_partitions() -> None:
     with cluster_of(3) as source:
         source.fill(range(-1, 4))
@@ -320,7 +320,7 @@ def test_small_fully_replicated_or_round_robin_database_is_not_sharded(settings:
         assert [key for keys in cluster.shards().values() for key in keys] == [0]
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_writes_are_visible_after_a_forced_recovery_has_lost_their_series_and_roster() -> None:
     with cluster_of(5, replication=3) as cluster:
         simulation = cluster.simulation

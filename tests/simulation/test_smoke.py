@@ -9,7 +9,7 @@ import pytest
 from tests.simulation.smoke import run_smoke
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_smoke_simulation_is_deterministic_for_a_seed() -> None:
     first, second = run_smoke(1), run_smoke(1)
     assert first == second
@@ -17,13 +17,13 @@ def test_smoke_simulation_is_deterministic_for_a_seed() -> None:
     assert first.crashes > 0
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [9, 20])
 def test_acknowledged_writes_survive_crashes_and_network_faults(seed: int) -> None:
     assert run_smoke(seed).acknowledged > 100
 
 
-@pytest.mark.slow(seconds=7)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [3, 8])
 def test_node_catches_up_by_snapshot_after_a_long_outage(seed: int) -> None:
     result = run_smoke(seed, small_logs=True)
@@ -31,7 +31,7 @@ def test_node_catches_up_by_snapshot_after_a_long_outage(seed: int) -> None:
     assert result.snapshots >= 3
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_no_write_fails_in_a_simulation_without_faults() -> None:
     result = run_smoke(5, faults=False)
     assert (result.refused, result.unknown) == (0, 0)

@@ -25,7 +25,7 @@ FIVE_NODES = 11
 LATE_S = 0.5
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 def test_fault_simulation_is_deterministic_for_a_seed() -> None:
     first, second = run_seed(1), run_seed(1)
     assert first == second
@@ -44,26 +44,26 @@ def test_sql_parsers_are_built_before_the_simulation_starts(monkeypatch: pytest.
     assert warm == [True] * len(DIALECTS)
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 def test_fault_simulation_passes_with_five_nodes() -> None:
     assert run_seed(FIVE_NODES).acknowledged > 30
 
 
-@pytest.mark.slow(seconds=10)
+@pytest.mark.slow
 def test_every_operation_has_a_known_outcome_without_faults() -> None:
     result = run_seed(3, faults=False)
     assert result.acknowledged > 50
     assert result.unknown == 0
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_simulation_detects_a_disk_that_loses_synced_data(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SimulatedDisk, "sync_data", lambda *_: None)
     with pytest.raises(SwarmFailure, match="make sim SEED=1"):
         run_seed(1)
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 def test_simulation_detects_a_write_acknowledged_before_its_sync(monkeypatch: pytest.MonkeyPatch) -> None:
     """The simulation detects a write that is acknowledged before it is synced to disk.
 
@@ -89,7 +89,7 @@ def test_simulation_detects_a_write_acknowledged_before_its_sync(monkeypatch: py
         run_some()
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_simulation_detects_a_leader_that_keeps_its_groups_with_a_stalled_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each stall would end after a few seconds, so this needs the faults to be kept while a probe waits."""
 

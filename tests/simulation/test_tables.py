@@ -48,7 +48,7 @@ def run_workload(model: type[TableWorkload], seed: int, bursts: int = 8) -> None
         assert any(cleanup.removed_devices for cleanup in cleanups)
 
 
-@pytest.mark.slow(seconds=16)
+@pytest.mark.slow
 @pytest.mark.parametrize("model", [*MODELS, *CORRECTION_MODELS])
 def test_table_workload_matches_its_model_despite_coordinator_crashes(model: type[TableWorkload]) -> None:
     run_workload(model, seed=1)

@@ -365,7 +365,7 @@ def read_count(simulation: Simulation, name: str) -> int:
     return int(disk.open("/data/count").read(0, 20) or b"0") if disk.exists("/data/count") else 0
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_simulated_node_keeps_synced_data_across_crashes() -> None:
     for seed in range(10):
         with Simulation(seed, debug=True) as simulation:

@@ -6,7 +6,7 @@ import pytest
 
 from iotdb_cluster.simulation.zone_loss import run_zone_loss
 
-pytestmark = pytest.mark.slow(seconds=5)
+pytestmark = pytest.mark.slow
 
 
 def test_a_cluster_forms_grows_and_loses_a_zone() -> None:

@@ -69,7 +69,7 @@ def outcome(read: Parse, text: str, dialect: Dialect) -> object:
         return error.code, error.message
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(form=st.sampled_from(FORMS), numbers=st.lists(NUMBERS.map(str), min_size=6, max_size=6))
 @pytest.mark.parametrize("dialect", DIALECTS, ids=repr)

@@ -75,7 +75,7 @@ def test_parser_survives_mutated_statements(statements_ok: list[str], seed: int)
         parse_status("".join(changed))
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [

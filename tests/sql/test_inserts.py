@@ -61,7 +61,7 @@ def outcome(text: str, *, fast: bool) -> Statement | tuple[int, int]:
         return error.code, error.detailed_code
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 @settings(max_examples=1_500)
 @given(inserts())
 def test_insert_fast_path_agrees_with_grammar_on_random_statements(text: str) -> None:

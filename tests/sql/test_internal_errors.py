@@ -111,7 +111,7 @@ def run(seed: int, statements: int) -> Report:
     return report
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_generated_statements_get_a_result_or_a_proper_error() -> None:
     report = run(int(os.environ.get("FUZZ_SEED", "1")), int(os.environ.get("FUZZ_STATEMENTS", "1000")))
     print(", ".join(f"{name} {outcome}: {count}" for (name, outcome), count in sorted(report.counts.items())))

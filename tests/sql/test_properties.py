@@ -186,7 +186,7 @@ def trailing_clauses(draw: st.DrawFn, kind: str) -> list[tuple[str, dict[str, ob
     return clauses
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(selects())
 def test_generated_select_parses_to_original_tree(case: tuple[str, Query]) -> None:
@@ -248,7 +248,7 @@ def test_0_12_insert_fast_path_agrees_with_grammar_for_each_token(text: str) -> 
         assert outcome(whole, fast=True) == outcome(whole, fast=False), whole
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @settings(max_examples=500)
 @given(inserts())
 def test_0_12_insert_fast_path_agrees_with_grammar_on_random_statements(text: str) -> None:

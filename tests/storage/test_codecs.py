@@ -90,7 +90,7 @@ def test_page_with_wrong_codec_version_or_count_is_rejected() -> None:
 finite = st.floats(allow_nan=False, allow_infinity=False)
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.lists(finite, min_size=1, max_size=60), st.randoms(use_true_random=False))
 def test_segment_sums_have_double_double_precision(numbers: list[float], rng: Any) -> None:

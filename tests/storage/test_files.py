@@ -72,7 +72,7 @@ def check_windows(
             )
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_window_statistics_of_large_series_match_numpy() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")
@@ -189,7 +189,7 @@ def _write_two_shards(disk: SimulatedDisk) -> tuple[int, str]:
     return digest, "/s/1.0.1"
 
 
-@pytest.mark.slow(seconds=9)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["000001.chunk", "manifest"])
 def test_flipped_bit_in_a_chunk_file_or_manifest_is_detected(name: str) -> None:
     disk = SimulatedDisk(random.Random(1))

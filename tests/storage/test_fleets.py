@@ -117,7 +117,7 @@ def test_scan_slices_stay_within_their_byte_limit_with_long_strings(fleet: Fleet
         store_model.flush(fleet.store)
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_tombstones_cover_the_series_that_their_pattern_matches(seed: int) -> None:
     """A tombstone covers exactly the series that its pattern matches.

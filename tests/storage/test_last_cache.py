@@ -52,7 +52,7 @@ def write(rng: random.Random, store: Store, index: int, points: dict[Any, dict[i
         series.update({time: cell for time, cell in zip(times, column, strict=True) if cell is not None})
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_latest_point_matches_the_model_after_random_operations(seed: int) -> None:
     rng = random.Random(seed)

@@ -279,7 +279,7 @@ def run_history(script: list[tuple[str, int]], seed: int) -> None:
         assert {path for path in on_disk if path.endswith(".chunk")} == {info.path for info in store.files_of(SHARD)}
 
 
-@pytest.mark.slow(seconds=14)
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(steps, st.integers(0, 1 << 32))
 def test_store_matches_the_model_on_hypothesis_scripts(script: list[tuple[str, int]], seed: int) -> None:
@@ -291,14 +291,14 @@ def random_script(rng: random.Random) -> list[tuple[str, int]]:
     return [(rng.choice(OPS), rng.getrandbits(32)) for _ in range(rng.randint(1, STEPS_MAX))]
 
 
-@pytest.mark.slow(seconds=20)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(80))
 def test_store_matches_the_model_after_a_random_history(seed: int) -> None:
     rng = random.Random(seed)
     run_history(random_script(rng), rng.getrandbits(32))
 
 
-@pytest.mark.slow(seconds=15)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(16))
 def test_store_matches_the_model_after_deleting_scattered_rows(seed: int) -> None:
     rng = random.Random(seed)
@@ -342,13 +342,13 @@ def run_power_cuts(seed: int) -> None:
         _run_until_cut(disk, log, rng, model)
 
 
-@pytest.mark.slow(seconds=20)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 def test_store_recovers_all_data_after_a_power_cut(seed: int) -> None:
     run_power_cuts(seed)
 
 
-@pytest.mark.slow(seconds=34)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_disk_errors_during_flush_and_compaction_lose_no_data(seed: int) -> None:
     """Disk errors during flushes and compactions lose no data.

@@ -123,7 +123,7 @@ values_of = st.one_of(
 )
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.lists(values_of, min_size=1, max_size=200), st.integers(1, 40), st.sampled_from(LEVELS))
 def test_arbitrary_numeric_pages_round_trip(numbers: list[float], times: int, level: int) -> None:

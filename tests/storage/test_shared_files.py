@@ -239,19 +239,19 @@ def run_power_cuts(seed: int) -> None:
             history.check()
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_shards_in_shared_files_match_the_model(seed: int) -> None:
     run_history(seed)
 
 
-@pytest.mark.slow(seconds=15)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(16))
 def test_shards_in_shared_files_survive_power_cuts(seed: int) -> None:
     run_power_cuts(seed)
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_store_snapshot_includes_its_shared_files(seed: int) -> None:
     rng = random.Random(seed)
@@ -353,7 +353,7 @@ def test_thousands_of_sparse_shards_use_few_files() -> None:
         assert (batch[0].tolist(), np.asarray(batch[1]).tolist()) == ([700], [7.0])
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 @pytest.mark.parametrize("away", [False, True])
 @pytest.mark.parametrize("name", ["manifest", "manifest.copy"])
 def test_one_corrupt_shared_manifest_is_restored_from_its_copy(name: str, away: bool) -> None:

@@ -197,7 +197,7 @@ def test_counts_subtract_deleted_rows_without_decoding_times_again(history: Hist
         assert not times.called
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_deletion_masks_match_the_model(history: History, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(multi_device_reader, "ROWS_PER_STEP", 17)
@@ -249,7 +249,7 @@ def test_totals_of_a_shared_file_require_all_of_its_shards(history: History) -> 
     assert history.summarized() == [0] * 6
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_page_skipping_and_totals_match_the_model_after_random_changes(either: History, seed: int) -> None:
     rng = random.Random(seed)

@@ -82,7 +82,7 @@ def check(rng: random.Random, store: Store, points: dict[Any, dict[int, float]])
             position += 1
 
 
-@pytest.mark.slow(seconds=17)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_statistics_of_several_series_and_shards_read_together_match_the_model(
     seed: int, monkeypatch: pytest.MonkeyPatch

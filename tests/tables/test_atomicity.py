@@ -180,7 +180,7 @@ def test_a_condition_does_not_read_a_dropped_attribute_as_null(trial: Trial, sql
     assert sql("COUNT DEVICES FROM m") == [(DEVICES,)]
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "is_committed", "expected"),
     [

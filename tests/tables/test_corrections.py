@@ -81,7 +81,7 @@ def interrupt(sql: SqlSession, statement: str) -> None:
         sql(statement)
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "selects", "change"),
     [
@@ -115,7 +115,7 @@ def test_statement_changes_and_counts_the_selected_rows(
         sql(maintenance)
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("maintenance", ["SHOW TABLES", "FLUSH"])
 def test_corrections_reach_every_series_of_a_widened_field(sql: SqlSession, maintenance: str) -> None:
     values: dict[tuple[int, str], Any] = {(time, k): n for time, k, _, n in ROWS}

@@ -132,7 +132,7 @@ def test_concurrent_queries_through_all_nodes_match_the_model(plant):
     assert trial.run(run_all()) == list(expected.values())
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_results_larger_than_a_response_are_continued(plant, monkeypatch):
     _, sql, rows = plant
     for name, value in {"GROUPS_BYTES_MAX": 1, "SCAN_BATCH_BYTES": 1, "CHUNK_DEVICES_MAX": 10}.items():

@@ -226,7 +226,7 @@ def test_a_lost_result_does_not_affect_other_statements_or_users(trial: Trial, s
     assert values(sql) == {12}
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_deliberate_repetitions_are_applied(trial: Trial, sql: SqlSession) -> None:
     async def repeat(node: int) -> None:
         client = connect(trial, node)
@@ -277,7 +277,7 @@ def test_receipts_are_limited_and_lost_results_are_kept_longest(
     assert values(sql) == {1}
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_receipts_survive_slot_moves_and_restarts_and_then_expire(monkeypatch: pytest.MonkeyPatch) -> None:
     lifetime_ms = 40_000
     monkeypatch.setattr(receipt_expiry, "RECEIPT_LIFETIME_MS", lifetime_ms)

@@ -50,7 +50,7 @@ def test_panels_lease_no_engine_and_send_no_request_on_the_fast_path(trial, monk
         assert {text: sql(text) for text in PANELS} == PANELS
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_inline", [False, True])
 def test_a_node_that_lags_sees_new_rows_columns_and_privileges(trial, monkeypatch, is_inline):
     set_fast_path(monkeypatch, works=is_inline)

@@ -60,7 +60,7 @@ class Model:
         assert sql("SELECT count(*), count(v), sum(v) FROM m") == [(len(expected), len(values), sum(values))]
 
 
-@pytest.mark.slow(seconds=7)
+@pytest.mark.slow
 def test_tables_move_to_new_nodes_and_survive_a_power_cut() -> None:
     model = Model()
     with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as trial:
@@ -144,7 +144,7 @@ def test_columns_added_during_a_backup_keep_their_values(is_dropped: bool) -> No
         assert sql("SELECT v, w, model, unit FROM m ORDER BY time") == [(1, None, None, None), (None, 2, "x", "u")]
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_restore_handles_long_attributes_and_keeps_table_ids_unique() -> None:
     rows = [(1, 1, str(number), f"{number:x>40000}", None) for number in range(130)]  # more than fits in a log entry
     with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as source:
@@ -206,7 +206,7 @@ def test_attributes_are_logged_only_when_they_change_on_any_node() -> None:
         assert first("SELECT * FROM m WHERE site <> 'a'") == [(3, -4, "C", None)]
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("response_bytes", [500, 4_000])
 def test_scans_continue_across_requests_and_stream_long_devices(response_bytes: int) -> None:
     model = Model()

@@ -148,7 +148,7 @@ class Model:
         assert sql(f"SELECT k, time, {name} FROM m WHERE k = '{newest[0]}' ORDER BY time DESC LIMIT 1") == [newest]
 
 
-@pytest.mark.slow(seconds=10)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_reads_match_the_model_through_flushes_compactions_deletes_and_restarts(seed: int) -> None:
     with Trial(seed, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as trial:
@@ -161,7 +161,7 @@ def test_reads_match_the_model_through_flushes_compactions_deletes_and_restarts(
         assert all(len(types) > 1 for types in model.types.values())
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_widened_fields_survive_a_restore_and_slot_moves() -> None:
     with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as source:
         model = Model(SqlSession(source), 4)

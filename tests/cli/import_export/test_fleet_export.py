@@ -14,7 +14,7 @@ from iotdb_cluster.cli.import_export.files import Options
 from iotdb_cluster.cli.import_export.importer import ImportReporter, import_files
 from iotdb_cluster.dialects import V1_0
 
-pytestmark = pytest.mark.slow(seconds=9)
+pytestmark = pytest.mark.slow
 
 # Import gives some of these names a special role in other files.
 CELLS = {

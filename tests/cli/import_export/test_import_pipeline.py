@@ -28,7 +28,7 @@ from iotdb_cluster.rpc.zones import zone_info
 from tests.cli.import_export.import_database import ImportDatabase, fetch, write_lines
 from tests.support.tsfile_writer import write_tsfile
 
-pytestmark = pytest.mark.slow(seconds=22)
+pytestmark = pytest.mark.slow
 
 T0, DAY = 1_741_939_200_000, 86_400_000  # 2025-03-14T08:00Z
 NS = T0 * 10**6

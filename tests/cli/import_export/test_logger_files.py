@@ -46,7 +46,7 @@ def test_an_unclear_zone_must_be_given_if_the_times_need_it(load: Load, zone: st
     assert min(load(text.replace(":00,", ":00Z,")).points["root.f.v"]) == utc("2025-06-01T12:00")
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "time", ["2025-03-01T00:00:0{}Z", "1 Mar 2025 00:00:0{}", "Mar 1 2025 00:00:0{}", "174078720{}"]
 )

@@ -8,7 +8,7 @@ import pytest
 from tests.cli.import_export.import_database import ImportDatabase, fetch, write_lines
 from tests.support.commands import run_iotdb
 
-pytestmark = pytest.mark.slow(seconds=8)
+pytestmark = pytest.mark.slow
 
 T0 = 1_741_939_200_000
 STRINGS = [

@@ -60,7 +60,7 @@ def test_import_detects_conflicting_values_across_files(load: Load) -> None:
     assert load(first, first).values == {"root.f.a": [1]}
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_last_wins_import_matches_dict_model(load: Load, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """An import with --last-wins keeps the last value of each point, as a dict does.

@@ -25,7 +25,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import V1_0
 from tests.support.commands import run_iotdb
 
-pytestmark = pytest.mark.slow(seconds=10)
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[3]
 WAIT_S = 120

@@ -128,7 +128,7 @@ def quoted_node(name: str) -> str:
     return node_of("`" + name.replace("`", "``") + "`")
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 @settings(
     max_examples=EXAMPLES,
     derandomize=True,

@@ -19,7 +19,7 @@ from iotdb_cluster.cli.main import main
 from iotdb_cluster.dialects import V1_0
 from tests.support import processes
 
-pytestmark = pytest.mark.slow(seconds=12)
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[3]
 TESTED_ELSEWHERE = {ROOT / "docs" / "table-queries.md"}  # its examples share one table session: tests/tables/select

@@ -35,7 +35,7 @@ def taken() -> Iterator[socket.socket]:
         yield listening
 
 
-@pytest.mark.slow(seconds=11)
+@pytest.mark.slow
 def test_scripts_start_and_stop_cluster_and_reject_changed_settings(tmp_path: Path) -> None:
     offset = processes.free_offset()
     data = tmp_path / "data"
@@ -84,7 +84,7 @@ def test_scripts_start_and_stop_cluster_and_reject_changed_settings(tmp_path: Pa
     assert (second_stop.returncode, second_stop.stdout) == (0, "no nodes are running there\n")
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_local_cluster_binds_loopback_and_is_private_to_its_owner(tmp_path: Path) -> None:
     data = tmp_path / "data"
     cluster = LoopbackCluster(data, processes.KEYS)
@@ -164,7 +164,7 @@ def test_start_reports_port_in_use_and_launches_no_node(tmp_path: Path, taken: s
     assert not any(member.directory.exists() for member in cluster.members)
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_start_only_warns_if_nodetool_port_is_in_use(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = LoopbackCluster(tmp_path / "data", processes.KEYS)
     cluster.configure(1, None, processes.free_offset())
@@ -225,7 +225,7 @@ def test_stop_reports_corrupt_cluster_json(tmp_path: Path, capsys: pytest.Captur
         assert "cluster.json cannot be read" in capsys.readouterr().err
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_failed_start_leaves_no_node_running(tmp_path: Path) -> None:
     cluster = LoopbackCluster(tmp_path / "data", processes.KEYS)
     cluster.configure(3, None, processes.free_offset())
@@ -239,7 +239,7 @@ def test_failed_start_leaves_no_node_running(tmp_path: Path) -> None:
     assert not [port for member in cluster.members for port in member.needed_ports if port_taken(port)]
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 @pytest.mark.parametrize("node", [1, 2, 3])
 def test_sigterm_during_start_stops_launched_nodes(tmp_path: Path, node: int) -> None:
     data = tmp_path / "data"

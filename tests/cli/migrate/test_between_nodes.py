@@ -18,7 +18,7 @@ from iotdb_cluster.dialects import DIALECTS_BY_NAME
 from tests.cli.migrate import workload
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=20)
+pytestmark = pytest.mark.slow
 
 rows = workload.rows
 Migrate = Callable[..., tuple[int, str]]

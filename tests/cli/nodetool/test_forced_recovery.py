@@ -11,7 +11,7 @@ from tests.support.commands import run_iotdb
 from tests.support.processes import Processes
 from tests.support.replay import TranscriptSession
 
-pytestmark = pytest.mark.slow(seconds=46)
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[3]
 RECOVERY_S_MAX = 60.0

@@ -85,7 +85,7 @@ def test_remove_node_exits_with_2_if_no_seed_responds(capsys: pytest.CaptureFixt
     assert f"no cluster member could start the removal: 127.0.0.1:{port}" in capsys.readouterr().err
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_join_rejects_self_as_only_seed_and_invalid_replace_argument(tmp_path: Path) -> None:
     (tmp_path / "conf").mkdir()
     (tmp_path / "conf" / "iotdb-cluster.properties").write_text(
@@ -101,7 +101,7 @@ def test_join_rejects_self_as_only_seed_and_invalid_replace_argument(tmp_path: P
 # --- refusals ---------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=16)
+@pytest.mark.slow
 def test_refused_membership_changes_report_reason_and_exit_code(operator: Operator) -> None:
     cluster = operator.cluster
     first, absent = cluster.member(1), operator.member(9)
@@ -151,7 +151,7 @@ def test_refused_membership_changes_report_reason_and_exit_code(operator: Operat
         assert text in run.stderr
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_last_node_cannot_be_removed(new_cluster: Callable[..., Processes]) -> None:
     cluster = new_cluster(nodes=1)
     cluster.loopback.start()
@@ -163,7 +163,7 @@ def test_last_node_cannot_be_removed(new_cluster: Callable[..., Processes]) -> N
 # --- joining, replacing, leaving --------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=38)
+@pytest.mark.slow
 def test_node_joins_restarts_and_leaves_while_invalid_joins_are_refused(operator: Operator) -> None:
     cluster = operator.cluster
     peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
@@ -235,7 +235,7 @@ def _bootstrap_other_cluster(operator: Operator, member: LoopbackNode) -> None:
     operator.write(member.number, default_replica_num=1)
 
 
-@pytest.mark.slow(seconds=12)
+@pytest.mark.slow
 def test_dead_node_is_replaced_by_new_node_at_same_address(operator: Operator) -> None:
     cluster = operator.cluster
     peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
@@ -265,7 +265,7 @@ def test_dead_node_is_replaced_by_new_node_at_same_address(operator: Operator) -
     assert operator.end(3) == 0
 
 
-@pytest.mark.slow(seconds=12)
+@pytest.mark.slow
 def test_replacing_node_with_only_replica_requires_accept_loss(
     new_cluster: Callable[..., Processes], tmp_path: Path
 ) -> None:

@@ -320,7 +320,7 @@ def test_cli_prints_errors_to_stderr_in_csv_and_json_formats(port: str, style: s
     assert process.stderr.startswith("Msg: 401")
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 def test_cli_times_out_on_silent_port_with_hint(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.cli.client.connection.CONNECT_TIMEOUT_S", 1.0)
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -347,7 +347,7 @@ def test_cli_explains_login_connection_and_usage_errors(port: str) -> None:
     assert cli("-help")[0] == 0
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_cli_exits_cleanly_when_output_pipe_closes(port: str) -> None:
     for arguments in ("-help", f"-p {port} -maxPRC 0 -e show functions"):
         line = f"set -o pipefail; {sys.executable} -m iotdb_cluster.tools.cli {arguments} | head -1"
@@ -468,7 +468,7 @@ def terminal(port: str, tmp_path: Path) -> Iterator[Callable[[], Terminal]]:
         item.end()
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_terminal_session_supports_completion_paging_paste_and_history(
     terminal: Callable[[], Terminal], tmp_path: Path
 ) -> None:
@@ -516,7 +516,7 @@ def running_statements(port: str) -> list[bytes]:
         connection.close()
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_ctrl_c_cancels_running_query_on_server(terminal: Callable[[], Terminal], port: str) -> None:
     """Ctrl-C in the shell cancels the running query on the server.
 
@@ -587,7 +587,7 @@ def test_second_ctrl_c_closes_connection(port: str) -> None:
         connection.execute("show version")
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_shell_reconnects_after_server_restart(node: Processes, terminal: Callable[[], Terminal]) -> None:
     shell = terminal()
     shell.expect("login successfully")

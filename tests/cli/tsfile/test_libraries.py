@@ -57,7 +57,7 @@ def test_reader_decodes_camel_and_rlbe_written_by_java_library() -> None:
     assert errors == ["root.j.d.camel_nan, times 0 to 2: corrupt: the values of a page do not match its statistics"]
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("sample", ["python_camel_lzo", "java_encodings"])
 def test_corrupt_tsfile_is_reported_without_crash(sample: str, tmp_path: Path) -> None:
     rng, path, reported = random.Random(1), tmp_path / "mutated", 0

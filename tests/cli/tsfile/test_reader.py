@@ -126,7 +126,7 @@ def is_unprotected(key: tuple[str, str, int], value: Any, original: dict[tuple[s
     return False
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("sample", SAMPLES, ids=lambda path: path.stem)
 def test_fuzzed_files_give_errors_instead_of_wrong_values(sample: Path, tmp_path: Path) -> None:
     data, mutated, rng = sample.read_bytes(), tmp_path / "mutated", random.Random(sample.name)

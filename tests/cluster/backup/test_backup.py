@@ -15,7 +15,7 @@ from tests.support.commands import run_nodetool
 from tests.support.processes import Processes
 from tests.support.replay import TranscriptSession
 
-pytestmark = pytest.mark.slow(seconds=48)
+pytestmark = pytest.mark.slow
 
 WEEK_MS = 604_800_000
 QUERIES = (

@@ -81,7 +81,7 @@ def test_a_prune_removes_spares_and_keeps_the_data_of_a_lost_snapshot_file() -> 
         assert plant.files("spares") == remaining
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("target", TARGETS)
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_backup_reads_another_replica_and_has_a_corrupt_file_repaired(target: dict[str, str], is_lost: bool) -> None:

@@ -33,7 +33,7 @@ def flip_bit(plant: Plant, path: str, data: bytes) -> None:
     replace_file(plant.disk(1), path, data[:-3] + bytes([data[-3] ^ 1]) + data[-2:])
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_only_changed_shards_are_copied_after_compaction_restarts_and_a_leader_change() -> None:
     with Plant(3, replication=3) as plant:
         plant.write(range(15))
@@ -58,7 +58,7 @@ def test_only_changed_shards_are_copied_after_compaction_restarts_and_a_leader_c
         }
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_a_moved_shard_is_copied_again_only_if_it_changed_before_or_after_the_move() -> None:
     def join(number: int) -> None:
         plant.numbers.append(number)
@@ -136,7 +136,7 @@ def test_backup_names_a_corrupt_file_of_the_cluster_and_releases_its_pins(target
         plant.until(lambda: store.idle, 1_000)
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["backup", "prune"])
 def test_a_power_cut_after_any_change_to_the_repository_leaves_all_snapshots_intact(command: str) -> None:
     def failing(original: Any) -> Any:
@@ -167,7 +167,7 @@ def test_a_power_cut_after_any_change_to_the_repository_leaves_all_snapshots_int
         assert plant.restored_rows() == plant.model
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_overlapping_and_stalled_jobs_of_two_nodes_corrupt_no_snapshot() -> None:
     with Plant(2) as plant, plant.shared_mount(), patch.multiple(locks, HEARTBEAT_S=1, STALE_S=3):
         plant.write(range(3))
@@ -215,7 +215,7 @@ def test_a_lock_does_not_become_stale_while_no_job_can_write_a_heartbeat() -> No
         assert not wait_for_job(plant, 2)["failure"]
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_a_backup_continues_when_another_node_restarts_or_dies() -> None:
     with Plant(3, replication=3) as plant:
         for disturb in (lambda: plant.crash_and_restart(2, 100), lambda: plant.lose(3)):

@@ -66,7 +66,7 @@ def progress(state: MetaState) -> int:
     return state.continuous.all()[0].done
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 def test_interrupted_restore_pauses_expiry_and_continuous_queries_until_resumed(
     backup: Files, monkeypatch: pytest.MonkeyPatch
 ) -> None:

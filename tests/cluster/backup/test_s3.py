@@ -28,7 +28,7 @@ from tests.support.processes import Processes
 from tests.support.replay import TranscriptSession
 
 pytestmark = [
-    pytest.mark.slow(seconds=25),
+    pytest.mark.slow,
     pytest.mark.skipif(not weed_program(), reason=INSTALL_HINT),
 ]
 REPOSITORY = ("--repository", BucketFiles.location)

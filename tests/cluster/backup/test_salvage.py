@@ -88,7 +88,7 @@ def texts(report: dict[str, Any]) -> list[str]:
     return [item["text"] for item in report["missing"]]
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_salvage_of_each_object_of_a_repository_restores_what_it_does_not_report(
     source: tuple[Files, Rows], damage: str
@@ -118,7 +118,7 @@ def test_salvage_of_each_object_of_a_repository_restores_what_it_does_not_report
     ]
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_salvage_of_each_file_of_a_plain_backup_restores_what_it_does_not_report(source: tuple[Files, Rows]) -> None:
     files, rows = source
     with Plant(seed=2) as plant:
@@ -220,7 +220,7 @@ def test_missing_ranges_are_combined_unless_intact_rows_lie_between_them() -> No
         assert weeks == [(0, 1), (3, 4), (9, 9)]
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_salvage_keeps_the_other_shards_of_a_time_partition() -> None:
     with Plant(2, shard_min_devices=1) as plant:
         plant.write(range(20))  # sparse shards share files

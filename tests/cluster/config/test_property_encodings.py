@@ -44,7 +44,7 @@ def test_truncated_utf16_property_file_fails_with_its_name(tmp_path: Path) -> No
         read_settings(NodeArguments(conf=tmp_path, explicit_home=tmp_path))
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 def test_node_starts_and_reloads_with_property_files_in_other_encodings(new_cluster: Callable[..., Processes]) -> None:
     cluster = new_cluster(nodes=1)
     cluster.loopback.start()

@@ -16,7 +16,7 @@ from tests.support.processes import Processes
 
 INT32, DOUBLE, TEXT = 1, 4, 5
 pytestmark = [
-    pytest.mark.slow(seconds=6),
+    pytest.mark.slow,
     pytest.mark.parametrize(
         "cluster", [pytest.param({"nodes": 3, "redirect_clients": "true"}, id="redirecting")], indirect=True
     ),

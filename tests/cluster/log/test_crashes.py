@@ -47,7 +47,7 @@ async def submit_randomly(
     await asyncio.wait({writer})
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(120), 1005, 1293])
 def test_acknowledged_records_survive_any_power_cut(seed: int, make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench(seed, spare_segments=seed % 3)
@@ -131,7 +131,7 @@ def test_log_recovers_from_a_power_cut_at_successive_disk_operations(
         assert non_empty(bench.reopened()) == contents
 
 
-@pytest.mark.slow(seconds=7)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_flipped_bits_are_detected_or_harmless(seed: int, make_bench: Callable[..., LogHarness]) -> None:
     bench = make_bench(seed)

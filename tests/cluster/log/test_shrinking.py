@@ -93,7 +93,7 @@ class GrownLogs(Trial):
 SIZES = {"log_segment_bytes": 1 << 20, "log_bytes_max": 1 << 30, "memtable_flush_bytes": 1 << 30}
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("flush", [True, False])
 def test_idle_node_shrinks_its_log_and_then_stops_writing(flush: bool) -> None:
     with GrownLogs(1, nodes=1, replication=1, **SIZES) as trial:
@@ -108,7 +108,7 @@ def test_idle_node_shrinks_its_log_and_then_stops_writing(flush: bool) -> None:
         trial.verify()
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_log_is_kept_for_a_member_that_is_down_and_shrinks_after_its_return() -> None:
     with GrownLogs(1, **SIZES) as trial:
         trial.crash(3)

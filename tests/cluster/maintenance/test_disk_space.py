@@ -13,7 +13,7 @@ from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import CLIENT_PORT
 from tests.support.simulated_cluster import Trial
 
-pytestmark = pytest.mark.slow(seconds=14)
+pytestmark = pytest.mark.slow
 
 DAY = 86_400_000
 ROWS = 1_500

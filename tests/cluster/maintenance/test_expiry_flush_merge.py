@@ -52,7 +52,7 @@ class MaintenanceTrial(Trial):
             self.run(self.session.insert(device, "s1", time, float(time)))
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_expired_points_are_deleted_and_free_their_files() -> None:
     with MaintenanceTrial(1) as trial:
         now = trial.world.clock.wall_ms()
@@ -80,7 +80,7 @@ def test_expired_points_are_deleted_and_free_their_files() -> None:
         trial.verify()
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_expiry_handles_the_failure_of_every_entry_in_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     propose, batch_sizes = RaftDriver.propose, []
 
@@ -105,7 +105,7 @@ def test_expiry_handles_the_failure_of_every_entry_in_a_batch(monkeypatch: pytes
         assert max(batch_sizes) > 1
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("late", ["entry", "look"])
 def test_points_written_after_unset_ttl_survive_however_late_expiry_runs(
     monkeypatch: pytest.MonkeyPatch, late: str
@@ -189,7 +189,7 @@ def test_flush_of_named_databases_leaves_the_others_in_memory() -> None:
         assert set(rows.values()) == {b"0"}
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_idle_memtable_is_flushed_unless_it_is_tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(checkpoints, "IDLE_FLUSH_BYTES_MIN", 2_000)
     with MaintenanceTrial(5) as trial:

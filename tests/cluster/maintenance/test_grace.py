@@ -164,7 +164,7 @@ def test_mistyped_rule_also_spares_a_database_that_is_created_later(plant: Plant
     assert plant.tree("SELECT count(kw) FROM root.late.a") == [(1,)]
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @pytest.mark.parametrize(("restarts", "rows"), [(2, 80), (7, 0)])
 def test_only_running_time_counts_and_it_survives_restarts(restarts: int, rows: int) -> None:
     with Plant(ttl_grace_ms=200_000) as plant:
@@ -265,7 +265,7 @@ def test_return_from_a_step_back_is_not_a_step_forward(plant: Plant) -> None:
     assert plant.state().grace.steps == []
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["BLOCKED", "DISCARD"])
 def test_continuous_query_repeats_the_windows_that_ran_early(plant: Plant, policy: str) -> None:
     select = "SELECT count(kw) INTO root.out.a(n) FROM root.grid.a GROUP BY (10s)"
@@ -358,7 +358,7 @@ def test_frozen_rows_survive_a_source_that_is_dropped_and_created_again(plant: P
     assert refreshed(plant.sql, "v") == plant.days()[:11]
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_raised_first", [False, True])
 @pytest.mark.parametrize("source", ["m", "grid"])
 def test_new_view_leaves_out_a_partly_erased_window(plant: Plant, source: str, is_raised_first: bool) -> None:

@@ -138,7 +138,7 @@ def test_single_node_rewrites_damaged_metadata_and_starts_from_it(kind: str, dam
         assert values(trial) == [*VALUES, 9.0]
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_all_log_segments_are_replaced_under_writes() -> None:
     with LoadedTrial(1, scrub_interval_ms=INTERVAL_MS) as trial:
         trial.simulation.run_until(1_000)

@@ -11,7 +11,7 @@ from iotdb_cluster.raft import ConfState
 from iotdb_cluster.simulation.nodes import META_PORT, node_name
 from tests.support.simulated_cluster import LoadedTrial
 
-pytestmark = pytest.mark.slow(seconds=42)
+pytestmark = pytest.mark.slow
 
 
 class Trial(LoadedTrial):

@@ -17,7 +17,7 @@ from iotdb_cluster.simulation.nodes import node_name, until_serving
 from iotdb_cluster.simulation.topology import Topology, check_placement
 from tests.support.simulated_cluster import Trial
 
-pytestmark = pytest.mark.slow(seconds=21)
+pytestmark = pytest.mark.slow
 
 
 class Machines(Trial):

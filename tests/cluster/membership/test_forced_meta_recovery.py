@@ -16,7 +16,7 @@ from iotdb_cluster.meta import LEVEL, META_GROUP, commands
 from iotdb_cluster.simulation.nodes import node_address, node_name, nodetool_port, send_nodetool_command
 from tests.support.simulated_cluster import LoadedTrial
 
-pytestmark = pytest.mark.slow(seconds=40)
+pytestmark = pytest.mark.slow
 
 COMMAND = "force-meta"
 

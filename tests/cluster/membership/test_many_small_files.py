@@ -32,7 +32,7 @@ def join_ms(weeks: int) -> tuple[float, int]:
         return elapsed_ms, len(list(trial.disk(4).files("/data/data")))
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_a_join_needs_far_fewer_round_trips_than_files() -> None:
     base_ms, base_files = join_ms(1)
     history_ms, history_files = join_ms(WEEKS)

@@ -236,7 +236,7 @@ def lines(run: Any) -> list[str]:
     return str(run.stdout).splitlines()
 
 
-@pytest.mark.slow(seconds=10)
+@pytest.mark.slow
 def test_nodetool_membership_commands_report_an_idle_balanced_cluster(cluster: Processes) -> None:
     peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
     assert peer.run_sql("INSERT INTO root.tool.d1(timestamp, s1) VALUES (1, 2.5)") == ["ok"]
@@ -274,7 +274,7 @@ def test_nodetool_membership_commands_report_an_idle_balanced_cluster(cluster: P
         assert (run.returncode, run.stderr) == (3, f"refused: {text}\n")
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 def test_new_cluster_has_balanced_slots_and_all_nodes_online(cluster: Processes) -> None:
     before = [int(row.rpartition("->")[2]) for row in lines(run_nodetool(cluster, "slot"))[1:]]
     assert sorted(before) == [3_333, 3_333, 3_334]

@@ -54,7 +54,7 @@ class Trial(LoadedTrial):
         self.decide(lambda request: commands.force_group(request, number, generation, dead, accept_loss))
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_replicas_including_leaders_move_to_other_nodes_without_data_loss() -> None:
     with Trial(1) as trial:
         trial.begin()
@@ -92,7 +92,7 @@ def _settled(trial: Trial, number: int) -> bool:
     return trial.record(number).settled
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [0, 1])
 def test_leader_steps_down_when_it_applies_its_own_removal(number: int) -> None:
     """A leader steps down when it applies its own removal from the group.
@@ -112,7 +112,7 @@ def test_leader_steps_down_when_it_applies_its_own_removal(number: int) -> None:
 PHASES = {"learner": _learner, "joint": _joint, "agreed": _agreed, "told": _settled}
 
 
-@pytest.mark.slow(seconds=27)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("victim", "replication"), [("leader", 3), ("joiner", 3), ("leaver", 3), ("all", 3), ("all", 2), ("leader", 2)]
 )
@@ -139,7 +139,7 @@ def test_crash_at_any_step_of_a_replica_move_loses_no_data(victim: str, replicat
         trial.verify()
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 def test_sole_replica_moves_between_nodes_without_data_loss() -> None:
     with Trial(5, replication=1) as trial:
         trial.begin()
@@ -155,7 +155,7 @@ def test_sole_replica_moves_between_nodes_without_data_loss() -> None:
         trial.verify()
 
 
-@pytest.mark.slow(seconds=7)
+@pytest.mark.slow
 def test_group_that_lost_half_its_replicas_recovers_when_forced() -> None:
     with Trial(7, replication=2) as trial:
         trial.simulation.run_until(2_000)
@@ -173,7 +173,7 @@ def test_group_that_lost_half_its_replicas_recovers_when_forced() -> None:
         trial.verify()
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 def test_forced_recovery_can_be_repeated_after_a_survivor_dies() -> None:
     with Trial(9, replication=4, nodes=7) as trial:
         trial.simulation.run_until(2_000)
@@ -194,7 +194,7 @@ def test_forced_recovery_can_be_repeated_after_a_survivor_dies() -> None:
         assert {group.generation for group in trial.groups(1).values()} == {3}
 
 
-@pytest.mark.slow(seconds=7)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_forced_recovery_with_several_survivors_keeps_acknowledged_writes(seed: int) -> None:
     with Trial(20 + seed, replication=4, nodes=5) as trial:
@@ -210,7 +210,7 @@ def test_forced_recovery_with_several_survivors_keeps_acknowledged_writes(seed: 
         trial.verify()
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_survivor_never_rejoins_the_old_generation_after_reporting_its_log_end() -> None:
     """A replica that reported its log end for a forced recovery never rejoins the old generation.
 

@@ -134,7 +134,7 @@ class RelocationTrial(RecoveryTrial):
         self.until(lambda: number in self.nodes and self.nodes[number].serving)
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_cluster_restarts_after_all_nodes_change_their_ports() -> None:
     """A cluster restarts after all nodes change their ports, including a non-seed that joined later."""
     with RelocationTrial(8, nodes=3, replication=3) as trial:

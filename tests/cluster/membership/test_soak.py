@@ -5,7 +5,7 @@ import pytest
 from tests.cluster.membership import soak as membership
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=75)
+pytestmark = pytest.mark.slow
 
 STALL_S_MAX = 15.0  # generous for a busy test machine; `make soak-membership` checks the real limit
 

@@ -19,7 +19,7 @@ from iotdb_cluster.simulation.loop import VirtualLoop
 from tests.support.raft_drivers import TICK_MS, RaftCluster, run_virtual, watch_reads
 
 
-@pytest.mark.slow(seconds=13)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_proposals_resolve_once_and_reads_are_never_stale_under_network_faults(seed: int) -> None:
     async def main() -> None:

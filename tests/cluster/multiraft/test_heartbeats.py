@@ -78,7 +78,7 @@ def active_timers(cluster: RaftCluster) -> int:
     return sum(bool(group.deadline) for groups in cluster.every.values() for group in groups.values())
 
 
-@pytest.mark.slow(seconds=7)
+@pytest.mark.slow
 @pytest.mark.parametrize("plain", [False, True])
 def test_idle_groups_keep_their_leaders_with_plain_or_coalesced_heartbeats(plain: bool) -> None:
     async def main() -> None:
@@ -140,7 +140,7 @@ def test_steady_reads_at_followers_cause_no_election(seed: int) -> None:
     run_virtual(main)
 
 
-@pytest.mark.slow(seconds=11)
+@pytest.mark.slow
 @pytest.mark.parametrize("plain", [False, True])
 @pytest.mark.parametrize("seed", range(4))
 def test_isolated_node_loses_leadership_of_idle_groups_after_the_election_timeout(seed: int, plain: bool) -> None:
@@ -173,7 +173,7 @@ def test_isolated_node_loses_leadership_of_idle_groups_after_the_election_timeou
     run_virtual(main, debug=False)
 
 
-@pytest.mark.slow(seconds=9)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_restarted_follower_resumes_coalesced_heartbeats_without_an_election(seed: int) -> None:
     async def main() -> None:
@@ -193,7 +193,7 @@ def test_restarted_follower_resumes_coalesced_heartbeats_without_an_election(see
     run_virtual(main, debug=False)
 
 
-@pytest.mark.slow(seconds=16)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_matching_heartbeat_hash_implies_same_term_and_leader_under_faults(seed: int) -> None:
     """A matching heartbeat hash implies that both nodes agree on the terms and leaders.
@@ -405,7 +405,7 @@ def test_deposed_leader_steps_down_when_a_follower_rejects_its_heartbeat() -> No
     run_virtual(main)
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("quiet", [False, True], ids=["at work", "covered by beats"])
 def test_node_down_notification_speeds_up_the_election(quiet: bool) -> None:
     """Notifying followers that their leader's node is down speeds up the election.
@@ -474,7 +474,7 @@ async def _append(durations: list[float], outage: Awaitable[float]) -> None:
     durations.append(await outage)
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_follower_finds_its_leader_again_after_a_false_node_down_notification(seed: int) -> None:
     """A follower finds its leader again after a false notification that the leader's node is down.

@@ -229,7 +229,7 @@ class Trial:
         assert self.by_lease > 20 * rounds
 
 
-@pytest.mark.slow(seconds=17)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_lease_reads_are_never_stale_under_faults(seed: int) -> None:
     run_virtual(lambda: Trial(seed).run(20), debug=False)

@@ -61,7 +61,7 @@ def rejected_requests(target: Target) -> Counter[str]:
     return sum((Counter({kind["interface"]: kind["requests"]}) for kind in kinds), Counter())
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_each_interface_counts_a_denied_write_once(target: Target) -> None:
     interfaces: dict[type[Interface], str] = {
         Records: "Session API",
@@ -79,7 +79,7 @@ def test_each_interface_counts_a_denied_write_once(target: Target) -> None:
     assert rejected_requests(target) - before == Counter(interfaces.values())
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_invalid_lines_are_counted_once_per_request_on_every_route(target: Target) -> None:
     valid, invalid = b"m v=1 1", [b"m v=\nm w=", b"m v=2 2\nm v=", b'm v="text" 3']
     routes = [

@@ -117,7 +117,7 @@ def test_metrics_reflect_requests_flushes_and_peer_connections() -> None:
         assert all(current["raft_has_leader"].values())
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_hottest_devices_are_tracked_only_after_a_recent_request() -> None:
     with Trial(3) as trial:
         assert trial.send_command(1, "hottest") == {"devices": []}

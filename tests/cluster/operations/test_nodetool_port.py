@@ -61,7 +61,7 @@ class RawNodetoolTrial(Trial):
         return asyncio.get_running_loop().create_future()
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_malformed_nodetool_request_returns_an_error_without_stopping_the_node() -> None:
     with RawNodetoolTrial(1, nodes=1, replication=1) as trial:
         trial.execute("SET STORAGE GROUP TO root.x")

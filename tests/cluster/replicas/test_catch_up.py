@@ -7,7 +7,7 @@ import pytest
 from bench.cluster import catch_up
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=21)
+pytestmark = pytest.mark.slow
 
 MIB_WRITTEN = 50
 

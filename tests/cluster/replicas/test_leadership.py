@@ -72,7 +72,7 @@ class Balancers:
         await asyncio.wait(self.tasks.values())
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_leadership_balances_across_nodes_and_stays_stable(seed: int) -> None:
     async def main() -> None:

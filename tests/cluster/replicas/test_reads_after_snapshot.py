@@ -11,7 +11,7 @@ from tests.support.simulated_cluster import Trial
 SERIES = "root.db.d.s"
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_a_cached_match_does_not_hide_partitions_that_came_with_a_snapshot() -> None:
     with Trial(1, log_bytes_max=256 * KIB) as trial:
         trial.run(trial.written.insert(trial.client(1), SERIES, 0, 1.5))

@@ -14,7 +14,7 @@ from iotdb_cluster.server.findings import findings
 from iotdb_cluster.simulation.nodes import node_address, node_name
 from tests.support.simulated_cluster import Trial
 
-pytestmark = pytest.mark.slow(seconds=25)
+pytestmark = pytest.mark.slow
 
 DATABASES = [f"root.db{number}" for number in range(6)]
 TIMEOUT_MS = 30_000

@@ -75,7 +75,7 @@ class SnapshotTrial(Trial):
         return sorted(group for group, machine in machines.items() if machine.data.directory[-20:].isdigit())
 
 
-@pytest.mark.slow(seconds=7)
+@pytest.mark.slow
 def test_a_node_that_fell_behind_catches_up_by_snapshots() -> None:
     with SnapshotTrial(1) as trial:
         trial.write(100)
@@ -99,7 +99,7 @@ def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshots, "SNAPSHOT_PIECE_BYTES", 512)
 
 
-@pytest.mark.slow(seconds=13)
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_pieces")
 @pytest.mark.parametrize("seed", [2, 3])
 def test_snapshot_transfer_survives_repeated_power_cuts_at_the_receiver(seed: int) -> None:
@@ -124,7 +124,7 @@ def test_snapshot_transfer_survives_repeated_power_cuts_at_the_receiver(seed: in
             assert trial.installed(3) == [1, 2, 3]
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_pieces")
 def test_snapshot_transfer_survives_a_sender_crash() -> None:
     with SnapshotTrial(4) as trial:
@@ -148,7 +148,7 @@ def test_snapshot_transfer_survives_a_sender_crash() -> None:
             assert trial.installed(3)  # other groups may have caught up from a log
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_snapshot_transfer_completes_despite_dropped_connections() -> None:
     with SnapshotTrial(5) as trial:
         trial.write(50)
@@ -161,7 +161,7 @@ def test_snapshot_transfer_completes_despite_dropped_connections() -> None:
         assert trial.installed(3) == [1, 2, 3]
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_deletes_and_drops_reach_a_member_by_its_snapshot() -> None:
     statements = (
         "DELETE FROM root.snap0.d1.s1 WHERE time <= 400",

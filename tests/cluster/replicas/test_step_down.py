@@ -11,7 +11,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.simulation.nodes import DATA_PORT, META_PORT, node_name
 from tests.support.simulated_cluster import Trial
 
-pytestmark = pytest.mark.slow(seconds=10)
+pytestmark = pytest.mark.slow
 
 RESUME_MS = 5_000
 TIMEOUT_MS = 30_000  # a write must resume without the help of a client's retry

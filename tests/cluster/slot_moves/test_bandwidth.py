@@ -74,7 +74,7 @@ class SourceNode:
         assert world.files.open("/v/f").read(0, FILE_BYTES) == self.data
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 @pytest.mark.parametrize(("megabytes", "busy"), [(1, False), (1, True), (64, False), (64, True)])
 def test_concurrent_copies_share_the_bandwidth_limit_without_timeouts(megabytes: int, busy: bool) -> None:
     async def main() -> None:

@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.slot_moves.file_copy import FileFetcher
 from iotdb_cluster.common.errors import CallerError
 from tests.support.simulated_cluster import Trial
 
-pytestmark = pytest.mark.slow(seconds=10)
+pytestmark = pytest.mark.slow
 
 
 class CorruptionTrial(Trial):

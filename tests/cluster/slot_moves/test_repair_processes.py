@@ -11,7 +11,7 @@ import pytest
 from tests.support.processes import Processes
 from tests.support.replay import TranscriptSession
 
-pytestmark = pytest.mark.slow(seconds=16)
+pytestmark = pytest.mark.slow
 
 REPAIR_S_MAX = 90
 QUERY = "SELECT s FROM root.flip.d"

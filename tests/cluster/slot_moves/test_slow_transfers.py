@@ -24,7 +24,7 @@ def begin_join(trial: Trial) -> None:
     trial.until(lambda: trial.state().change is not None)
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 @pytest.mark.parametrize(("replication", "first_ms"), [(2, 5_000), (1, 500)])
 def test_join_finishes_on_slow_disks(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, replication: int, first_ms: int
@@ -43,7 +43,7 @@ def test_join_finishes_on_slow_disks(
         trial.verify()
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_join_reports_the_time_that_it_still_takes() -> None:
     with Trial(1, nodes=2, replication=1, migration_bytes_per_s=800, shared_shards_min=1_000) as trial:
         fill(trial, 180)

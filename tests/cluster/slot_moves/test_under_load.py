@@ -166,7 +166,7 @@ class Moves(Trial):
         super().verify()
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("replication", [1, 3])
 def test_slots_move_with_all_their_data(replication: int) -> None:
     with Moves(1, replication) as trial:
@@ -258,7 +258,7 @@ PHASES = ("copying", "fenced: schema and request ids", "fenced: last files", "de
 VICTIMS = ("giver", "receiver", "meta")
 
 
-@pytest.mark.slow(seconds=13)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("phase", "victim"),
     [("copying", "giver"), (PHASES[1], "receiver"), (PHASES[2], "giver"), ("decision", "meta"), ("over", "receiver")],
@@ -316,7 +316,7 @@ def test_ready_move_is_not_restaged_when_its_decision_is_retried(monkeypatch: py
         trial.verify()
 
 
-@pytest.mark.slow(seconds=15)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("MOVE_SEEDS", "2"))))
 def test_repeated_slot_moves_under_random_faults_lose_no_data(seed: int) -> None:
     """Repeated slot moves under random faults lose no data.
@@ -357,7 +357,7 @@ def test_repeated_slot_moves_under_random_faults_lose_no_data(seed: int) -> None
         trial.verify()
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_writes_to_moving_slots_are_throttled_until_the_move_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     """Writes to moving slots are throttled until the move ends.
 
@@ -396,7 +396,7 @@ def test_writes_to_moving_slots_are_throttled_until_the_move_ends(monkeypatch: p
         trial.verify()
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("voters", [1, 2, 3])
 def test_delayed_ready_entry_does_not_commit_an_incomplete_stage(monkeypatch: pytest.MonkeyPatch, voters: int) -> None:
     """A delayed ready entry does not complete a slot move whose staged files are incomplete.
@@ -436,7 +436,7 @@ def test_delayed_ready_entry_does_not_commit_an_incomplete_stage(monkeypatch: py
         trial.verify()
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("silent", ["giver", "receiver"])
 def test_move_without_a_leader_reports_why_it_waits_and_does_not_block_others(silent: str) -> None:
     """A slot move whose group has no leader reports why it waits, and does not block other moves.

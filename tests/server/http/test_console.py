@@ -24,7 +24,7 @@ from tests.support.browser import (
 from tests.support.http_calls import HttpCaller
 from tests.support.processes import Processes
 
-pytestmark = [pytest.mark.slow(seconds=31), NEEDS_CHROMIUM]
+pytestmark = [pytest.mark.slow, NEEDS_CHROMIUM]
 
 START_MS, POINTS = 1_700_000_000_000, 6_000  # one per second
 ENDLESS_QUERY = "SELECT count(t) FROM root.plant.boiler1 GROUP BY ([0, 1800000000000), 1ms) HAVING count(t) > 5"

@@ -29,7 +29,7 @@ from tests.support.mqtt_packets import Link, connect, publish
 from tests.support.processes import Processes
 from tests.support.write_interfaces import reserved_port
 
-pytestmark = [pytest.mark.slow(seconds=25), NEEDS_CHROMIUM]
+pytestmark = [pytest.mark.slow, NEEDS_CHROMIUM]
 
 DEVICES, SILENT = 5_000, (17, 4_711)  # the silent ones send only at the first tick
 START_NS, TICK_NS, TICKS = 1_700_006_400 * 10**9, 3_600 * 10**9, 3  # hourly from 2023-11-15T00:00:00Z

@@ -23,7 +23,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT
 from tests.support.processes import Processes
 from tests.support.write_interfaces import connect, until
 
-pytestmark = pytest.mark.slow(seconds=6)
+pytestmark = pytest.mark.slow
 
 HEADERS = {"Authorization": AUTHORIZATION, "Content-Type": "application/json"}
 ROWS, NOTE = 300, "x" * 1_000

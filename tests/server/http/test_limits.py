@@ -16,7 +16,7 @@ from iotdb_cluster.server.http.rest.json_size import decoded_size
 from tests.support.http_calls import HttpCaller
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=8)
+pytestmark = pytest.mark.slow
 
 ONE_NODE = pytest.mark.parametrize("cluster", [{"nodes": 1, "query_memory_mb": 2}], indirect=True)
 CODECS: list[tuple[str, Callable[[bytes], bytes]]] = [

@@ -151,7 +151,7 @@ async def test_client_that_stops_reading_is_disconnected(site: Site, monkeypatch
         await response.read()
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 async def test_paused_clients_keep_responses_that_exceed_the_memory_budget(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -162,7 +162,7 @@ async def test_paused_clients_keep_responses_that_exceed_the_memory_budget(
     assert_complete(body, 8)
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 async def test_unread_response_is_evicted_from_memory_when_disk_is_full(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -18,7 +18,7 @@ ROWS = 300_000  # enough that the client can disconnect while the statement runs
 UPDATE = "UPDATE resent.t SET v = v + 1"
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", [{"nodes": 1}], indirect=True)
 def test_update_over_http_is_applied_again_only_if_its_response_was_sent(cluster: Processes) -> None:
     port = cluster.member(1).web_port

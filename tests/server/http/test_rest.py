@@ -36,7 +36,7 @@ def responses_match(actual: Any, expected: Any) -> bool:
     return bool(actual == expected)
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @ONE_NODE
 def test_rest_responses_match_iotdb_recording(web: HttpCaller) -> None:
     mismatches = []
@@ -252,7 +252,7 @@ def test_fast_last_query_returns_latest_points_under_prefix(web: HttpCaller) -> 
         }
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", [{"nodes": 1, "timestamp_precision": "us"}], indirect=True)
 def test_grafana_route_uses_milliseconds_at_any_precision(web: HttpCaller) -> None:
     sql = "INSERT INTO root.us.d(time, i) VALUES (999999, 1), (1000000, 2), (2000999, 3), (2001000, 4)"

@@ -15,7 +15,7 @@ HEADERS = {"Authorization": AUTHORIZATION, "Content-Type": "application/json"}
 ENDLESS_QUERY = "SELECT max(a.n + b.n * c.n + e.n) FROM d.t a, d.t b, d.t c, d.t e"
 
 
-@pytest.mark.slow(seconds=7)
+@pytest.mark.slow
 def test_sigterm_cancels_a_running_table_query(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=1) as cluster:
         node = cluster.member(1)

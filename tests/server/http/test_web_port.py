@@ -104,7 +104,7 @@ def test_metrics_are_consistent_while_node_state_changes() -> None:
         assert b"iotdb_sum 10.0" in text
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_health_responds_and_metrics_report_down_while_node_loop_is_blocked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("iotdb_cluster.server.http.listener.WEB_METRICS_MS_MAX", 300)
     port = 18_080 + processes.free_offset()

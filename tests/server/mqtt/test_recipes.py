@@ -22,7 +22,7 @@ from tests.cluster.coordinator.write.table_interfaces import run
 from tests.support.mqtt_packets import CLOSED, Link, ack, connect, message, publish
 from tests.support.write_interfaces import PASSWORD, ROOT, Target, reserved_port, rows_of, unique, until
 
-pytestmark = pytest.mark.slow(seconds=6)
+pytestmark = pytest.mark.slow
 
 MANUAL = (ROOT / "docs" / "mqtt.md").read_text()
 RULES = re.findall(r"^CREATE MQTT RULE.*?;", MANUAL, re.MULTILINE | re.DOTALL)

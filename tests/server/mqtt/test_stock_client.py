@@ -15,7 +15,7 @@ from iotdb_cluster.cli.client.connection import RemoteResultSet, ServerConnectio
 from iotdb_cluster.server.mqtt.payloads import read_points
 from tests.support.processes import Processes
 
-pytestmark = pytest.mark.slow(seconds=4)
+pytestmark = pytest.mark.slow
 
 WAIT_S = 20
 MESSAGE_BYTES_MAX = 4_000

@@ -47,7 +47,7 @@ VALUES = {
 }
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", VALUES)
 @settings(max_examples=25, deadline=None)
 @given(data=st.data())

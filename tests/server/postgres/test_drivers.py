@@ -16,7 +16,7 @@ import sqlalchemy
 
 from tests.support.postgres_port import PostgresNode
 
-pytestmark = pytest.mark.slow(seconds=6)
+pytestmark = pytest.mark.slow
 
 START = datetime(2025, 3, 30, 0, 59, 59, 500_000, UTC)
 NAMES = ["time", "unit", "n", "big", "f", "d", "ok", "s", "born", "raw"]

@@ -7,7 +7,7 @@ import pytest
 from tests.support.postgres_port import PostgresNode
 from tests.support.processes import ROOT
 
-pytestmark = pytest.mark.slow(seconds=3)
+pytestmark = pytest.mark.slow
 
 PAGES = [*sorted((ROOT / "docs").glob("postgres*.md")), ROOT / "docs" / "table-arrays.md"]
 QUERY = re.compile(r"^```(?:sql)?\n((?:SELECT|WITH) .*?)^```", re.MULTILINE | re.DOTALL)

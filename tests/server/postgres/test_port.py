@@ -18,7 +18,7 @@ from tests.support.postgres_port import PostgresNode
 from tests.support.processes import ROOT, Processes
 from tests.support.write_interfaces import Target, until
 
-pytestmark = pytest.mark.slow(seconds=8)
+pytestmark = pytest.mark.slow
 
 CONNECTIONS_MAX = 4
 READER = {"user": "reader", "password": "reader-password"}

@@ -16,7 +16,7 @@ from tests.server.postgres.raw_client import SYNC, RawClient, states
 from tests.support.postgres_port import PostgresNode
 from tests.support.write_interfaces import Target, connect, rows_of, until
 
-pytestmark = pytest.mark.slow(seconds=10)
+pytestmark = pytest.mark.slow
 
 ENDLESS = "SELECT max(a.n + b.n + c.n + d.n + e.n) FROM numbers a, numbers b, numbers c, numbers d, numbers e"
 LARGE = "SELECT a.n, b.n, c.n FROM numbers a, numbers b, numbers c"

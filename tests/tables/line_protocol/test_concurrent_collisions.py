@@ -22,7 +22,7 @@ from tests.support.line_protocol import rejected_lines, send
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
-pytestmark = pytest.mark.slow(seconds=9)
+pytestmark = pytest.mark.slow
 
 SENDERS = 6
 DEVICES = 4

@@ -68,7 +68,7 @@ def outcome(trial: Trial, database: str, body: bytes) -> object:
         return type(error), error.code, error.message
 
 
-@pytest.mark.slow(seconds=7)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "limits",
     [{}, {"LIST_LINES_MIN": 1}, {"PACKED_BYTES_MAX": 0}, {"PACKED_BYTES_MAX": 0, "ARRAY_LINES_MIN": 1}],

@@ -192,7 +192,7 @@ LINES = st.builds(
 NOISE = st.lists(st.tuples(st.integers(0, 999), st.sampled_from([*b' ,="\\\n\r\t#\xff1'])), max_size=3)
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @seed(30)
 @settings(max_examples=400, deadline=None, database=None)
 @given(st.lists(LINES | st.text(' ,="a1\\#', max_size=8), max_size=8), NOISE, st.sampled_from([1, 40, 10_000]))

@@ -20,7 +20,7 @@ from bench.harness.postgres import real_postgres
 from iotdb_cluster.tables.pg_catalog.relations import SYSTEM_RELATIONS
 from tests.support.sample_plant import HOURLY_QUERY, POSTGRES_STATEMENTS, TABLE_STATEMENTS
 
-pytestmark = pytest.mark.slow(seconds=20)
+pytestmark = pytest.mark.slow
 
 QUERIES = Path(__file__).with_name("compared_queries.sql").read_text().split(";\n")[:-1]
 PSQL_COMMANDS = (

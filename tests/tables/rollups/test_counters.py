@@ -40,7 +40,7 @@ def energy_by_site(readings: Readings) -> list[tuple[Any, ...]]:
     return [(*key, *totals[key]) for key in sorted(totals)]
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_view_follows_late_rows_overwrites_deletes_gaps_and_resets(sql: SqlSession) -> None:
     rng = random.Random(1)
     times = [hour * HOUR + offset for hour in (-2, -1, 0, 1, 9, 167, 168, 900) for offset in (0, 5, HOUR - 1)]
@@ -105,7 +105,7 @@ def test_a_pattern_in_where_must_not_match_a_field(sql: SqlSession) -> None:
     assert refreshed(sql) == [(0, "a", None), (WEEK, "a", 7)]
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_views_of_many_forms_can_have_a_counter(sql: SqlSession) -> None:
     forms = [
         "date_bin(1h, time) AS time, meter, avg(kw) AS kw {} GROUP BY 1, 2",

@@ -42,7 +42,7 @@ def test_delayed_write_of_an_earlier_leader_is_corrected(monkeypatch: pytest.Mon
         assert refreshed(sql) == [(0, "a", 2)]
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_changes_survive_checkpoints_and_the_removal_of_their_group(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(jobs, "PAUSE_MS_MIN", DAY)
     monkeypatch.setattr(Trial, "removes", True)

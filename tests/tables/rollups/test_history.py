@@ -149,7 +149,7 @@ def test_row_written_during_a_recomputation_reaches_the_unfrozen_window(
     assert refreshed(sql) == [(0, "a", 4)]
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_view_equals_a_model_under_freezes_deletes_and_recomputations() -> None:
     with Trial(1, partition_interval_ms=3 * HOUR) as trial:
         create_meters(trial)(CREATE_SUMS)
@@ -238,7 +238,7 @@ def test_gap_ends_when_its_window_is_computed(trial: Trial, sql: SqlSession, is_
     assert (state(sql), stored(sql)) == ("CURRENT", [(start, "a", 6), (start, "b", 3)])
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["stopped", "read-only", "down", "rejected writes", None])
 def test_rows_that_expire_before_a_refresh_leave_a_gap(
     trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch, cause: str | None

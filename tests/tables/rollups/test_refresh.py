@@ -93,7 +93,7 @@ def test_calendar_windows_are_in_the_zone_of_the_creator(
         assert refreshed(sql, "counts") == sorted(expected.items())
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_views_of_many_forms_equal_their_queries_after_random_changes(sql: SqlSession) -> None:
     queries = [
         "SELECT date_trunc('hour', time), median(kw) AS m, increase(kw) AS i FROM meters GROUP BY ALL",
@@ -116,7 +116,7 @@ def test_views_of_many_forms_equal_their_queries_after_random_changes(sql: SqlSe
             assert sorted(map(repr, refreshed(sql, f"v{number}"))) == sorted(map(repr, sql(query)))
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_long_fill_continues_over_several_refreshes(
     trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -183,7 +183,7 @@ def test_late_rows_in_a_repeated_hour_update_their_local_windows(sql: SqlSession
         assert refreshed(sql, "counts") == sql(query)
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 def test_fill_gets_past_many_failing_windows(trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(refresher, "FAILED_WINDOWS_MAX", 2)
     insert(sql, [(hour * HOUR, "a", hour // 3) for hour in range(4)])

@@ -5,7 +5,7 @@ import pytest
 from tests.tables.select.agree_rules import difference, main
 
 
-@pytest.mark.slow(seconds=7)
+@pytest.mark.slow
 def test_random_queries_agree_under_small_limits():
     assert main(["--queries", "50", "--first-round", "1"]) == 0
 

@@ -162,7 +162,7 @@ def test_variation_continues_across_vectors():
     assert db.query(text)[1] == [(5_000,)]
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 def test_percentile_spills_and_string_agg_stops_at_the_memory_limit(tmp_path):
     db = MemoryTables().create("t", "v INT32", [(time * 100_000, 1) for time in range(1, 31)])
     source = "HOP(t, 'time', 100s, 1ms)"  # the starts are 1 to 3,000,000

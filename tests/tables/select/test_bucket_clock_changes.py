@@ -57,7 +57,7 @@ def test_only_windows_of_more_than_an_hour_get_longer(arguments, hours):
     assert {start: counts[seconds_of(f"2025-10-{start}Z") * 1_000] for start in hours} == hours
 
 
-@pytest.mark.slow(seconds=40)
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["query", "postgres_query"])
 @pytest.mark.parametrize(("name", "change", "precision"), CLOCK_CHANGES)
 def test_every_plan_has_the_windows_of_the_model(name, change, precision, method):

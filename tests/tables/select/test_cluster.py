@@ -17,7 +17,7 @@ from tests.tables.select import agree
 DEVICES, POINTS = 20, 50_000
 ENDLESS = "SELECT max(a.v * b.v + c.v) FROM big a, small b, big c"
 pytestmark = [
-    pytest.mark.slow(seconds=20),
+    pytest.mark.slow,
     pytest.mark.parametrize("cluster", [{"nodes": 1, "query_memory_mb": 64}], indirect=True, ids=[""]),
 ]
 

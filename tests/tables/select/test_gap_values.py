@@ -68,7 +68,7 @@ MODELS = {
 }
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("pushdown", [True, False])
 @pytest.mark.parametrize("call", MODELS)
 def test_added_windows_get_the_values_of_the_model(run, call, pushdown):

@@ -19,7 +19,7 @@ from iotdb_cluster.tables.select.planner import translate
 from tests.support.memory_tables import MemoryTables
 from tests.tables.select.described_functions import FUNCTIONS
 
-pytestmark = pytest.mark.slow(seconds=10)
+pytestmark = pytest.mark.slow
 
 CALENDAR = Calendar(ZoneInfo("Europe/Berlin"), "ns")  # the one with the longest translations
 CONSTANT_ARGUMENTS = {

@@ -42,7 +42,7 @@ WINDOW_STARTS = {
 }
 
 
-@pytest.mark.slow(seconds=9)
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "change", "precision"), CLOCK_CHANGES)
 def test_windows_follow_clock_changes_in_every_plan(name, change, precision):
     zone, middle, unit = ZoneInfo(name), int(datetime.fromisoformat(change).timestamp()), PER_SECOND[precision]
@@ -208,7 +208,7 @@ PERIOD_NAMES = {
 }
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "change", "precision"), CLOCK_CHANGES)
 def test_local_keys_and_filters_in_fragments_match_zoneinfo(name, change, precision):
     zone = ZoneInfo(name)

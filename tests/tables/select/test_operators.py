@@ -124,7 +124,7 @@ def outcome(run, text, **options):
     return header, [[repr(cell + 0.0 if isinstance(cell, float) else cell) for cell in row] for row in rows]
 
 
-@pytest.mark.slow(seconds=9)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_postgres", [False, True])
 @pytest.mark.parametrize("seed", [1])
 def test_operators_agree_with_the_engine(seed, is_postgres):

@@ -111,7 +111,7 @@ def refreshed(panel, number):
     return text, parameters if "$" in text else [], high
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 @pytest.mark.parametrize(("panel", "is_postgres"), PANELS)
 def test_a_panel_is_planned_once(db, plannings, panel, is_postgres):
     for number in range(4):
@@ -120,7 +120,7 @@ def test_a_panel_is_planned_once(db, plannings, panel, is_postgres):
     assert plannings.call_count == 1
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("template", SENSITIVE)
 def test_literals_that_change_types_errors_or_equalities(db, template):
     rng = random.Random(template)
@@ -143,7 +143,7 @@ def with_other_literals(rng, text):
     return re.sub(r"ORDER BY [^)]*|'(?:[^']|'')*'|(?<![\w$])[0-9]+\b", other, text)
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 def test_generated_queries_with_other_literals(plannings):
     rng = random.Random(55)
     db = MemoryTables().create("m", COLUMNS, random_rows(rng, 60)).create("n", COLUMNS, random_rows(rng, 30))

@@ -23,7 +23,7 @@ def db() -> MemoryTables:
     return tables
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("streamed", [False, True])
 def test_random_queries_agree_with_pushdown_on_and_off(db: MemoryTables, monkeypatch, streamed):
     if streamed:

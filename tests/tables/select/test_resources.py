@@ -34,7 +34,7 @@ def world():
     world.workers.close()
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 def test_spills_leave_the_disk_reserve_to_writes(world, tmp_path):
     disk = SimpleNamespace(free=1_100 * MIB, free_bytes=lambda _: disk.free)
     settings = SimpleNamespace(system_path=str(tmp_path), disk_free_min_bytes=GIB)
@@ -65,7 +65,7 @@ def test_spills_leave_the_disk_reserve_to_writes(world, tmp_path):
     asyncio.run(run())
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 def test_the_memory_of_a_closed_query_returns_to_the_system(world):
     engine = Engine(EngineLimits(256 * MIB))
     connection = engine.connect()

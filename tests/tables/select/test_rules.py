@@ -204,7 +204,7 @@ def check_same_result(run, text, rules):
     return rows
 
 
-@pytest.mark.slow(seconds=11)
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "query"), [(name, query) for name in READS for query in READS[name]])
 def test_a_rule_reads_less_and_keeps_the_result(db, name, query):
     others = tuple(rule for rule in RULES if rule.__name__ not in (name, SUBSTITUTES.get(name)))
@@ -215,7 +215,7 @@ def test_a_rule_reads_less_and_keeps_the_result(db, name, query):
         check_same_result(run, text, ())
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("query", FULL_READS)
 def test_rows_that_affect_the_result_are_read(db, query):
     for run, text in in_dialects(db, query):
@@ -223,7 +223,7 @@ def test_rows_that_affect_the_result_are_read(db, query):
         assert max(rows_read(run, text)) >= ALL_ROWS
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_any_subset_of_the_rules_gives_the_same_result():
     rng, tables = random.Random(11), MemoryTables()
     for name, count in (("m", 150), ("n", 15)):

@@ -110,7 +110,7 @@ def numbers(name, count):
     return EngineInput(pa.schema([(name, pa.int64())]), batches, is_large=count > 100_000)
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_a_large_join_spills_or_fails_with_advice(tmp_path):
     count, sql = 2_000_000, "SELECT count(*) FROM a JOIN b ON x = y"
     inputs = {"a": numbers("x", count), "b": numbers("y", count)}
@@ -142,7 +142,7 @@ def test_scan_exception_propagates_through_duckdb():
         memory_tables.shared_engine().connect().table("SELECT sum(x) FROM t", {"t": source})
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_node_startup_does_not_import_duckdb_or_sqlglot():
     code = "import sys, iotdb_cluster.server.node; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout

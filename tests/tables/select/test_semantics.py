@@ -43,7 +43,7 @@ def test_function_examples_return_documented_results(db: MemoryTables, name):
     assert FUNCTIONS[name].returns is None or header == [f"_col0:{FUNCTIONS[name].returns.name}"]
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name, function in FUNCTIONS.items() if function.kind.name == "AGGREGATE"])
 def test_aggregates_work_as_windows_and_with_filters(db: MemoryTables, name):
     call = FUNCTIONS[name].example.split(" -> ")[0]

@@ -148,14 +148,14 @@ def checked_plans(db, query):
         yield "\n".join(line for (line,) in run(f"EXPLAIN ANALYZE {text}", zone=BERLIN)[1])
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 @pytest.mark.parametrize("query", AT_DATA_GROUPS)
 def test_counters_and_short_windows_run_at_the_data_groups(db, query):
     for plan in checked_plans(db, query):
         assert "Pushed window" in plan
 
 
-@pytest.mark.slow(seconds=11)
+@pytest.mark.slow
 @pytest.mark.parametrize("query", IN_BATCHES)
 def test_sorts_and_joins_by_tags_run_in_batches_of_devices(db, query):
     for plan in checked_plans(db, query):

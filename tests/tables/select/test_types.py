@@ -115,7 +115,7 @@ def test_documented_counter_and_gap_queries_work_per_device(db: MemoryTables):
     assert [row[-1] for row in db.query(gaps)[1]] == [1, 2, 2, 4, None, 7, 7, 9]
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_random_expressions_agree_with_the_model():
     _, differences = differential.run(600, seed=1)
     assert not differences, "\n".join(differences)

@@ -198,7 +198,7 @@ def reads_of_readings(run, text):
     return tuple(map(max, counts.values()))
 
 
-@pytest.mark.slow(seconds=16)
+@pytest.mark.slow
 @pytest.mark.parametrize("query", NEEDS)
 def test_query_reads_only_what_it_needs(db, query):
     devices_max, rows_max = NEEDS[query]
@@ -209,7 +209,7 @@ def test_query_reads_only_what_it_needs(db, query):
         assert rows <= rows_max, text
 
 
-@pytest.mark.slow(seconds=9)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "query",
     [

@@ -110,7 +110,7 @@ def test_imported_timestamps_become_text_by_the_same_rules(tmp_path, name, unit,
         assert plain_strings(pa.array([None, number], pa.timestamp(unit, name))).to_pylist() == [None, text]
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_conversions_around_every_listed_change_of_every_zone():
     for rules, name in {rules_of(name): name for name in sorted(region_names())}.items():
         if not (changes := listed_changes(rules)):

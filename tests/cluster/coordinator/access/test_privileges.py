@@ -193,7 +193,7 @@ def test_expected_privileges_match_the_server_privilege_table() -> None:
 # --- denied -----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=17)
+@pytest.mark.slow
 def test_user_without_the_required_privilege_is_denied_and_changes_nothing(users: Users) -> None:
     table = [*required_privileges.STATEMENTS, *required_privileges.RPCS]
     before = visible_state(users.root)
@@ -214,7 +214,7 @@ def test_user_without_the_required_privilege_is_denied_and_changes_nothing(users
     assert after == before
 
 
-@pytest.mark.slow(seconds=4)
+@pytest.mark.slow
 def test_user_with_all_privileges_except_the_required_one_is_denied(users: Users) -> None:
     before = visible_state(users.root)
     needs = sorted({row.needs for row in required_privileges.STATEMENTS if row.needs[0] != "everybody"})
@@ -230,7 +230,7 @@ def test_user_with_all_privileges_except_the_required_one_is_denied(users: Users
     assert visible_state(users.root) == before
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 def test_privilege_on_another_path_does_not_grant_access(users: Users) -> None:
     before = visible_state(users.root)
     named = {privilege.name for privilege in PATH_PRIVILEGES}
@@ -242,7 +242,7 @@ def test_privilege_on_another_path_does_not_grant_access(users: Users) -> None:
     assert visible_state(users.root) == before
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow
 def test_session_of_a_dropped_user_is_no_longer_logged_in(users: Users) -> None:
     user = users.make("dropped", "ALL")
     assert code_of(user, next(row for row in required_privileges.STATEMENTS if row.name == "Query")) == 200
@@ -255,7 +255,7 @@ def test_session_of_a_dropped_user_is_no_longer_logged_in(users: Users) -> None:
 # --- allowed ----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=5)
+@pytest.mark.slow
 def test_required_privilege_grants_access_until_it_is_revoked(users: Users) -> None:
     """A user can run an operation while holding its required privilege, but not after revocation.
 

@@ -20,7 +20,7 @@ from iotdb_cluster.rpc.codec.idl import client
 from tests.support.processes import Processes
 
 CURSOR_ROWS = 4 * SCAN_BATCH_ROWS  # a scan that ends with its first batch needs no cursor
-pytestmark = pytest.mark.slow(seconds=19)
+pytestmark = pytest.mark.slow
 
 WAIT_S = 30
 

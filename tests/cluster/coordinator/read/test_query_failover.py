@@ -13,7 +13,7 @@ import pytest
 from tests.support.processes import Processes
 from tests.support.replay import TranscriptSession
 
-pytestmark = pytest.mark.slow(seconds=34)
+pytestmark = pytest.mark.slow
 
 ROWS = 30_000
 DEVICES = [f"root.fail{number}.d" for number in range(6)]  # each node leads some of them

@@ -271,7 +271,7 @@ def random_models(rng: random.Random) -> list[dict[str, int]]:
     return models
 
 
-@pytest.mark.slow(seconds=6)
+@pytest.mark.slow
 @pytest.mark.parametrize("first_seed", range(0, 120, 40))
 def test_bulk_inserts_match_a_row_by_row_model(first_seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     async def run(seed: int) -> None:

@@ -11,7 +11,7 @@ from iotdb_cluster.cli.client.connection import ServerConnection
 from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import Point, Target, connect, rows_of, unique
 
-pytestmark = pytest.mark.slow(seconds=4)
+pytestmark = pytest.mark.slow
 
 T0 = 1_700_000_000_000
 NAMES = [f"s{number}" for number in range(10)]

@@ -27,7 +27,7 @@ def test_continuous_query_treats_only_rejections_as_permanent_errors() -> None:
         assert not is_permanent(error)
 
 
-@pytest.mark.slow(seconds=8)
+@pytest.mark.slow
 def test_continuous_query_over_the_memory_limit_retries_until_the_limit_is_raised(target: Target) -> None:
     values, times = np.random.default_rng(1).random(ROWS), np.arange(ROWS)
     values[-2:] = 7.5

@@ -60,7 +60,7 @@ def series_of(target: Target, pattern: str) -> dict[str, str]:
 # --- values and names -------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @every_interface
 def test_values_of_all_ten_data_types_round_trip(interface: type[Interface], target: Target) -> None:
     device = f"{database(target)}.d"
@@ -71,7 +71,7 @@ def test_values_of_all_ten_data_types_round_trip(interface: type[Interface], tar
     assert target.stored(points) == points
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @every_interface
 def test_large_integers_are_stored_exactly(interface: type[Interface], target: Target) -> None:
     device = f"{database(target)}.d"
@@ -83,7 +83,7 @@ def test_large_integers_are_stored_exactly(interface: type[Interface], target: T
     assert target.stored(points) == points
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @every_interface
 def test_every_write_interface_parses_quoted_names_like_sql(interface: type[Interface], target: Target) -> None:
     path = database(target)
@@ -97,7 +97,7 @@ def test_every_write_interface_parses_quoted_names_like_sql(interface: type[Inte
 # --- a bad row among good ones ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @every_interface
 def test_expired_row_is_rejected_and_the_other_rows_are_stored(interface: type[Interface], target: Target) -> None:
     path, now = database(target), int(time.time() * 1000) - 60_000
@@ -107,7 +107,7 @@ def test_expired_row_is_rejected_and_the_other_rows_are_stored(interface: type[I
     assert target.stored(good) == good
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("interface", [each for each in INTERFACES if not each.copies], ids=lambda each: each.__name__)
 @pytest.mark.parametrize("fault", ["value", "path", "malformed path"])
 def test_invalid_row_is_rejected_and_the_other_rows_are_stored(
@@ -131,7 +131,7 @@ def test_invalid_row_is_rejected_and_the_other_rows_are_stored(
 # --- read-only mode ---------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @every_interface
 def test_no_write_is_acknowledged_in_read_only_mode(interface: type[Interface], target: Target) -> None:
     points = [Point(f"{database(target)}.d", T0, 1.5)]
@@ -149,7 +149,7 @@ def test_no_write_is_acknowledged_in_read_only_mode(interface: type[Interface], 
 # --- privileges -------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @every_interface
 def test_insert_without_the_write_data_privilege_stores_nothing(interface: type[Interface], target: Target) -> None:
     path = database(target)
@@ -159,7 +159,7 @@ def test_insert_without_the_write_data_privilege_stores_nothing(interface: type[
     assert target.stored(points) == []
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @every_interface
 @pytest.mark.parametrize("needs", ["series", "database", "template device", "template column"])
 def test_schema_auto_creation_requires_the_matching_privilege(
@@ -190,7 +190,7 @@ def test_schema_auto_creation_requires_the_matching_privilege(
     assert target.stored(points) == points
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @every_interface
 def test_grant_on_a_single_series_allows_writing_to_it(interface: type[Interface], target: Target) -> None:
     points = [Point(f"{database(target)}.d", T0, 1.5)]
@@ -199,7 +199,7 @@ def test_grant_on_a_single_series_allows_writing_to_it(interface: type[Interface
     assert target.stored(points) == points
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @every_interface
 def test_a_0_12_insert_grant_includes_auto_creation(interface: type[Interface], target: Target) -> None:
     path, user = f"root.{unique('db')}", target.user()

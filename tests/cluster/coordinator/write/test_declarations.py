@@ -12,7 +12,7 @@ from iotdb_cluster.rpc.clients.template_calls import create_statement
 from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import Target, connect, rows_of, unique
 
-pytestmark = pytest.mark.slow(seconds=5)
+pytestmark = pytest.mark.slow
 
 SET_ON, USING = 5, 6  # kinds of querySchemaTemplate
 

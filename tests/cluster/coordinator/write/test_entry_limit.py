@@ -18,7 +18,7 @@ from iotdb_cluster.rpc.clients.replies import status_of
 from tests.support.processes import Processes
 from tests.support.replay import TranscriptSession
 
-pytestmark = pytest.mark.slow(seconds=11)
+pytestmark = pytest.mark.slow
 
 DOUBLE, TEXT = 4, 5
 CELLS = ENTRY_BYTES_MAX // 16  # a time and a DOUBLE each

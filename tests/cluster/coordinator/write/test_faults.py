@@ -28,7 +28,7 @@ from tests.support.write_interfaces import (
     until,
 )
 
-pytestmark = pytest.mark.slow(seconds=38)
+pytestmark = pytest.mark.slow
 
 ALL = INTERFACES + TABLE_INTERFACES
 T0 = 1_700_000_000_000

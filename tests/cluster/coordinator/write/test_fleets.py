@@ -24,7 +24,7 @@ from tests.support.write_interfaces import (
     unique,
 )
 
-pytestmark = pytest.mark.slow(seconds=6)
+pytestmark = pytest.mark.slow
 
 T0 = 1_700_000_000_000
 

@@ -61,7 +61,7 @@ def test_inserts_do_not_wake_the_reconcilers(trial: Trial, monkeypatch: pytest.M
     assert not woken
 
 
-@pytest.mark.slow(seconds=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", [1, 2, 3])
 def test_power_cut_during_group_commit_loses_no_acknowledged_row(trial: Trial, victim: int) -> None:
     before = trial.written.count()

@@ -377,7 +377,7 @@ def test_insert_is_validated_after_waiting_for_group_commit(change: str) -> None
     run_virtual(main)
 
 
-@pytest.mark.slow(seconds=2)
+@pytest.mark.slow
 def test_an_insert_that_times_out_while_opening_shards_stores_its_current_rows() -> None:
     class SlowToOpen(FakeProposals):
         async def propose_when_ready(self, group: Callable[[], int], entry: bytes, deadline: Deadline) -> Any:

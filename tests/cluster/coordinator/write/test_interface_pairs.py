@@ -17,7 +17,7 @@ from tests.cluster.coordinator.write.table_interfaces import run
 from tests.support.commands import run_iotdb
 from tests.support.write_interfaces import WAIT_S, Target, connect, rows_of
 
-pytestmark = pytest.mark.slow(seconds=8)
+pytestmark = pytest.mark.slow
 
 T0 = 1_741_939_200_000
 FIELDS = {"rain": "DOUBLE", "pulses": "INT64", "running": "BOOLEAN", "note": "STRING"}

@@ -19,7 +19,7 @@ from iotdb_cluster.dialects import V0_12, V1_0, Dialect
 from iotdb_cluster.rpc.codec.idl import client
 from tests.support.write_interfaces import ROOT, Target, connect, rows_of, unique, until
 
-pytestmark = pytest.mark.slow(seconds=10)
+pytestmark = pytest.mark.slow
 
 DENIED = (602, 803)
 

@@ -10,7 +10,7 @@ import pytest
 from tests.support.processes import Processes
 from tests.support.replay import TranscriptSession
 
-pytestmark = pytest.mark.slow(seconds=5)
+pytestmark = pytest.mark.slow
 
 pytest.importorskip("iotdb.thrift.rpc.TSIService")
 

@@ -13,7 +13,7 @@ from tests.support.write_interfaces import Interface, Point, Reply, Target, uniq
 
 T0 = 1_700_000_000_000
 pytestmark = [
-    pytest.mark.slow(seconds=7),
+    pytest.mark.slow,
     pytest.mark.parametrize("interface", TABLE_INTERFACES, ids=lambda interface: interface.__name__),
 ]
 

@@ -13,7 +13,7 @@ from tests.tables.select.postgres.analyst_queries import QUERIES
 from tests.tables.select.postgres.dataset import ZONES
 from tests.tables.select.postgres.generator import GeneratedQuery, generate
 
-pytestmark = pytest.mark.slow(seconds=22)
+pytestmark = pytest.mark.slow
 
 SEED = 1
 QUERIES_PER_ZONE = 50
