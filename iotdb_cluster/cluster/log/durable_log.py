@@ -225,7 +225,7 @@ class DurableLog:
         for number in lost:
             self._segments[number] = self._create_segment(number)
         scan = recovery.scan(list(self._segments.values()), accepted, self._options.accept_loss)
-        self._check_end(scan.chain[-1].header.sequence if scan.chain else 0)
+        self._check_end(scan.chain[-1] if scan.chain else None)
         if scan.lost != accepted:
             for first, last in scan.lost[len(accepted) :]:
                 logger.warning("%s: batches %d to %d of the log are lost (accepted loss)", directory, first, last)
@@ -239,13 +239,15 @@ class DurableLog:
         if not self._in_use:
             self._switch_segment()
 
-    def _check_end(self, last: int) -> None:
-        """Raise CorruptData if the log has had batches after `last`, unless their loss is accepted."""
+    def _check_end(self, batch: recovery.ScannedBatch | None) -> None:
+        """Raise CorruptData if the log has had batches after this last one, unless their loss is accepted."""
+        last = batch.header.sequence if batch else 0
         recorded = self._end_file.read()
         if recorded is None or recorded.sequence <= last:
             return
         if not self._options.accept_loss:
-            raise CorruptData(describe_lost_end(self._directory, last, recorded.sequence))
+            location = f"{batch.segment.path} offset {batch.end}" if batch else self._directory
+            raise CorruptData(describe_lost_end(location, last, recorded.sequence))
         logger.warning(
             "%s: batches %d to %d of the log are lost (accepted loss)", self._directory, last + 1, recorded.sequence
         )

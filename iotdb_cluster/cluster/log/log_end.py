@@ -26,10 +26,10 @@ def end_file(files: FileSystem, directory: str) -> EvidenceFile[RecordedEnd]:
     return EvidenceFile(files, directory, END_FILE, RecordedEnd)
 
 
-def describe_lost_end(directory: str, last: int, recorded: int) -> str:
+def describe_lost_end(location: str, last: int, recorded: int) -> str:
     """Return the error message for a log that ends at batch `last`, although it has had batch `recorded`."""
     text = (
-        f"{directory}: the log ends at batch {last}, but it had reached batch {recorded}: a segment was deleted, is "
+        f"{location}: the log ends at batch {last}, but it had reached batch {recorded}: a segment was deleted, is "
         "corrupt, or was replaced by an older version"
     )
     return f"{text}; if its data has no other copy, --accept-loss starts with what is left" if last else text
