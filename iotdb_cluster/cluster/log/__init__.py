@@ -19,7 +19,7 @@ from iotdb_cluster.cluster.log.record import (
     RemoveRecord,
     StateRecord,
 )
-from iotdb_cluster.cluster.log.remedies import advising_on_lost_files, lost_files_advice, outdated_advice
+from iotdb_cluster.cluster.log.remedies import MissingDisk, advising_on_lost_files, lost_files_advice, outdated_advice
 from iotdb_cluster.cluster.log.replica_log import ReplicaLog
 from iotdb_cluster.cluster.log.segment import segment_numbers
 from iotdb_cluster.cluster.log.starts import StartHistory
@@ -34,6 +34,7 @@ __all__ = [
     "Identity",
     "InstallRecord",
     "LogOptions",
+    "MissingDisk",
     "Record",
     "RemoveRecord",
     "ReplicaLog",

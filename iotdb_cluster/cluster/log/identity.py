@@ -18,6 +18,7 @@ from typing import Final
 
 from crc32c import crc32c
 
+from iotdb_cluster.cluster.log.remedies import MissingDisk
 from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.runtime.world import FileSystem, make_durable_directories, read_file, replace_file
 
@@ -61,7 +62,7 @@ def open_identity(
 
     `promise_ms` is the longest lease promise that this process may give. `spare` is a copy that repairs a lost or
     outdated identity file. `skips_starts` says that the node may have had later starts than its directories know.
-    Raises CorruptData if the directories have different incarnations or a file is corrupt, and OSError.
+    Raises MissingDisk if the directories have different incarnations, CorruptData if a file is corrupt, and OSError.
     """
     make_durable_directories(files, log_directory)
     stored = _read_node(files, log_directory) if spare is None else _read_or_repair_node(files, log_directory, spare)
@@ -69,7 +70,7 @@ def open_identity(
     if stored is None:
         marked = sorted(directory for directory, mark in marks.items() if mark is not None)
         if marked:
-            raise CorruptData(
+            raise MissingDisk(
                 f"{', '.join(marked)} belongs to a node, but the log directory {log_directory} has no identity"
             )
         identity, marking = Identity(0, random.getrandbits(63) | 1, 0), True
@@ -78,12 +79,12 @@ def open_identity(
         identity, marking = stored
     for directory, mark in marks.items():
         if mark is not None and mark != identity.incarnation:
-            raise CorruptData(
+            raise MissingDisk(
                 f"{directory} belongs to incarnation {mark:x} of a node, but the log directory {log_directory} "
                 f"belongs to incarnation {identity.incarnation:x}: these directories were mixed up"
             )
         if mark is None and not marking:
-            raise CorruptData(
+            raise MissingDisk(
                 f"{directory} lacks the identity marker of this node (incarnation {identity.incarnation:x}) that the "
                 f"log directory {log_directory} has: a disk is missing or was swapped"
             )

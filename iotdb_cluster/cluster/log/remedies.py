@@ -6,9 +6,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.errors import CorruptData, SystemFault
 
 _PAGE: Final = "docs/recovery.md"
+
+
+class MissingDisk(SystemFault):
+    """One of a node's directories is empty or belongs to another node, as when a disk is not mounted."""
 
 
 def replacement_advice(node: int) -> str:
@@ -34,8 +38,10 @@ def outdated_advice(node: int) -> str:
 
 @contextmanager
 def advising_on_lost_files(node: int) -> Iterator[None]:
-    """Add the advice for lost files to the message of any CorruptData that the block raises."""
+    """Add the advice for lost files to the message of any CorruptData or MissingDisk that the block raises."""
     try:
         yield
+    except MissingDisk as error:
+        raise MissingDisk(f"{error}. {lost_files_advice(node)}") from error
     except CorruptData as error:
         raise CorruptData(f"{error}. {lost_files_advice(node)}") from error

@@ -11,6 +11,7 @@ from iotdb_cluster.cluster.log import (
     DurableLog,
     Identity,
     LogOptions,
+    MissingDisk,
     StartHistory,
     advising_on_lost_files,
     describe_lost_end,
@@ -19,7 +20,7 @@ from iotdb_cluster.cluster.log import (
 )
 from iotdb_cluster.cluster.membership.bootstrap import NodeOutdated
 from iotdb_cluster.cluster.replicas import promise_ms
-from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger(__name__)
@@ -35,7 +36,7 @@ class OwnDisk:
 
 
 def open_own_disk(world: World, settings: Settings, on_fault: Callable[[BaseException], None]) -> OwnDisk:
-    """Count this start and recover the log. Raises `NodeOutdated`, or CorruptData with advice if files are lost."""
+    """Count this start and recover the log. Raises `NodeOutdated`, or SystemFault with advice if files are lost."""
     files = world.files
     if settings.accepts_log_loss:
         logger.warning("--accept-loss discards damaged data instead of reporting it: remove it before the next start")
@@ -48,7 +49,7 @@ def open_own_disk(world: World, settings: Settings, on_fault: Callable[[BaseExce
     spare = history.identity
     with advising_on_lost_files(spare.identifier if spare else 0):
         if spare is not None and not has_segments and not settings.accepts_log_loss:
-            raise _missing_log(settings)
+            raise _missing_log(world, settings)
         identity = open_identity(
             files,
             settings.wal_path,
@@ -60,10 +61,10 @@ def open_own_disk(world: World, settings: Settings, on_fault: Callable[[BaseExce
         )
     with advising_on_lost_files(identity.identifier):
         if spare is not None and spare.incarnation != identity.incarnation:
-            raise CorruptData(f"{history.path} and {settings.wal_path} belong to different nodes")
+            raise MissingDisk(f"{history.path} and {settings.wal_path} belong to different nodes")
         # The log is created before the identifier is stored.
         if identity.identifier and not has_segments and not settings.accepts_log_loss:
-            raise _missing_log(settings)
+            raise _missing_log(world, settings)
         log = _open_log(world, settings, on_fault)
         if log.sequence < history.sequence and not settings.accepts_log_loss:
             log.abandon()
@@ -71,11 +72,11 @@ def open_own_disk(world: World, settings: Settings, on_fault: Callable[[BaseExce
     return OwnDisk(identity, history, log)
 
 
-def _missing_log(settings: Settings) -> CorruptData:
-    return CorruptData(
-        f"{settings.wal_path}: this node's write-ahead log (segment-*.log) is missing: the files were deleted, or "
-        "their disk is not mounted"
-    )
+def _missing_log(world: World, settings: Settings) -> SystemFault:
+    text = f"{settings.wal_path}: this node's write-ahead log (segment-*.log) is missing"
+    if world.files.exists(f"{settings.wal_path}/identity"):
+        return CorruptData(f"{text}: the files were deleted")
+    return MissingDisk(f"{text}: the directory was emptied, or its disk is not mounted")
 
 
 def _open_log(world: World, settings: Settings, on_fault: Callable[[BaseException], None]) -> DurableLog:

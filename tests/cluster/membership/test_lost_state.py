@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.config import Settings
+from iotdb_cluster.cluster.log import MissingDisk
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected
 from iotdb_cluster.cluster.membership.witness import Witness
 from iotdb_cluster.cluster.replicas import meta_replica
@@ -34,7 +35,7 @@ class Accidents(Trial):
     def __init__(self, seed: int = 1, nodes: int = 3, **changes: Any) -> None:
         self.options: dict[int, dict[str, Any]] = {}  # additional settings by node
         super().__init__(seed, nodes, log_segment_bytes=128 * KIB, **changes)
-        self.simulation.expected = lambda _, error: isinstance(error, NodeRejected | CorruptData)
+        self.simulation.expected = lambda _, error: isinstance(error, NodeRejected | CorruptData | MissingDisk)
         self.write(1)
 
     def settings(self, number: int) -> Settings:
@@ -317,7 +318,7 @@ def test_lost_file_is_repaired_or_refused_with_advice(nodes: int, monkeypatch: p
                 trial.assert_rows(1)
             else:
                 refused.add(damage)
-                assert isinstance(error, CorruptData), damage
+                assert isinstance(error, CorruptData | MissingDisk), damage
                 assert "--replace 1" in str(error), damage
                 assert "restore a backup" in str(error), damage
             for number in filter(trial.is_up, trial.numbers):
