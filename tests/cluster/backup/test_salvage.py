@@ -36,7 +36,7 @@ def all_rows(plant: Plant) -> Rows:
 @pytest.fixture(scope="module")
 def source() -> tuple[Files, Rows]:
     """The files of a repository and of a plain backup, and their rows. A later file overwrites some rows of `m`."""
-    with Plant() as plant:
+    with Plant(shared_shards_min=0) as plant:  # a file for each shard, so that each loss has its own report
         plant.write(range(-1, 2))
         plant.sql("CREATE DATABASE other")
         plant.sql("CREATE TABLE other.n (site TAG, model ATTRIBUTE, day DATE, note STRING)")

@@ -225,7 +225,8 @@ SELECT -id BETWEEN 1 AND (id || 'x')::int FROM readings ORDER BY id
 SELECT has_table_privilege('missing', 'SELECT')
 SELECT sum(random()) = sum(random()) FROM readings
 SELECT grp, meter, loud, sum(n) FROM (SELECT meter AS grp, meter, upper(meter) AS loud, n FROM readings) q GROUP BY ROLLUP (grp, meter, loud) ORDER BY 1, 2, 3, 4
-SELECT meter, meter::varchar, grouping(meter::varchar), count(*) FROM readings GROUP BY CUBE (1, 2) ORDER BY 1, 2, 3, 4
+-- PostgreSQL 15 would not sort by the second key, which it takes for a copy of the first.
+WITH g AS MATERIALIZED (SELECT meter, meter::varchar AS name, grouping(meter::varchar), count(*) FROM readings GROUP BY CUBE (1, 2)) SELECT * FROM g ORDER BY 1, 2, 3, 4
 SELECT time, extract(hour FROM time), time::timestamp, count(*) FROM readings GROUP BY ROLLUP (time, time::timestamp) ORDER BY 1, 2, 3, 4
 SELECT n > 3, ok IS NULL, count(*) FROM readings GROUP BY CUBE (n > 3, ok IS NULL) ORDER BY 1, 2, 3
 SELECT id, (SELECT max(cost) FROM events e WHERE e.meter = r.meter GROUP BY r.meter) FROM readings r ORDER BY id
