@@ -113,7 +113,13 @@ class Moves(Trial):
     def begin(self, source_group: int, target_group: int, slots: list[int]) -> int:
         if self.state().change is None:
             self.decide(lambda request: commands.rebalance(request, [(source_group, target_group, slots)]))
-        value = self.decide(lambda request: commands.begin_move(request, source_group, target_group, slots))
+        try:
+            value = self.decide(lambda request: commands.begin_move(request, source_group, target_group, slots))
+        except CallerError:  # the meta group's leader also executes the rebalance, and can be first
+            for move in self.state().moves:
+                if (move.target, sorted(slot for slot, _ in move.slots)) == (target_group, sorted(slots)):
+                    return move.id
+            raise
         return int(value["move"])
 
     def crash_at(self, move: int, phase: str, victim: str, power_cut: bool = True) -> int:
