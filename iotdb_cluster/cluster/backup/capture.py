@@ -197,7 +197,8 @@ class Capturer:
                 raise group.not_leader()
             deadline.check(f"group {group.id} applied the latest moves of its slots")
             await asyncio.sleep(POLL_MS / 1000)
-        await self._comparison.confirm_group(group.id)
+        if leader_only:  # a copy of local replicas is meant to save them as they are, even if they differ
+            await self._comparison.confirm_group(group.id)
         if request.coordinator and request in self._last_copies:  # still pinned if the coordinator crashed
             await self._fetcher.end(self._node.id, self._last_copies.pop(request))
         if self._open_copies >= COPIES_MAX:
