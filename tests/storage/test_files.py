@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import random
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -199,7 +200,8 @@ def test_flipped_bit_in_a_chunk_file_or_manifest_is_detected(name: str) -> None:
     whole = disk.open(path).read(0, size)
     rng = random.Random(4)
     spots = range(size) if size < 700 else sorted(rng.sample(range(size), 700))
-    with store_model.tiny_pages():
+    # As in a large file, which is not verified as a whole.
+    with store_model.tiny_pages(), patch("iotdb_cluster.storage.chunk.index.VERIFIED_FILE_BYTES_MAX", 0):
         for offset in spots:
             disk.flip(path, offset, offset % 8)
             store = Store.open(disk, "/s")

@@ -93,6 +93,8 @@ def test_backup_reads_another_replica_and_has_a_corrupt_file_repaired(target: di
         leader = plant.leader(group)
         disk, store = plant.disk(leader), plant.machines(leader)[group].data.store
         (path,) = (path for path, _ in files_below(disk, store.directory) if path.endswith(".chunk"))
+        for shard in store.shards():
+            store.set_confirmed(shard, True)  # or the comparison of replicas would find the damage before the copy does
         if is_lost:
             disk.remove(path)
         else:

@@ -185,8 +185,11 @@ def test_a_checkpoint_does_not_pass_writes_made_during_a_repair(monkeypatch: pyt
         trial.until_serving()
         trial.simulation.run_until(trial.simulation.now_ms + 2_000)
         assert begun
+        (repairing,) = [machine.data for machine in trial.machines(2).values() if machine.data.store.is_repairing]
+        applied = repairing.applied
         trial.write(1, range(24, 3_000, 70))  # to the shards that are corrupt
         trial.execute("FLUSH")
+        assert repairing.published <= applied < repairing.applied
         held.set()
         trial.simulation.run_until(trial.simulation.now_ms + 300)
         trial.crash(2)
