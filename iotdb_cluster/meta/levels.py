@@ -8,7 +8,7 @@ Every release supports a level. The level of a cluster is the highest one that a
 5. Tables, failure domains, and blocks, entries, files and requests that span many devices.
 6. Release 0.4.0: materialized views, backup repositories, table fragments, cleanup and page statistics.
 7. Release 0.5.0: corrections, MQTT rules, repairs of views, wider fields and the grace period of expiry.
-8. Release 0.6.0.
+8. Release 0.6.0: comparisons of replicas, log positions in messages, receipts of corrections, and zones in fragments.
 
 `FEATURE_LEVELS` gives each flag its level. A flag at or below `PREVIOUS_LEVEL` is true in every running cluster, and
 remains only if it changes how a meta command is applied, because old logs must replay to the same state.
