@@ -100,7 +100,8 @@ class CensusServing:
         empty = await self._read(request, partial(_empty_keys, request))
         if not empty:
             return []
-        shards = [shard for shard in request.shards if shard[0] in empty]
+        empty_keys = set(empty)
+        shards = [shard for shard in request.shards if shard[0] in empty_keys]
         census = ReplicaCensus(request.group, request.database_id, shards, position)
         responses = await self._comparison.ask_followers(group, REPLICA_EMPTY_SHARDS, census, deadline)
         agreed = set(empty).intersection(*responses)
