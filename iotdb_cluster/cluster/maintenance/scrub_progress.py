@@ -52,7 +52,7 @@ def load_progress(files: FileSystem, directory: str) -> ScrubProgress | None:
     except FileNotFoundError:
         return None
     except (OSError, CorruptData, msgspec.DecodeError) as error:
-        logger.warning("scrubbing starts anew: %s", error)
+        logger.warning("scrubbing restarts from the beginning: %s", error)
         return None
 
 

@@ -54,7 +54,7 @@ class RollbackGuard:
         self._checks: dict[tuple[int, Channel], asyncio.Task[str]] = {}
         self._confirmed: list[int] = []  # the peers that are cleared when the first round ends
         self._announced: dict[int, LogPosition] = {}  # by peer: the latest position that it has received
-        self._calling: set[int] = set()  # the peers to which an announcement is under way
+        self._calling: set[int] = set()  # the peers to which an announcement is in progress
         self._is_first_round = True
         self._is_refused = False
 
