@@ -20,7 +20,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.backups import CompletedBackup
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.backup.creation")
 
 BACKUP_ATTEMPTS_MAX, BACKUP_RETRY_PAUSE_S = 3, 2.0
 REPAIR_ATTEMPTS_MAX = 15  # of a backup, while a leader with a corrupt file hands over to another replica

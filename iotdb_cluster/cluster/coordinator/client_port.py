@@ -13,7 +13,7 @@ from iotdb_cluster.meta import ReplicaRole
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import ClientHandler
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.client_port")
 
 POLL_MS = 10
 REPORT_MS = 3_000  # interval of the log lines that explain why the node is not serving yet

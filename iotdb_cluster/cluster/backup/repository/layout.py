@@ -21,7 +21,7 @@ from iotdb_cluster.cluster.backup.repository.stores import OBJECTS, RetryPolicy,
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.runtime.world import World
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.layout")
 
 FORMAT_FILE, FORMAT = "format", b"iotdb backup repository 1\n"
 SNAPSHOTS = "snapshots"

@@ -24,7 +24,7 @@ from iotdb_cluster.cluster.backup.repository.stores import OBJECTS
 from iotdb_cluster.cluster.backup.workers import blocking, for_each
 from iotdb_cluster.common.errors import CorruptData
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.pruning")
 
 PENDING_MS_MAX = 30 * 86_400_000  # an older pending snapshot belongs to a backup that died during its commit
 

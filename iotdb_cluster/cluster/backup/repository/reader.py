@@ -13,7 +13,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.cancellation import interruptible
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.reader")
 
 CLUSTERS_SHOWN_MAX = 10
 

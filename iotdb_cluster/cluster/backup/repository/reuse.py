@@ -16,7 +16,7 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage import FileInfo
 from iotdb_cluster.storage.disk.filenames import GENERATION_SHIFT, directory_number
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.reuse")
 
 
 class BaseSnapshot:

@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.backup.repository.reader import SnapshotArchive
 from iotdb_cluster.cluster.backup.workers import blocking, for_each
 from iotdb_cluster.common.errors import CorruptData
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.verification")
 
 PROBLEMS_SHOWN_MAX = 100
 

@@ -32,7 +32,7 @@ from iotdb_cluster.rpc.accounts import UserAccount
 from iotdb_cluster.runtime.fair_pool import FairPool
 from iotdb_cluster.runtime.world import Pool
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.access.logins")
 
 WRONG_PASSWORDS_KEPT = 4  # per user and address
 _UserAndHost: TypeAlias = tuple[str, str]  # user and address

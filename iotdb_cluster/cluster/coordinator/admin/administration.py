@@ -38,7 +38,7 @@ from iotdb_cluster.sql.ast.statements import (
     Tracing,
 )
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.admin.administration")
 
 _NO_JAVA = "functions and triggers are Java classes, which this server cannot run"
 _NO_TSFILES = "this server does not store TsFiles; use inserts"

@@ -29,7 +29,7 @@ from iotdb_cluster.meta import NodeRecord
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.ast.statements import LoadConfiguration
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.admin.reloading")
 
 _KEY_NAMES = {setting: key.name for setting, key in honoured_keys().items()}
 

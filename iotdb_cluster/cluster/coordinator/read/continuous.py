@@ -39,7 +39,7 @@ from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import CreateContinuousQuery, DropContinuousQuery
 from iotdb_cluster.sql.names import display_path
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.read.continuous")
 
 _CQ_EXISTS, _CQ_MISSING = 1402, 1400  # status codes for 1.0+ clients
 

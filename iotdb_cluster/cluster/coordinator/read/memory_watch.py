@@ -16,7 +16,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB, NODE_QUERY_MEMORY_BYTES
 from iotdb_cluster.query.budget import DROP_BYTES, NODE_KEY, PROCESS_KEY, TENTATIVE_BYTES, MemoryShortage
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.read.memory_watch")
 
 CHECK_EVERY_MS = 25
 UNREAD_IDLE_MS = 2_000  # under pressure, a result is closed after this long without its first fetch, ...

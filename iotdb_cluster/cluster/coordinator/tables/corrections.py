@@ -47,7 +47,7 @@ from iotdb_cluster.tables.corrections import RowCorrection
 if TYPE_CHECKING:
     from iotdb_cluster.cluster.coordinator.tables.correction_reads import ComputedRows, CorrectionReads
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.corrections")
 
 PART_BYTES = 8 * MIB  # of compressed steps; a larger correction is committed in several parts if it can be
 STAGE_BYTES = MIB  # of the steps in one entry, unless it has only one

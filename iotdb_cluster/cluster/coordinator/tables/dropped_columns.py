@@ -25,7 +25,7 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.deletes import field_patterns
 from iotdb_cluster.tables.layout import ROW_MARKER, field_id
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.dropped_columns")
 
 SWEEP_INTERVAL_S = 30
 DEVICES_PER_BATCH = 2_000  # their attributes are divided into entries in one turn of the event loop

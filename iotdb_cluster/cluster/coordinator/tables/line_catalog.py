@@ -27,7 +27,7 @@ from iotdb_cluster.tables.line_protocol.targets import (
     table_name,
 )
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.line_catalog")
 
 
 def check_lengths(*names: str) -> None:

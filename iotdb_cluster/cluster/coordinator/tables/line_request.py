@@ -33,7 +33,7 @@ from iotdb_cluster.tables.line_protocol.lines import UNSIGNED_SUFFIX, Lines, Rej
 from iotdb_cluster.tables.line_protocol.targets import LineTarget
 from iotdb_cluster.tables.rows import TableRows
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.line_request")
 T = TypeVar("T")
 
 ATTEMPTS_MAX = 12  # to fit lines to a table that other requests are changing

@@ -11,7 +11,7 @@ from iotdb_cluster.common.limits import RECEIPT_LIFETIME_MS
 from iotdb_cluster.data.entries import encode
 from iotdb_cluster.data.receipt_entries import SettleReceipts
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.receipt_expiry")
 
 SWEEP_INTERVAL_S = 60
 PROPOSAL_TIMEOUT_MS = 5_000

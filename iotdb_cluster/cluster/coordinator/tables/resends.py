@@ -28,7 +28,7 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.corrections import RowCorrection
 from iotdb_cluster.tables.errors import semantic_error
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.resends")
 
 TRACE_TIMEOUT_MS = SETTLE_MS_MAX + 2_000  # a coordinator that takes longer counts as dead
 

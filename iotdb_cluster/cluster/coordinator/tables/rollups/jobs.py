@@ -40,7 +40,7 @@ from iotdb_cluster.tables.changes import RecordRefresh
 if TYPE_CHECKING:
     from iotdb_cluster.cluster.coordinator.tables.rollups.refresher import ViewRefresher
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.rollups.jobs")
 
 PAUSE_MS_MIN, LAG_TARGET_MS = 5_000, 45_000
 PAUSE_PER_DURATION = 1_000  # costly refreshes run less often, because each one recomputes the whole current window
