@@ -226,20 +226,20 @@ fuzz-postgres: env ## N mutated statements and messages to the PostgreSQL port: 
 
 agree: env       ## N random queries: a naive model, one node and two sharded clusters must return the same results; PRECISION=us, ns; FLEETS=1: only fleets
 	$(PY) -m tests.query.agree --queries $(N) --seed $(SEED) --precision $(PRECISION) $(if $(FLEETS),--fleets)
-	$(if $(FLEETS),,$(PY) -m tests.tables.select.agree --queries $$(($(N) / 10)) --seed $(SEED))
+	$(if $(FLEETS),,$(PY) -m tests.table_sql.agree --queries $$(($(N) / 10)) --seed $(SEED))
 
 bench-backup: env ## backup repositories and restores on four nodes: WEEKS=52; PARTS="snapshots restores cost"; DATA=dir; PREVIOUS=checkout; ARGS=--help
 	$(PY) -m bench.backup --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(WEEKS),--weeks $(WEEKS)) \
 		$(if $(DATA),--data $(DATA)) $(if $(PREVIOUS),--previous $(PREVIOUS)) $(ARGS)
 
 agree-postgres: env ## QUERIES=10000 random queries must return the same results on the PostgreSQL port and on PostgreSQL 15; ALL_ZONES=1: each in all three zones
-	$(PY) -m tests.tables.select.postgres.agree --queries $(or $(QUERIES),10000) --seed $(SEED) --precision $(PRECISION) $(if $(ALL_ZONES),--all-zones)
+	$(PY) -m tests.table_sql.postgres.agree --queries $(or $(QUERIES),10000) --seed $(SEED) --precision $(PRECISION) $(if $(ALL_ZONES),--all-zones)
 
 agree-rules: env ## QUERIES=2000 random table queries must agree with all optimizer rules and with none; RELEASE=dir: also on that source tree
-	$(PY) -m tests.tables.select.agree_rules --queries $(or $(QUERIES),2000) --seed $(SEED) $(if $(RELEASE),--release $(RELEASE)) $(ARGS)
+	$(PY) -m tests.table_sql.agree_rules --queries $(or $(QUERIES),2000) --seed $(SEED) $(if $(RELEASE),--release $(RELEASE)) $(ARGS)
 
 agree-types: env ## CASES=50000 random typed expressions and aggregates of table SQL must agree with a Python model
-	$(PY) -m tests.tables.select.differential --cases $(or $(CASES),50000) --seed $(SEED)
+	$(PY) -m tests.table_sql.differential --cases $(or $(CASES),50000) --seed $(SEED)
 
 migration-check: env ## fill the empty IoTDB 2.0 at SOURCE=HOST:PORT with POINTS, migrate it, import its directory DATA, compare queries
 	$(PY) -m tests.cli.migrate.check_real --source $(SOURCE) --data $(DATA) --points $(or $(POINTS),20000000)

@@ -19,7 +19,7 @@ from bench.history.meters import Meters
 from bench.history.reference import Reference, difference
 from bench.history.reports import REPORTS, computed_results, small_tables
 from bench.history.run import Figures, WrongResult, settle
-from iotdb_cluster.cluster.coordinator.tables.engine_pool import SPILL_PREFIX
+from iotdb_cluster.coordinator.table_queries.engine_pool import SPILL_PREFIX
 
 REPORT_RUNS = 5
 REPORT_CPU_MS_MAX = 2_000  # a report is not repeated once its runs have cost this much

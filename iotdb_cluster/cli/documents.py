@@ -11,9 +11,9 @@ from pathlib import Path
 
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, ConfigKey
 from iotdb_cluster.query.functions.reference import reference_page
-from iotdb_cluster.tables.select.bind.table_dialect import TABLE_DIALECT
-from iotdb_cluster.tables.select.functions.reference import postgres_reference_page, table_reference_page
-from iotdb_cluster.tables.select.postgres.dialect import POSTGRES_DIALECT
+from iotdb_cluster.table_sql.bind.table_dialect import TABLE_DIALECT
+from iotdb_cluster.table_sql.functions.reference import postgres_reference_page, table_reference_page
+from iotdb_cluster.table_sql.postgres.dialect import POSTGRES_DIALECT
 
 ROOT = Path(__file__).parents[2]
 

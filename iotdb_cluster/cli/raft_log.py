@@ -22,7 +22,7 @@ def show_log(path: str, detail: bool, as_json: bool) -> int:
     code = DONE
     format_entry: Callable[[bytes], str] | None = None
     if detail:
-        from iotdb_cluster.cluster.operations.log_entries import entry_text  # imports the whole server
+        from iotdb_cluster.operations.log_entries import entry_text  # imports the whole server
 
         format_entry = entry_text
     try:

@@ -17,9 +17,9 @@ from pathlib import Path
 import iotdb_cluster
 from iotdb_cluster.cluster.config import LoadedSettings, Settings
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected, NodeRemoved, SettingsMismatch
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.common.zone_rules import load_all_rules
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import Network, real_world
 from iotdb_cluster.server import signals
 from iotdb_cluster.server.arguments import NodeArguments, read_settings

@@ -6,8 +6,8 @@ import asyncio
 import logging
 from contextlib import suppress
 
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.node import ClusterNode
 
 logger = logging.getLogger("iotdb_cluster.node")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from iotdb_cluster.cluster.node import ClusterNode
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.simulation.world import Simulation
 
 # Limits for an idle node: a leak exceeds them within one run, but background work does not.

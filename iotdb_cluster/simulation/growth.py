@@ -21,11 +21,11 @@ from typing import Any, Final
 
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected, SettingsMismatch
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB, READ_TIMEOUT_MS, WRITE_TIMEOUT_MS
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.schema.inference import InferenceRules
 from iotdb_cluster.simulation.client import SimulatedClient

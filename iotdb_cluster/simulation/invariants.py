@@ -20,8 +20,8 @@ from typing import Any, Final, NamedTuple
 import crc32c
 
 from iotdb_cluster.cluster.multiraft import ApplyOutcome, RaftGroup, StateMachine
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import SystemFault, check
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.raft import Compacted, ConfState, Entries, HardState, Message, RaftSnapshot, Unavailable
 from iotdb_cluster.simulation.disk import PowerCut
 from iotdb_cluster.simulation.loop import NODE_RUN

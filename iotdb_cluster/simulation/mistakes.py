@@ -17,10 +17,10 @@ from typing import Any, Final
 
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.maintenance.grace_timer import ADVANCE_MS
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.nodes import node_name, node_settings, until_serving, warm_up_parsers
 from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_passwords

@@ -16,8 +16,8 @@ from typing import Final
 
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected
 from iotdb_cluster.cluster.multiraft import RaftGroup
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CorruptData, SystemFault
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.simulation.corruption import flip_random_bit
 from iotdb_cluster.simulation.disk_images import DiskImage, put_back, take_image
 from iotdb_cluster.simulation.file_loss import draw_loss

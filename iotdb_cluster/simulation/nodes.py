@@ -14,10 +14,10 @@ from typing import Any
 from unittest.mock import patch
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.dialects import DIALECTS
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.client import UNKNOWN_OUTCOME_CODES, InsertRow, SimulatedClient, send_admin_request
 from iotdb_cluster.simulation.world import NodeMain

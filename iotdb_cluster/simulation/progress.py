@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import combinations, permutations
 from typing import Final
 
-from iotdb_cluster.cluster.node import ClusterNode
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.gray_faults import ALL_CALLBACK_MS, ROUND_TRIP_MS
 from iotdb_cluster.simulation.nemesis import Nemesis

@@ -18,10 +18,10 @@ from typing import Any
 
 from iotdb_cluster.auth import passwords
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.limits import CLOCK_DRIFT_MAX
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.schema.inference import InferenceRules

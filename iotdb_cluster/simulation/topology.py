@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.meta import META_VOTERS_MAX, MetaState
+from iotdb_cluster.node import ClusterNode
 
 
 @dataclass

@@ -11,8 +11,8 @@ import random
 from collections.abc import Sequence
 from typing import Final
 
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.final_checks import has_leaders

@@ -12,9 +12,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CallerError, SystemFault
 from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.disk_images import DiskImage, put_back, take_image
 from iotdb_cluster.simulation.file_loss import FileLoss, possible_losses

@@ -9,7 +9,7 @@ from asyncio.events import Handle
 from pathlib import Path
 from typing import Any
 
-from iotdb_cluster.cluster.node import ClusterNode
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.arguments import parse_arguments, read_settings
 

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.privileges import Privilege
-from iotdb_cluster.cluster.coordinator.read.query_privileges import QueryPrivileges
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.coordinator.read.query_privileges import QueryPrivileges
 from iotdb_cluster.dialects import CURRENT_DIALECT, V0_12, V1_0
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query import requests as query_requests

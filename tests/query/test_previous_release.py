@@ -8,9 +8,9 @@ import pytest
 from msgspec import structs
 
 from iotdb_cluster.auth import AuthState
-from iotdb_cluster.cluster.coordinator.read.query_privileges import QueryPrivileges
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.coordinator.read.query_privileges import QueryPrivileges
 from iotdb_cluster.dialects import V0_12, V0_13, V1_0, Dialect
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query.requests import MatchSeries

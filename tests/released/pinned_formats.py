@@ -22,14 +22,14 @@ from unittest.mock import AsyncMock, patch
 
 import msgspec
 
-from iotdb_cluster.cluster.coordinator.tables.small_queries import SmallTableQueries
 from iotdb_cluster.cluster.log import DurableLog
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
+from iotdb_cluster.coordinator.table_queries.small_queries import SmallTableQueries
 from iotdb_cluster.query import codec
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.tables.select.expressions import decimals
-from iotdb_cluster.tables.select.functions.byte_codecs import BYTE_CODECS
+from iotdb_cluster.table_sql.expressions import decimals
+from iotdb_cluster.table_sql.functions.byte_codecs import BYTE_CODECS
 from tests.support import memory_tables
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

@@ -10,11 +10,11 @@ import msgspec
 import pytest
 import zstandard
 
-from iotdb_cluster.cluster.backup.repository.layout import SNAPSHOTS, SPARES, Repository
-from iotdb_cluster.cluster.backup.repository.stores import RetryPolicy
+from iotdb_cluster.backup.repository.layout import SNAPSHOTS, SPARES, Repository
+from iotdb_cluster.backup.repository.stores import RetryPolicy
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
 from iotdb_cluster.query import codec
-from iotdb_cluster.tables.fragments import Fragment, FragmentResponse, deserialize_table
+from iotdb_cluster.tables.scans.fragments import Fragment, FragmentResponse, deserialize_table
 from tests.released import pinned_formats
 from tests.released.pinned_formats import CLUSTER_QUERIES, POSTGRES_QUERIES, TABLE_QUERIES
 from tests.released.test_samples import extract

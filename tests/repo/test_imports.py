@@ -12,6 +12,11 @@ ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "iotdb_cluster"
 SOURCES = sorted(PACKAGE.rglob("*.py"))
 WORLD = "runtime.world"
+TABLES = {"tables", "tables.catalog", "tables.changes", "tables.errors"}
+BELOW_CLUSTER = {
+    *("compat", "rpc", "raft", "meta", "data", "partition", "schema", "sql", "query", "auth", "storage", WORLD),
+    *("table_sql", *TABLES),
+}
 SHARED = {"common", "dialects", "runtime"}  # any layer may import these; `runtime.world` is a layer of its own
 # What each layer may import besides itself and SHARED. A module belongs to the layer with the longest matching name.
 LAYERS: dict[str, set[str]] = {
@@ -30,21 +35,22 @@ LAYERS: dict[str, set[str]] = {
     "tables.changes": {"tables.catalog"},
     "tables.errors": set(),
     "tables": {"tables.catalog", "tables.changes", "tables.errors", "storage", "schema", "sql", "query", "auth"},
+    "table_sql": {*TABLES, "storage", "schema", "sql", "query", "auth"},
     "meta": {"partition", "schema", "auth", "tables.catalog", "tables.changes", "tables.errors"},
     "compat.schema_digests": {"schema"},
     "data": {"compat.schema_digests", "storage", "schema", "query", WORLD},
     "rpc": {WORLD},
     "compat": {"tables", "meta", "data", "query", "storage", "schema", "sql"},
-    "cluster": {
-        "compat",
-        *("rpc", "raft", "meta", "data", "partition", "schema", "sql", "query", "auth", "storage", WORLD),
-        *("tables", "tables.catalog", "tables.changes", "tables.errors"),
-    },
+    "cluster": BELOW_CLUSTER,
+    "coordinator": {*BELOW_CLUSTER, "cluster"},
+    "backup": {*BELOW_CLUSTER, "cluster", "coordinator"},
+    "operations": {*BELOW_CLUSTER, "cluster", "coordinator", "backup"},
+    "node": {*BELOW_CLUSTER, "cluster", "coordinator", "backup", "operations"},
     "server.http.rest": {"rpc", "schema"},
     "server.http.console": {"server.http.rest", "rpc", "schema"},
     "server.mqtt": {"rpc"},
     "server": {
-        "cluster",
+        *("node", "operations", "coordinator", "cluster"),
         "server.http.rest",
         "server.http.console",
         "server.mqtt",
@@ -56,21 +62,20 @@ LAYERS: dict[str, set[str]] = {
     },
     "cli.import_export.files": {"schema", "sql", "tables.catalog"},
     "cli": {
-        "server",
-        "cluster",
+        *("server", "operations", "cluster"),
         "cli.import_export.files",
         "storage",
         "schema",
         "sql",
         "query",
-        *("tables", "tables.catalog", "tables.errors"),
+        *("table_sql", "tables", "tables.catalog", "tables.errors"),
         "rpc",
         WORLD,
     },
     "tools": set(),  # wrappers for released `python -m` names
 }
 OTHER_LAYER = {"server.mqtt.listener": "server", "runtime.offload": WORLD}
-# The packages inside `cluster/`, lowest first, with those that they may import. `node.py` assembles them.
+# The packages inside `cluster/`, lowest first, with those that they may import.
 CLUSTER_LAYERS: dict[str, set[str]] = {
     "config": set(),
     "log": set(),
@@ -79,23 +84,24 @@ CLUSTER_LAYERS: dict[str, set[str]] = {
     "replicas": {"config", "log", "multiraft", "transport"},
     "serving": {"config", "multiraft", "transport", "replicas"},
     "maintenance": {"config", "log", "multiraft", "transport", "replicas", "serving"},
-    "coordinator": {"config", "transport", "replicas", "maintenance"},
     "membership": {"config", "log", "multiraft", "transport", "replicas"},
     "slot_moves": {"config", "log", "multiraft", "transport", "replicas", "maintenance"},
-    "backup": {"multiraft", "transport", "replicas", "maintenance", "coordinator", "membership", "slot_moves"},
-    "operations": {
-        *("config", "log", "multiraft", "transport", "replicas", "maintenance"),
-        *("coordinator", "membership", "slot_moves", "backup"),
-    },
+}
+# The packages above `cluster/`, with those inside it that they may import.
+CLUSTER_USERS: dict[str, set[str]] = {
+    "coordinator": {"config", "multiraft", "transport", "replicas", "maintenance"},
+    "backup": {"multiraft", "transport", "replicas", "maintenance", "membership", "slot_moves"},
+    "operations": {"config", "log", "multiraft", "transport", "replicas", "maintenance", "membership", "slot_moves"},
 }
 # The subpackages of these packages, lowest first. Each may import only those before it.
 SUBPACKAGES = {
     "storage": "codecs disk rows statistics chunk memory shared shards read latest maintenance",
     "rpc": "codec ingest peers clients",
     "query": "aggregation devices expressions functions operators metadata planner shard_reads",
-    "cluster.coordinator": "access schema read write admin tables",
+    "coordinator": "access schema read write jobs admin tables table_queries views corrections lines mqtt",
+    "tables": "scans line_protocol mqtt parsing writes pg_catalog",
 }
-# The parts of `tables.select`, with those that each may import besides `errors` and `expressions`.
+# The parts of `table_sql`, with those that each may import besides `errors` and `expressions`.
 QUERY_STAGES: dict[str, set[str]] = {
     "errors": set(),
     "expressions": set(),
@@ -108,8 +114,9 @@ QUERY_STAGES: dict[str, set[str]] = {
     "generate": {"functions", "parse", "plan"},
     "planner": {"parse", "plan", "bind", "optimize", "generate"},
     "execute": {"functions", "parse", "plan", "bind", "postgres", "optimize", "generate", "planner"},
+    "views": {"functions", "parse", "plan", "bind", "planner", "execute"},
 }
-SYNCHRONOUS = ("compat", "raft", "sql", "query", "schema", "partition", "auth", "meta", "data", "tables")
+SYNCHRONOUS = ("compat", "raft", "sql", "query", "schema", "partition", "auth", "meta", "data", "tables", "table_sql")
 USE_THE_SYSTEM = {"common", "runtime", WORLD, "server", "cli", "cli.import_export.files", "tools"}
 # All other layers reach time, randomness, files, sockets and threads only through `world`.
 SYSTEM_MODULES = {
@@ -214,7 +221,7 @@ def test_imports_respect_layer_order() -> None:
 
 def test_every_cluster_module_belongs_to_a_listed_subpackage() -> None:
     cluster = PACKAGE / "cluster"
-    assert {path.name for path in cluster.glob("*.py")} == {"__init__.py", "node.py"}
+    assert {path.name for path in cluster.glob("*.py")} == {"__init__.py"}
     assert {path.parent.name for path in cluster.glob("*/*.py")} == set(CLUSTER_LAYERS)
 
 
@@ -226,13 +233,14 @@ def test_cluster_layer_table_is_in_dependency_order() -> None:
 
 def test_cluster_packages_use_only_the_interfaces_of_lower_ones() -> None:
     violations = []
-    for package, below in CLUSTER_LAYERS.items():
+    packages = {f"cluster.{name}": below for name, below in CLUSTER_LAYERS.items()} | CLUSTER_USERS
+    for package, below in packages.items():
         allowed = {f"cluster.{lower}{part}" for lower in below for part in ("", ".messages")}
         violations += [
             f"{path.relative_to(ROOT)}:{line} imports {name}"
-            for path in sorted((PACKAGE / "cluster" / package).rglob("*.py"))
+            for path in sorted((PACKAGE / package.replace(".", "/")).rglob("*.py"))
             for line, name in own_imports(path)
-            if layer_of(name) == "cluster" and name.split(".")[1] != package and name not in allowed
+            if layer_of(name) == "cluster" and not f"{name}.".startswith(f"{package}.") and name not in allowed
         ]
     assert not violations, "\n".join(violations)
 
@@ -258,7 +266,7 @@ def test_subpackages_import_only_lower_ones() -> None:
 
 
 def test_stages_of_a_table_query_import_one_way() -> None:
-    graph = imports_between_children("tables.select")
+    graph = imports_between_children("table_sql")
     assert graph.keys() == QUERY_STAGES.keys()
     for stage, imported in graph.items():
         assert imported <= QUERY_STAGES[stage] | {"errors", "expressions"}, stage

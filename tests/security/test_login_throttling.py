@@ -12,11 +12,11 @@ import pytest
 from iotdb.Session import Session
 
 from iotdb_cluster.auth import hash_password, passwords
-from iotdb_cluster.cluster.coordinator.access import logins
-from iotdb_cluster.cluster.coordinator.access.audit import AuditLog
-from iotdb_cluster.cluster.coordinator.access.logins import Logins
 from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.coordinator.access import logins
+from iotdb_cluster.coordinator.access.audit import AuditLog
+from iotdb_cluster.coordinator.access.logins import Logins
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.codec.structs import decode, encode
 from iotdb_cluster.rpc.codec.wire import BINARY

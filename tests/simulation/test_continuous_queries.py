@@ -87,7 +87,7 @@ def test_continuous_query_with_discard_policy_skips_windows_that_keep_failing(mo
 
     Windows have no result until the query's owner is granted the privilege to write.
     """
-    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.continuous.CONTINUOUS_QUERIES_MAX", 1)
+    monkeypatch.setattr("iotdb_cluster.coordinator.jobs.continuous.CONTINUOUS_QUERIES_MAX", 1)
     with Simulation(7) as simulation:
         for name in NAMES:
             simulation.add_node(name, node_main(node_settings(name)))

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.read import local_queries
-from iotdb_cluster.cluster.coordinator.read.local_reads import LocalReads
-from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.cluster.serving import points
 from iotdb_cluster.common.errors import OutcomeUnknown
+from iotdb_cluster.coordinator.read import local_queries
+from iotdb_cluster.coordinator.read.local_reads import LocalReads
+from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.query.requests import Aggregate, MatchSets, Scan
 from iotdb_cluster.simulation.client import InsertRow, SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name

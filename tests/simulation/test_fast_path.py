@@ -6,14 +6,14 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.cluster.coordinator.read import local_queries, read_indexes
-from iotdb_cluster.cluster.coordinator.read.dependencies import Dependencies
-from iotdb_cluster.cluster.coordinator.read.local_queries import LocalQueries
-from iotdb_cluster.cluster.coordinator.read.result_cache import ResultCache
-from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.coordinator.read import local_queries, read_indexes
+from iotdb_cluster.coordinator.read.dependencies import Dependencies
+from iotdb_cluster.coordinator.read.local_queries import LocalQueries
+from iotdb_cluster.coordinator.read.result_cache import ResultCache
+from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import (

@@ -9,12 +9,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.cluster.coordinator.read.local_queries import LocalQueries
-from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.cluster.maintenance.freed_memory import REUSE_DELAY_MS
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.coordinator.read.local_queries import LocalQueries
+from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, NAMES, SERVES_AGAIN_MS, node_main, node_settings, until_serving
 from iotdb_cluster.simulation.world import Simulation
@@ -139,8 +139,8 @@ def test_string_aggregation_beyond_the_query_memory_budget_is_refused(nodes: Clu
 def test_query_memory_is_released_on_close_kill_disconnect_and_idle_timeout(
     nodes: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.queries.CURSOR_IDLE_MS_MAX", 5_000)
-    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.queries.SMALL_QUERY_BYTES", MIB)
+    monkeypatch.setattr("iotdb_cluster.coordinator.read.queries.CURSOR_IDLE_MS_MAX", 5_000)
+    monkeypatch.setattr("iotdb_cluster.coordinator.read.queries.SMALL_QUERY_BYTES", MIB)
     nodes.set(node_query_memory_bytes=16 * MIB)
     clients = [nodes.client() for _ in range(4)]
     ids = [nodes.open(client, SORTED).queryId for client in clients]

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.cluster.coordinator.read.group_reader import GroupReader
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.cluster.serving.points import PointServing
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
+from iotdb_cluster.coordinator.read.group_reader import GroupReader
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.partition.buckets import device_hashes
 from iotdb_cluster.runtime.world import World, read_file
 from iotdb_cluster.simulation.client import InsertRow, SimulatedClient
@@ -272,7 +272,7 @@ def test_reads_and_write_redirects_for_a_device_go_to_the_owner_of_its_shard(mon
 @pytest.mark.parametrize("local", [True, False], ids=["local fast path", "distributed path"])
 def test_shards_in_one_store_share_no_file_and_no_cached_result(monkeypatch: pytest.MonkeyPatch, local: bool) -> None:
     set_fast_path(monkeypatch, works=local)
-    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.shard_routes.CACHED_DEVICES_MIN", 1)
+    monkeypatch.setattr("iotdb_cluster.coordinator.read.shard_routes.CACHED_DEVICES_MIN", 1)
     with cluster_of(1, partition_shards=3) as cluster:
         # Until its first write this device is read in the bucket of its hash. It then gets the last roster position.
         device = next(device for device in DEVICES[5:] if device_hashes([device])[0] % 3 != 2)

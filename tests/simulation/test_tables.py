@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from iotdb_cluster.cluster.node import ClusterNode
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.nodes import NAMES, PARTITION_MS, node_settings, shard_settings, until_serving
 from iotdb_cluster.simulation.tables.clients import MODELS, TableClients, small_steps

@@ -20,19 +20,19 @@ from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresSessio
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.table_sql.execute.engine import Engine, EngineInput, EngineLimits
+from iotdb_cluster.table_sql.execute.execution import Execution, TableQueryOptions
+from iotdb_cluster.table_sql.execute.neighbor_input import DeviceRuns, NeighborInput
+from iotdb_cluster.table_sql.execute.postgres import PostgresExecution, result_columns
+from iotdb_cluster.table_sql.execute.string_bytes import built_string_bytes
+from iotdb_cluster.table_sql.optimize.rules import RULES
+from iotdb_cluster.table_sql.postgres.dialect import POSTGRES_DIALECT
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import unknown_table
-from iotdb_cluster.tables.fragments import FragmentDeclinedError
-from iotdb_cluster.tables.scans import AggregateScan, DeviceList, FragmentScan, LatestScan
-from iotdb_cluster.tables.select.execute.engine import Engine, EngineInput, EngineLimits
-from iotdb_cluster.tables.select.execute.execution import Execution, TableQueryOptions
-from iotdb_cluster.tables.select.execute.neighbor_input import DeviceRuns, NeighborInput
-from iotdb_cluster.tables.select.execute.postgres import PostgresExecution, result_columns
-from iotdb_cluster.tables.select.execute.string_bytes import built_string_bytes
-from iotdb_cluster.tables.select.optimize.rules import RULES
-from iotdb_cluster.tables.select.postgres.dialect import POSTGRES_DIALECT
-from iotdb_cluster.tables.value_tests import filter_batch
+from iotdb_cluster.tables.scans.fragments import FragmentDeclinedError
+from iotdb_cluster.tables.scans.interface import AggregateScan, DeviceList, FragmentScan, LatestScan
+from iotdb_cluster.tables.scans.value_tests import filter_batch
 from tests.support.plan_checks import with_checks
 
 NOW_MS = 1_750_000_000_000

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import cache
 
-from iotdb_cluster.tables.select.expressions.tree import HOLE, ColumnRef
-from iotdb_cluster.tables.select.plan import nodes
-from iotdb_cluster.tables.select.plan.subqueries import subqueries_in
+from iotdb_cluster.table_sql.expressions.tree import HOLE, ColumnRef
+from iotdb_cluster.table_sql.plan import nodes
+from iotdb_cluster.table_sql.plan.subqueries import subqueries_in
 
 
 class UndefinedColumnError(AssertionError):

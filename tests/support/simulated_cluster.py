@@ -10,12 +10,12 @@ from typing import Any, Self
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
 from iotdb_cluster.cluster.multiraft import RaftGroup
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.cluster.replicas import DataMachine
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import GroupRecord, MetaState
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.raft import ConfState
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.client import SimulatedClient

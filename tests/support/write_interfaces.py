@@ -280,7 +280,7 @@ def _insert(point: Point) -> str:
 
 
 class SqlInsert(Thrift):
-    modules = ("cluster/coordinator/statements.py",)
+    modules = ("coordinator/tree_statements.py",)
 
     def request(self) -> tuple[str, Any]:
         statements = list(map(_insert, self.points))

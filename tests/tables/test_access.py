@@ -6,11 +6,11 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
-from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.rpc.handler import InsertKind
 from tests.support.simulated_cluster import Trial

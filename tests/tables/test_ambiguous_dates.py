@@ -5,10 +5,10 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.sql.times import ParseContext
-from iotdb_cluster.tables.deletes import deleted_ranges
-from iotdb_cluster.tables.inserts import literal_rows
 from iotdb_cluster.tables.parsing.parser import parse_condition, parse_statement
 from iotdb_cluster.tables.statements import CellKind
+from iotdb_cluster.tables.writes.deletes import deleted_ranges
+from iotdb_cluster.tables.writes.inserts import literal_rows
 from tests.support.memory_tables import MemoryTables
 
 CONTEXT = ParseContext()

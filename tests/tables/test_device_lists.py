@@ -5,13 +5,13 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.query.requests import Scan
 from iotdb_cluster.simulation.nodes import small_groups
-from iotdb_cluster.tables import devices as listings
+from iotdb_cluster.tables.scans import devices as listings
 from tests.support.fast_path import set_fast_path
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import ATTRIBUTE, FIELD, TAG, SqlSession
@@ -32,9 +32,9 @@ def sql(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqlSession]:
     monkeypatch.setattr(listings, "SEARCHED_DEVICES_MIN", 10)
     monkeypatch.setattr(listings, "NAMED_DEVICES_MAX", 3)
     monkeypatch.setattr("iotdb_cluster.schema.device_index.PAGE_DEVICES_MAX", 64)
-    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.table_listings.LISTING_PAGE_CHARS", 500)
+    monkeypatch.setattr("iotdb_cluster.coordinator.read.table_listings.LISTING_PAGE_CHARS", 500)
     monkeypatch.setattr("iotdb_cluster.cluster.serving.census.PAGE_CHARS", 50)
-    monkeypatch.setattr("iotdb_cluster.tables.row_scans.FIRST_DEVICES", 2)
+    monkeypatch.setattr("iotdb_cluster.tables.scans.row_scans.FIRST_DEVICES", 2)
     sql = SqlSession(trial)
     sql("CREATE DATABASE plant")
     yield sql
@@ -114,7 +114,7 @@ def interfere(monkeypatch: pytest.MonkeyPatch, session: SqlSession, statements: 
         return await read(self, request)
 
     monkeypatch.setattr(StatementReads, "execute", interrupted)
-    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.read.queries.REPLANS_MAX", 1)
+    monkeypatch.setattr("iotdb_cluster.coordinator.read.queries.REPLANS_MAX", 1)
 
 
 def test_deleting_devices_does_not_fail_a_query(trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:

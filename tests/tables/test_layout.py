@@ -10,9 +10,9 @@ from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.schema import check_series_path
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
-from iotdb_cluster.tables.deletes import deleted_ranges
 from iotdb_cluster.tables.layout import SplitPaths, devices_of_tags, tag_node
 from iotdb_cluster.tables.parsing.parser import parse_condition
+from iotdb_cluster.tables.writes.deletes import deleted_ranges
 
 VALUES = st.none() | st.sampled_from(["", "a", "b", "n", "*", "time", "a.b", "%41", '"', "\n\0"]) | st.text(max_size=4)
 

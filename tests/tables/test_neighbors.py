@@ -9,8 +9,8 @@ import pyarrow as pa
 import pytest
 
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.tables.fragments import NeighborColumn, Neighbors
-from iotdb_cluster.tables.neighbors import find_edges, with_neighbors
+from iotdb_cluster.tables.scans.fragments import NeighborColumn, Neighbors
+from iotdb_cluster.tables.scans.neighbors import find_edges, with_neighbors
 
 VALUES = (None, None, None, 0.5, -2.0, 3.0, 7.25, 100.0, math.inf, math.nan)
 

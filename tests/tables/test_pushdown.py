@@ -12,9 +12,9 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.storage.read import device_scan
-from iotdb_cluster.tables import fragment_scans, state_scans
-from iotdb_cluster.tables.fragments import FragmentConditions
-from iotdb_cluster.tables.select.execute import fragment_execution, inputs
+from iotdb_cluster.table_sql.execute import fragment_execution, inputs
+from iotdb_cluster.tables.scans import fragment_scans, state_scans
+from iotdb_cluster.tables.scans.fragments import FragmentConditions
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 

@@ -5,15 +5,15 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.read import read_indexes, statement_reads
-from iotdb_cluster.cluster.coordinator.read.statement_reads import StatementReads
-from iotdb_cluster.cluster.coordinator.tables.engine_pool import EnginePool
+from iotdb_cluster.coordinator.read import read_indexes, statement_reads
+from iotdb_cluster.coordinator.read.statement_reads import StatementReads
+from iotdb_cluster.coordinator.table_queries.engine_pool import EnginePool
 from iotdb_cluster.runtime.turns import TurnGate, next_turn
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.server.postgres.channel import ClientChannel
 from iotdb_cluster.server.postgres.queries import PipelinedIndexes
 from iotdb_cluster.simulation.nodes import node_name
-from iotdb_cluster.tables import devices
+from iotdb_cluster.tables.scans import devices
 from tests.support.fast_path import set_fast_path
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

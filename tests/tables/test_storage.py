@@ -6,12 +6,12 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.cluster.backup.restore.metadata import MetadataRestore
-from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.backup.restore.metadata import MetadataRestore
 from iotdb_cluster.cluster.replicas import barrier_at_leader
 from iotdb_cluster.cluster.slot_moves import FileFetcher
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.schema import SchemaTree
 from iotdb_cluster.tables.changes import AnyChange, RenameColumn, RenameTable
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
@@ -130,7 +130,7 @@ def test_columns_added_during_a_backup_keep_their_values(is_dropped: bool) -> No
         sql("CREATE TABLE m (site TAG, v INT32)")
         sql("INSERT INTO m VALUES (1, 'a', 1)")
         with (
-            patch("iotdb_cluster.cluster.backup.capture.barrier_at_leader", before_the_copy),
+            patch("iotdb_cluster.backup.capture.barrier_at_leader", before_the_copy),
             patch.object(FileFetcher, "end", after_the_copy),
         ):
             assert not run_job(source, "backup")["failure"]
@@ -183,7 +183,7 @@ def test_drop_column_keeps_data_of_concurrently_renamed_column_or_table(concurre
         sql = SqlSession(trial)
         sql("CREATE DATABASE plant")
         sql.insert("m", COLUMNS, [(1, 7, "a", None, None)])
-        with patch("iotdb_cluster.cluster.coordinator.tables.statements.change_catalog", overtaken):
+        with patch("iotdb_cluster.coordinator.table_statements.change_catalog", overtaken):
             sql("ALTER TABLE IF EXISTS m DROP COLUMN IF EXISTS v")
         assert sql(query) == [(7,)]
 
@@ -215,8 +215,8 @@ def test_scans_continue_across_requests_and_stream_long_devices(response_bytes: 
         model.fill(sql)
         model.write(sql, 1_000)
         with (
-            patch("iotdb_cluster.tables.row_scans.SCAN_BATCH_BYTES", response_bytes),
-            patch("iotdb_cluster.tables.state_scans.STATES_MAX", 8),
+            patch("iotdb_cluster.tables.scans.row_scans.SCAN_BATCH_BYTES", response_bytes),
+            patch("iotdb_cluster.tables.scans.state_scans.STATES_MAX", 8),
         ):
             model.check(sql)
             times = sorted(time for time, site, _ in model.values if site == "a")

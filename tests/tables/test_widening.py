@@ -9,25 +9,25 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.tables import statements
-from iotdb_cluster.cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.cluster.coordinator.tables.widenings import AnnouncedWidenings
-from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.replicas import MetaAccess
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.coordinator import table_statements as statements
+from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
+from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.query.shard_reads import aggregation
 from iotdb_cluster.simulation.nodes import node_name
 from iotdb_cluster.tables.changes import SetColumnType
+from tests.coordinator.corrections.test_resends import paused_after
+from tests.coordinator.views.support import refreshed, refuses
 from tests.server.mqtt.test_rules import Site
 from tests.support.line_protocol import send
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, TAG, SqlSession
-from tests.tables.rollups.support import refreshed, refuses
-from tests.tables.test_resends import paused_after
 
 WEEK_MS = SETTINGS["partition_interval_ms"]
 INT32, INT64, FLOAT, DOUBLE = ClientType.INT32, ClientType.INT64, ClientType.FLOAT, ClientType.DOUBLE
@@ -403,7 +403,7 @@ def test_view_that_is_created_during_the_change_can_be_repaired(sql: SqlSession)
         await change_catalog(node, change, deadline)
 
     view = "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT date_bin(1h, time), k, max(n) AS n FROM m GROUP BY 1, 2"
-    with patch("iotdb_cluster.cluster.coordinator.tables.rollups.statements.change_catalog", overtaken):
+    with patch("iotdb_cluster.coordinator.views.creation.change_catalog", overtaken):
         sql(view)
     refuses(sql, "REFRESH MATERIALIZED VIEW v", "another type now: .* CREATE OR REPLACE")
     sql(view)

@@ -7,9 +7,9 @@ from sqlglot import exp
 from iotdb_cluster.cli.client.connection import RemoteResultSet, ServerConnection
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.table_sql.parse.literals import split_statement
+from iotdb_cluster.table_sql.parse.parser import parse
 from iotdb_cluster.tables.catalog import Category
-from iotdb_cluster.tables.select.parse.literals import split_statement
-from iotdb_cluster.tables.select.parse.parser import parse
 
 
 def result_categories(connection: ServerConnection, statement: str) -> dict[str, Category]:

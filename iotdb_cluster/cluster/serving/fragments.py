@@ -20,12 +20,12 @@ from iotdb_cluster.runtime.native_calls import NativeCalls, load_engine_modules
 from iotdb_cluster.runtime.world import Pool
 
 if TYPE_CHECKING:
-    from iotdb_cluster.tables.select.execute.engine import Engine
-    from iotdb_cluster.tables.select.execute.fragment_execution import FragmentExecution
+    from iotdb_cluster.table_sql.execute.engine import Engine
+    from iotdb_cluster.table_sql.execute.fragment_execution import FragmentExecution
 
 T = TypeVar("T")
 
-MODULES = ("iotdb_cluster.tables.select.execute.fragment_execution",)
+MODULES = ("iotdb_cluster.table_sql.execute.fragment_execution",)
 ENGINE_MEMORY_BYTES = 32 * MIB  # a fragment does not spill: it repeats the run with fewer rows
 
 
@@ -44,7 +44,7 @@ class FragmentServing:
             if not self._is_loaded:
                 await self._submit(partial(load_engine_modules, MODULES))
                 self._is_loaded = True
-            from iotdb_cluster.tables.select.execute.fragment_execution import FragmentExecution
+            from iotdb_cluster.table_sql.execute.fragment_execution import FragmentExecution
 
             execution = FragmentExecution(shards, request)
             response = await self._step(execution, account)
@@ -54,7 +54,7 @@ class FragmentServing:
         return response
 
     async def _step(self, execution: FragmentExecution, account: MemoryAccount) -> bytes | None:
-        from iotdb_cluster.tables.select.execute.engine import Engine, EngineLimits
+        from iotdb_cluster.table_sql.execute.engine import Engine, EngineLimits
 
         limits = EngineLimits(min(ENGINE_MEMORY_BYTES, self._node.settings.query_memory_bytes * 3 // 4))
         engine = self._spare.pop() if self._spare else await self._submit(partial(Engine, limits))

@@ -10,7 +10,7 @@ from iotdb_cluster.cluster.transport.messages import ConfirmedIndex
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.query.metadata.schema_reads import SchemaRead, TreeSchemaRead
-from iotdb_cluster.tables.schema_reads import TableSchemaRead
+from iotdb_cluster.tables.scans.schema_reads import TableSchemaRead
 
 
 class ReadSchema(PeerMessage, frozen=True, omit_defaults=True):

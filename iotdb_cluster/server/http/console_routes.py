@@ -11,9 +11,9 @@ from typing import Any, Protocol, TypeAlias
 import msgspec
 from aiohttp import web
 
-from iotdb_cluster.cluster.coordinator.tables.function_names import table_function_names
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.histogram import BOUNDS_MS
+from iotdb_cluster.coordinator.table_queries.function_names import table_function_names
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.findings import findings, group_findings, placement_findings
 from iotdb_cluster.server.http.console import CONSOLE_CALLS, HEADERS, INDEX_PAGE, StaticFile, pages

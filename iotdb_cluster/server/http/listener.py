@@ -21,10 +21,10 @@ from aiohttp import web
 
 import iotdb_cluster
 from iotdb_cluster.cluster.config import NodeMemory, Settings
-from iotdb_cluster.cluster.operations.metrics import Metric, not_serving_metrics
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import WEB_IDLE_MS_MAX, WEB_METRICS_MS_MAX
+from iotdb_cluster.operations.metrics import Metric, not_serving_metrics
 from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.deliveries import Delivery
 from iotdb_cluster.rpc.handler import Session

@@ -13,8 +13,8 @@ from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector,
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.metrics_core import Metric as Family
 
-from iotdb_cluster.cluster.operations.metrics import Metric
 from iotdb_cluster.common.histogram import BOUNDS_MS, Durations
+from iotdb_cluster.operations.metrics import Metric
 
 
 class MetricsPage:

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from iotdb_cluster.cluster.operations.readiness import READY_MS_MAX
+from iotdb_cluster.operations.readiness import READY_MS_MAX
 
 logger = logging.getLogger(__name__)
 

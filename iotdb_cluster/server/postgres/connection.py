@@ -10,15 +10,15 @@ from contextlib import suppress
 from functools import partial
 
 from iotdb_cluster.cluster.config.settings import is_loopback
-from iotdb_cluster.cluster.coordinator.tables.access import TableAccess
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.cluster.transport.messages import SignalBackend
 from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import POSTGRES_LOGIN_MS_MAX, POSTGRES_STARTUP_BYTES_MAX
 from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.common.postgres.zones import fixed_zone_name, session_zone
+from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.rpc.clients.service import REPLACEABLE_IDLE_S, ClientService
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.port_limits import FILE_LIMIT, RESERVED_CONNECTIONS, LimitLog, SessionLimit

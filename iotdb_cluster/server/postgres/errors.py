@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from iotdb_cluster.cluster.coordinator.read.active_query import QueryKilled
 from iotdb_cluster.common.errors import CallerError, OverBudget, Status
+from iotdb_cluster.coordinator.read.active_query import QueryKilled
 from iotdb_cluster.tables.errors import sqlstate_of
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.cluster.node import ClusterNode
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.world import ListeningServer, Network
 from iotdb_cluster.server.open_files import DescriptorBudget

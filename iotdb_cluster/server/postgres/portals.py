@@ -20,7 +20,7 @@ from iotdb_cluster.server.postgres.resources import SessionMemory
 from iotdb_cluster.server.postgres.settings import settings_bytes
 
 if TYPE_CHECKING:
-    from iotdb_cluster.cluster.coordinator.tables.arrow_results import ArrowResult
+    from iotdb_cluster.coordinator.table_queries.arrow_results import ArrowResult
 
 STATEMENT_BYTES, PORTAL_BYTES, ITEM_BYTES = KIB, 4 * KIB, 128  # estimates; an item is a column or a parameter
 FREE_UNNAMED_BYTES = 16 * KIB  # not charged, so that a session without memory can still run CLOSE or ROLLBACK

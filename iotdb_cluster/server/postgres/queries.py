@@ -9,12 +9,12 @@ from dataclasses import dataclass, replace
 from datetime import tzinfo
 from typing import TYPE_CHECKING, NamedTuple
 
-from iotdb_cluster.cluster.coordinator.assembly import Coordinator
-from iotdb_cluster.cluster.coordinator.read.queries import StatementCall
-from iotdb_cluster.cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.cluster.transport.messages import SignalBackend
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.postgres.queries import BackendActivity, BoundParameter, PostgresSession, QueryDescription
+from iotdb_cluster.coordinator.assembly import Coordinator
+from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.tasks import Tasks
@@ -22,7 +22,7 @@ from iotdb_cluster.server.postgres.channel import ClientChannel
 from iotdb_cluster.server.postgres.commands import RunQuery
 
 if TYPE_CHECKING:
-    from iotdb_cluster.cluster.coordinator.tables.arrow_results import ArrowResult
+    from iotdb_cluster.coordinator.table_queries.arrow_results import ArrowResult
 
 
 class QueryEnvironment(NamedTuple):

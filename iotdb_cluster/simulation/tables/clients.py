@@ -9,15 +9,12 @@ from contextlib import closing, contextmanager
 from itertools import count
 from unittest.mock import patch
 
-from iotdb_cluster.cluster.coordinator.tables import (
-    correction_reads,
-    corrections,
-    dropped_columns,
-    statement_queue,
-    steps,
-)
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.coordinator.corrections import execution as corrections
+from iotdb_cluster.coordinator.corrections import reads as correction_reads
+from iotdb_cluster.coordinator.corrections import statement_queue
+from iotdb_cluster.coordinator.tables import dropped_columns, steps
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.simulation.tables.corrections import CORRECTION_MODELS
 from iotdb_cluster.simulation.tables.models import ROLLUP_MODELS, STATEMENT_MODELS, TableWorkload
 from iotdb_cluster.simulation.tables.sessions import SimulatedTableSession

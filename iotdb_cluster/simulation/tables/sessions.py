@@ -9,12 +9,12 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
 
-from iotdb_cluster.cluster.coordinator.tables.correction_findings import correction_findings
-from iotdb_cluster.cluster.node import ClusterNode
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.coordinator.corrections.findings import correction_findings
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of, outcome_of_code
+from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT

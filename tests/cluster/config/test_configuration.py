@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, RELOADABLE_SETTINGS
 from iotdb_cluster.cluster.config.property_files import BadConfiguration, PropertyFile, load, parse_properties
 from iotdb_cluster.cluster.config.settings import NodeAddress, parse_seed
-from iotdb_cluster.cluster.coordinator.admin.reloading import value_of
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.coordinator.admin.reloading import value_of
 
 
 def load_properties(text: str, engine: str = "", **overrides: str):

@@ -20,7 +20,7 @@ import pytest
 
 from bench.harness.http import AUTHORIZATION
 from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
-from iotdb_cluster.cluster.operations.metrics import Metric
+from iotdb_cluster.operations.metrics import Metric
 from iotdb_cluster.rpc.accounts import UserAccount
 from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.runtime.world import real_world

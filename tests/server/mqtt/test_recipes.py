@@ -18,7 +18,7 @@ from click.testing import CliRunner
 
 from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.cli.main import main
-from tests.cluster.coordinator.write.table_interfaces import run
+from tests.coordinator.write.table_interfaces import run
 from tests.support.mqtt_packets import CLOSED, Link, ack, connect, message, publish
 from tests.support.write_interfaces import PASSWORD, ROOT, Target, reserved_port, rows_of, unique, until
 

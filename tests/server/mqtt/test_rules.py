@@ -15,9 +15,9 @@ from zoneinfo import ZoneInfo
 import pytest
 from paho.mqtt.client import topic_matches_sub
 
-from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.mqtt_rules import MqttRule, TopicTree
+from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.server.mqtt.ingest import Ingest
 from iotdb_cluster.server.mqtt.packets import Publish

@@ -7,13 +7,13 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.write.parts import WriteFailure
-from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.cluster.serving.compared_inserts import NAMES_PER_TURN
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.coordinator.write.parts import WriteFailure
+from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.simulation.nodes import node_name

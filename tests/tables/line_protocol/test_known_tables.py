@@ -6,12 +6,12 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.cluster.coordinator.tables import known_lines
-from iotdb_cluster.cluster.coordinator.tables.known_lines import KnownLines
-from iotdb_cluster.cluster.coordinator.tables.line_request import LineRequest
-from iotdb_cluster.cluster.coordinator.write.service import WriteService
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.coordinator.lines import known_lines
+from iotdb_cluster.coordinator.lines.known_lines import KnownLines
+from iotdb_cluster.coordinator.lines.request import LineRequest
+from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.tables.line_protocol import fast_path, series_keys
 from tests.support.line_protocol import send
 from tests.support.simulated_cluster import Trial
@@ -122,7 +122,7 @@ def test_series_key_cache_follows_table_changes(trial: Trial, statements: list[s
 
 
 def test_line_numbers_continue_across_segments_and_chunks(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("iotdb_cluster.cluster.coordinator.tables.line_writer.SEGMENT_BYTES", 300)
+    monkeypatch.setattr("iotdb_cluster.coordinator.lines.writer.SEGMENT_BYTES", 300)
     monkeypatch.setattr(fast_path, "PACKED_BYTES_MAX", 0)
     monkeypatch.setattr(fast_path, "CHUNK_BYTES", 40)
     assert send(trial, 1, "m,a=9 v=0 1\nm,a=50 v=0 1", "segments") == []

@@ -1,0 +1,255 @@
+"""Pins what a backup copies: the meta state, and a fresh checkpoint of each data group on its leader.
+
+A capture has every write that was acknowledged before it began. Writes, compaction and slot moves continue while its
+files are copied.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import posixpath
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from dataclasses import dataclass
+
+from msgspec import structs
+
+from iotdb_cluster.backup.archive import ArchivedFile, ArchivedShard, manifest_paths
+from iotdb_cluster.backup.jobs import Job
+from iotdb_cluster.backup.workers import blocking
+from iotdb_cluster.cluster.maintenance import corrupt_replica_error
+from iotdb_cluster.cluster.membership import pending_slot_decisions
+from iotdb_cluster.cluster.multiraft import Channel
+from iotdb_cluster.cluster.replicas import (
+    NodeContext,
+    ReplicaComparison,
+    barrier_at_leader,
+    local_replica,
+    wait_until_current,
+)
+from iotdb_cluster.cluster.slot_moves import ChecksumMismatch, CopyServer, FileFetcher
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.transport.messages import (
+    BACKUP_OPEN,
+    COPY_PIECE,
+    BackedUpGroup,
+    FileRangeRequest,
+    OpenBackup,
+)
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.limits import MIB, SNAPSHOT_PIECE_BYTES
+from iotdb_cluster.common.packing import unpack
+from iotdb_cluster.coordinator import corrections_of
+from iotdb_cluster.data.copies import GroupCopy
+from iotdb_cluster.data.correction_entries import PartialCorrection
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.raft import RaftSnapshot
+from iotdb_cluster.runtime.tasks import gather_all
+from iotdb_cluster.storage import Store
+
+OPEN_MS = 600_000  # includes flushing the group
+BARRIER_MS = 30_000
+READ_MS = 120_000
+POLL_MS = 100  # interval of the check whether a group has applied meta's decisions
+COPY_IDLE_MS_MAX = 600_000  # an unused copy is released after this; long, because the target's disk may be slow
+COPIES_MAX = 32  # copies that a node provides at the same time
+PIECE_BYTES = 8 * MIB  # files are copied in pieces of this size, each of which is one object of a repository
+
+
+class CorruptPinnedFile(ChecksumMismatch):
+    """A file of the pinned `copy` does not match its checksum."""
+
+    def __init__(self, copy: PinnedCopy, path: str) -> None:
+        super().__init__(0, path, f"node {copy.node}, group {copy.group}: {path} does not match its checksum")
+        self.copy = copy
+
+
+@dataclass(frozen=True, slots=True)
+class PinnedCopy:
+    """The files of a data group that are pinned on `node`."""
+
+    group: int
+    node: int
+    listing: BackedUpGroup
+
+    def files(self) -> dict[str, ArchivedFile]:
+        """Return the files by path. The only part of each is that path."""
+        return {path: ArchivedFile(size, crc, (path,)) for _, path, size, crc in self.listing.files}
+
+    def pieces(self, file: ArchivedFile) -> Iterator[FileRangeRequest]:
+        for offset in range(0, file.size, PIECE_BYTES):
+            yield FileRangeRequest(
+                self.listing.copy, 0, file.parts[0], offset, min(PIECE_BYTES, file.size - offset), True
+            )
+
+    def check(self, file: ArchivedFile, crc: int) -> None:
+        """Raise CorruptPinnedFile unless `crc` is the listed checksum of a file."""
+        if crc != file.crc32c:
+            raise CorruptPinnedFile(self, file.parts[0])
+
+
+@dataclass(frozen=True, slots=True)
+class Capture:
+    """A private copy of the meta state, and the pinned data groups."""
+
+    taken_ms: int
+    meta: MetaState
+    copies: list[PinnedCopy]
+
+
+async def read_piece(node: NodeContext, source: int, piece: FileRangeRequest) -> bytes:
+    """Read a range of a file that is pinned on the node `source`."""
+    buffers, end = [], piece.offset + piece.length
+    for offset in range(piece.offset, end, SNAPSHOT_PIECE_BYTES):
+        request = structs.replace(piece, offset=offset, length=min(SNAPSHOT_PIECE_BYTES, end - offset))
+        buffers.append(unpack(await node.send(source, COPY_PIECE, request, READ_MS, Channel.SNAPSHOT))[1][0])
+    return b"".join(buffers)
+
+
+class Capturer:
+    """Captures the cluster, and pins the groups that this node leads for the captures of any node.
+
+    `take_checkpoint(group)` checkpoints everything that is applied and pins the files.
+    """
+
+    def __init__(
+        self,
+        node: NodeContext,
+        take_checkpoint: Callable[[int], Awaitable[tuple[RaftSnapshot, GroupCopy]]],
+        comparison: ReplicaComparison,
+        shared_copies: CopyServer,
+        fetcher: FileFetcher,
+    ) -> None:
+        self._node = node
+        self._take_checkpoint = take_checkpoint
+        self._comparison = comparison
+        self._shared = shared_copies
+        self._fetcher = fetcher
+        self._open_copies = 0
+        self._last_copies: dict[OpenBackup, int] = {}
+        node.calls.serve(BACKUP_OPEN, self._open)
+
+    @asynccontextmanager
+    async def capture(self, job: Job, *, local_replicas: bool = False) -> AsyncIterator[Capture]:
+        """Keep a capture of the cluster pinned during the block. A corrupt file is reported to its node.
+
+        With `local_replicas`, the groups of which this node has a replica are copied from it, not from their leaders.
+        """
+        node, taken_ms = self._node, self._node.world.clock.wall_ms()
+        state = await self._state_at_rest()
+        dump, slots, groups = state.dump(), state.table.dump(), state.groups
+        job.begin_phase("flushing", len(groups), "groups")
+        async with AsyncExitStack() as pinned:
+            copies = await gather_all(
+                self._pin(group.id, pinned, job, is_local=local_replicas and node.id in group.nodes) for group in groups
+            )
+            meta = await blocking(node.world, MetaState.load, dump)
+            state = await self._state_at_rest()
+            if state.table.dump() != slots:
+                raise CallerError(Status.QUERY_PROCESS_ERROR, "slots were moved during the backup: start it again")
+            meta.reconcile_backup(state)
+            try:
+                yield Capture(taken_ms, meta, copies)
+            except CorruptPinnedFile as error:
+                await self._fetcher.end(error.copy.node, error.copy.listing.copy, error)
+                raise
+
+    async def _state_at_rest(self) -> MetaState:
+        """Return the current meta state. Raises while slots are moving: they would be in two copies or in none."""
+        await self._node.meta.barrier(self._node.deadline(BARRIER_MS))
+        state = self._node.meta.state
+        if state.restoring:
+            raise CallerError(Status.QUERY_PROCESS_ERROR, "a restore into this cluster is incomplete: finish it first")
+        if state.moves:
+            text = "slots are being moved: wait until the membership change is complete"
+            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
+        return state
+
+    async def _pin(self, group: int, pinned: AsyncExitStack, job: Job, *, is_local: bool) -> PinnedCopy:
+        node = self._node
+
+        async def attempt(leader: int, deadline: Deadline) -> PinnedCopy:
+            return PinnedCopy(
+                group, leader, await node.calls.call(leader, BACKUP_OPEN, OpenBackup(group, node.id), deadline)
+            )
+
+        deadline = node.deadline(OPEN_MS)
+        if is_local:
+            listing = await self._open(OpenBackup(group, node.id), deadline, leader_only=False)
+            copy = PinnedCopy(group, node.id, listing)
+        else:
+            copy = await node.leaders.run(group, attempt, deadline, repeatable=False, search_ms=BARRIER_MS)
+        pinned.push_async_callback(self._fetcher.end, copy.node, copy.listing.copy)
+        job.done += 1
+        return copy
+
+    async def _open(self, request: OpenBackup, deadline: Deadline, *, leader_only: bool = True) -> BackedUpGroup:
+        """Pin and share a copy of this node's replica of a group, with all writes acknowledged before the call."""
+        await self._node.meta.barrier(deadline)
+        if leader_only:
+            await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
+        else:
+            await wait_until_current(self._node.driver, [request.group], deadline.within(BARRIER_MS))
+        group = local_replica(self._node.driver, request.group)
+        while pending_slot_decisions(self._node.meta.state, self._node.meta.index, self._node.machines[group.id].data):
+            # Until these are applied, slots that have moved would be in two copies or in none.
+            if leader_only and not group.leads:
+                raise group.not_leader()
+            deadline.check(f"group {group.id} applied the latest moves of its slots")
+            await asyncio.sleep(POLL_MS / 1000)
+        if leader_only:  # a copy of local replicas is meant to save them as they are, even if they differ
+            await self._comparison.confirm_group(group.id)
+        if request.coordinator and request in self._last_copies:  # still pinned if the coordinator crashed
+            await self._fetcher.end(self._node.id, self._last_copies.pop(request))
+        if self._open_copies >= COPIES_MAX:
+            raise CallerError(
+                Status.WRITE_PROCESS_REJECT, f"node {self._node.id} is already serving {COPIES_MAX} copies, try again"
+            )
+        earlier = corrections_of(self._node.machines[group.id].data)  # one may end before the checkpoint is taken
+        with ExitStack() as until_released:
+            self._open_copies += 1
+            until_released.callback(self._on_release)
+            try:
+                _, copy = await self._take_checkpoint(group.id)
+            except CorruptData as error:
+                raise corrupt_replica_error(self._node.id, group.id, error) from None
+            until_released.callback(copy.release)
+            files, release = [(0, file) for file in copy.files], until_released.pop_all().close
+        data = self._node.machines[group.id].data
+
+        def verify(_: int, path: str) -> None:
+            if len(group.nodes) > 1:  # the only replica cannot be repaired, and the mark would hide its intact files
+                _mark_if_corrupt(data.store, copy, path)
+
+        shared = self._shared.share(files, release, verify, idle_ms_max=COPY_IDLE_MS_MAX)
+        self._last_copies[request] = shared.copy
+        corrections = _merge_corrections(earlier, corrections_of(data))
+        return BackedUpGroup(
+            copy=shared.copy, files=shared.files, index=copy.index, term=copy.term, corrections=corrections
+        )
+
+    def _on_release(self) -> None:
+        self._open_copies -= 1
+
+
+def _merge_corrections(
+    earlier: list[PartialCorrection], later: list[PartialCorrection]
+) -> tuple[PartialCorrection, ...]:
+    """Return each correction once. If it differs between the two lists, its remaining rows are unknown."""
+    merged = {
+        (item.database_id, item.source.key): (
+            item if item in earlier and item in later else structs.replace(item, remaining_from=None)
+        )
+        for item in earlier + later
+    }
+    return tuple(merged.values())
+
+
+def _mark_if_corrupt(store: Store, copy: GroupCopy, path: str) -> None:
+    """Verify a file of a copy in the store, which marks its shards for repair if it is corrupt. Blocks."""
+    manifests = {file.path: file.data for file in copy.files}
+    for manifest_path in manifest_paths(manifests):
+        shard = ArchivedShard(posixpath.dirname(manifest_path), manifests[manifest_path], {})
+        for info in shard.infos():
+            if info.path == path:
+                store.verify_file(shard.id, info.name)

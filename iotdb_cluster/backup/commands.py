@@ -1,0 +1,237 @@
+"""The commands of the nodetool port for backups, repositories and restores."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import Any, TypeAlias, TypeVar
+
+from iotdb_cluster.backup.archive import Archive
+from iotdb_cluster.backup.capture import BARRIER_MS, Capturer
+from iotdb_cluster.backup.creation import BackupCreation
+from iotdb_cluster.backup.full_copy import FullCopy
+from iotdb_cluster.backup.jobs import Job, JobRunner
+from iotdb_cluster.backup.repository.layout import Repository
+from iotdb_cluster.backup.repository.locks import locked
+from iotdb_cluster.backup.repository.pruning import Pruning, Retention
+from iotdb_cluster.backup.repository.reader import SnapshotArchive, choose_snapshot, find_snapshot
+from iotdb_cluster.backup.repository.stores import RetryPolicy, parse_location, redact_location
+from iotdb_cluster.backup.repository.uploads import Uploader
+from iotdb_cluster.backup.repository.verification import RepositoryVerification
+from iotdb_cluster.backup.repository.writer import cluster_id_of
+from iotdb_cluster.backup.restore.checksums import StoredChecksums
+from iotdb_cluster.backup.restore.data import DataRestore, RestoreOptions
+from iotdb_cluster.backup.restore.full import restore_cluster
+from iotdb_cluster.backup.restore.metadata import INCOMPLETE
+from iotdb_cluster.backup.restore.scratch import remove_scratch, scratch_directory
+from iotdb_cluster.backup.restore.selective import RestoreSelection, SelectiveRestore, abort_restores
+from iotdb_cluster.backup.workers import blocking
+from iotdb_cluster.cluster.maintenance import ContentDigests, Maintenance
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.slot_moves import SlotMoveServices
+from iotdb_cluster.common.errors import CallerError, Status, SystemFault
+from iotdb_cluster.coordinator import AuditLog
+from iotdb_cluster.meta import MetaState
+
+T = TypeVar("T")
+_Json: TypeAlias = dict[str, Any]
+_LISTED_FIELDS = ("id", "taken_ms", "cluster_id", "bytes", "added_bytes")
+LISTING_RETRY_S = 5  # `backups` is not a job, so it can neither show an outage nor be cancelled
+DAMAGED_REPOSITORIES_MAX = 16
+
+
+class BackupCommands:
+    """Validates nodetool requests and runs them. `backup`, `restore`, `verify` and `prune` are background jobs."""
+
+    def __init__(
+        self, node: NodeContext, maintenance: Maintenance, slot_moves: SlotMoveServices, audit: AuditLog
+    ) -> None:
+        self._node = node
+        self._world = node.world
+        self._audit = audit
+        take_checkpoint = partial(maintenance.checkpointer.pin_checkpoint, fresh=True)
+        self._capturer = Capturer(node, take_checkpoint, maintenance.comparison, slot_moves.copies, slot_moves.fetcher)
+        self._uploader = Uploader(node)
+        self._checksums = StoredChecksums(node)
+        self._contents = ContentDigests(node)
+        self._jobs = JobRunner(node)
+        self._damaged = deque[str](maxlen=DAMAGED_REPOSITORIES_MAX)  # repositories whose last verification failed
+        node.exit_stack.push_async_callback(self._jobs.close)
+        remove_scratch(node.world.files, scratch_directory(node))  # left behind by a crash
+        jobs = {"backup": self._backup, "restore": self._restore, "verify": self._verify, "prune": self._prune}
+        self.commands: dict[str, Callable[[_Json], Awaitable[_Json]]] = {
+            **{name: partial(self._start, name, work) for name, work in jobs.items()},
+            "abort-restore": self._abort,
+            "backups": self._list,
+            "job": self._progress,
+            "cancel-job": lambda _: self._jobs.cancel(),
+            "content": self._content,
+        }
+
+    def warnings(self) -> list[str]:
+        """Return a warning for each incomplete restore, and each repository that this node has found damaged."""
+        state = self._node.meta.state
+        restores = [
+            f"the restore of {restore.subject.name} is running or was interrupted: to resume it, run it again; "
+            "to free its space, run it with --abort"
+            for restore in state.partial_restores.pending
+        ]
+        repositories = [
+            f"the backup repository {location} is damaged: take a backup, and run `nodetool verify` again"
+            for location in self._damaged
+        ]
+        return [INCOMPLETE] * state.restoring + restores + repositories
+
+    async def _start(self, name: str, work: Callable[[_Json, Job], Awaitable[_Json]], request: _Json) -> _Json:
+        request = {key: value for key, value in request.items() if key != "command"}
+        if "repository" in request or name in ("verify", "prune"):
+            request["repository"] = parse_location(request.get("repository", ""))
+            request.pop("directory", None)
+        else:
+            request["directory"] = request.get("directory", "").rstrip("/")
+            if not request["directory"].startswith("/"):
+                shown = redact_location(request["directory"])
+                text = (
+                    f"expected the absolute path of a directory on this node, not {shown!r}; for S3, use --repository"
+                )
+                raise CallerError(Status.ILLEGAL_PARAMETER, text)
+
+        def run(job: Job) -> Awaitable[_Json]:
+            return self._audit.run_operation(
+                "nodetool", "this machine", f"{name} job", request, _reporting_faults(work(request, job))
+            )
+
+        return self._jobs.start(name, run, **request).dump(self._world.clock.monotonic_ms())
+
+    async def _open(self, request: _Json, job: Job, *, create: bool = False, is_salvage: bool = False) -> Repository:
+        location = parse_location(request.get("repository", ""))
+        open_repository = partial(Repository, create=create, is_salvage=is_salvage)
+        return await blocking(
+            self._world, open_repository, self._world, location, RetryPolicy(on_outage=job.report_outage)
+        )
+
+    @property
+    def _holder(self) -> int:
+        """A number that identifies this node among those of all clusters."""
+        record = self._node.meta.state.node(self._node.id)
+        return record.incarnation if record and record.registered else self._world.random.getrandbits(64)
+
+    async def _backup(self, request: _Json, job: Job) -> _Json:
+        creation = BackupCreation(self._node, self._capturer, job)
+        local_replicas = bool(request.get("local_replicas"))
+        if "repository" not in request:
+            return await creation.write_full_copy(request["directory"], local_replicas=local_replicas)
+        if local_replicas:  # a snapshot would reuse another replica's shards, which have the same log positions
+            raise CallerError(Status.ILLEGAL_PARAMETER, "--local-replicas needs a DIRECTORY, not --repository")
+        return await creation.add_snapshot(await self._open(request, job, create=True), self._holder)
+
+    async def _restore(self, request: _Json, job: Job) -> _Json:
+        node, world, selection = self._node, self._world, _selection(request)
+        await node.meta.barrier(node.deadline(BARRIER_MS))
+        options = RestoreOptions(bool(request.get("salvage")), bool(request.get("without_ttl")))
+        archive: Archive
+        source: _Json = {}
+        async with AsyncExitStack() as held:
+            await self._remove_scratch()
+            held.push_async_callback(self._remove_scratch)
+            if "repository" in request:
+                repository = await self._open(request, job, is_salvage=options.is_salvage)
+                await held.enter_async_context(locked(repository, self._holder, job, read_only=True))
+                archive, warnings = await self._open_snapshot(repository, request.get("snapshot", ""), selection)
+                source = {"snapshot": archive.fingerprint, "warnings": warnings}
+            else:
+                archive = await blocking(world, FullCopy, world, request["directory"], options.is_salvage)
+            data = DataRestore(node, self._checksums, archive, options, job)
+            if selection.database:
+                result = await SelectiveRestore(node, data, selection).run()
+            else:
+                result = await restore_cluster(node, data)
+        if source:
+            source["warnings"] += result.get("warnings", [])
+        return result | source
+
+    async def _open_snapshot(
+        self, repository: Repository, snapshot_id: str, selection: RestoreSelection
+    ) -> tuple[Archive, list[str]]:
+        """Open the snapshot to restore. Also return warnings about its choice."""
+        state = self._node.meta.state
+        incomplete = [restore.subject.snapshot for restore in selection.incomplete(state)]
+        if state.restore_attempt is not None:
+            incomplete.append(state.restore_attempt.backup)
+        cluster_id = cluster_id_of(state) if selection.database else ""
+        snapshot, warnings = await blocking(
+            self._world, choose_snapshot, repository, snapshot_id, incomplete, cluster_id
+        )
+        archive = await blocking(self._world, SnapshotArchive, repository, snapshot)
+        if selection.database and not selection.is_in(archive.meta):
+            other = await blocking(self._world, find_snapshot, repository, cluster_id, selection.is_in)
+            advice = f"use --snapshot {other.id}, the newest that has it" if other else "no other snapshot has it"
+            raise selection.not_found(archive.meta, advice)
+        may_be_mistaken = not (snapshot_id or selection.database or _has_databases(archive.meta))
+        if may_be_mistaken and (other := await blocking(self._world, find_snapshot, repository, "", _has_databases)):
+            text = f"the newest snapshot has no databases: use --snapshot {other.id}, the newest that has some"
+            raise CallerError(Status.ILLEGAL_PARAMETER, text)
+        return archive, warnings
+
+    async def _remove_scratch(self) -> None:
+        await blocking(self._world, remove_scratch, self._world.files, scratch_directory(self._node))
+
+    async def _abort(self, request: _Json) -> _Json:
+        return await abort_restores(self._node, _selection(request))
+
+    async def _verify(self, request: _Json, job: Job) -> _Json:
+        repository = await self._open(request, job)
+        async with locked(repository, self._holder, job, read_only=True):
+            report = await RepositoryVerification(repository, job).run(request.get("snapshot", ""))
+        if not report["ok"] and repository.location not in self._damaged:
+            self._damaged.append(repository.location)
+        elif report["ok"] and not request.get("snapshot") and repository.location in self._damaged:
+            self._damaged.remove(repository.location)
+        return report
+
+    async def _prune(self, request: _Json, job: Job) -> _Json:
+        retention = Retention(*(request.get(name, 0) for name in Retention._fields))
+        named, dry_run = request.get("snapshots", ()), bool(request.get("dry_run"))
+        in_use = _snapshots_in_use(self._node.meta.state)
+        return await Pruning(await self._open(request, job), retention, named, in_use, dry_run, job).run(self._holder)
+
+    async def _list(self, request: _Json) -> _Json:
+        location, retries = parse_location(request.get("repository", "")), RetryPolicy(LISTING_RETRY_S)
+        repository = await _reporting_faults(blocking(self._world, Repository, self._world, location, retries))
+        snapshots, corrupt = await _reporting_faults(blocking(self._world, repository.snapshots))
+        listed = [{name: getattr(snapshot, name) for name in _LISTED_FIELDS} for snapshot in snapshots]
+        return {"snapshots": listed, "corrupt_snapshots": corrupt}
+
+    async def _progress(self, request: _Json) -> _Json:
+        return self._jobs.progress(request.get("job"))
+
+    async def _content(self, _: _Json) -> _Json:
+        return {"storage_groups": await self._contents.digests()}
+
+
+def _has_databases(state: MetaState) -> bool:
+    return bool(state.databases() or state.tables.databases())
+
+
+def _snapshots_in_use(state: MetaState) -> list[str]:
+    """Return the snapshots that the cluster's incomplete restores need in order to resume."""
+    full = [] if state.restore_attempt is None else [state.restore_attempt.backup]
+    return full + [restore.subject.snapshot for restore in state.partial_restores.pending]
+
+
+def _selection(request: _Json) -> RestoreSelection:
+    database, table, new_database = (request.get(name, "") for name in ("database", "table", "new_database"))
+    selection = RestoreSelection(database, table, new_database)
+    if any(selection) and not database:
+        raise CallerError(Status.ILLEGAL_PARAMETER, "--table and --as need --database")
+    return selection
+
+
+async def _reporting_faults(work: Awaitable[T]) -> T:
+    """Await `work`, and convert a failure of the backup's storage to an error for the operator."""
+    try:
+        return await work
+    except (SystemFault, OSError) as error:
+        raise CallerError(Status.QUERY_PROCESS_ERROR, str(error)) from None

@@ -1,0 +1,112 @@
+"""Takes one backup: captures the cluster, writes the capture, and records the result in the meta state."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+from typing import Any
+
+from iotdb_cluster.backup.capture import BARRIER_MS, Capturer, CorruptPinnedFile
+from iotdb_cluster.backup.full_copy import FullCopyWriter
+from iotdb_cluster.backup.jobs import Job
+from iotdb_cluster.backup.repository.layout import Repository
+from iotdb_cluster.backup.repository.locks import locked
+from iotdb_cluster.backup.repository.writer import SnapshotWriter, cluster_id_of
+from iotdb_cluster.backup.workers import blocking
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.coordinator import backup_warnings
+from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.backups import CompletedBackup
+
+logger = logging.getLogger("iotdb_cluster.cluster.backup.creation")
+
+BACKUP_ATTEMPTS_MAX, BACKUP_RETRY_PAUSE_S = 3, 2.0
+REPAIR_ATTEMPTS_MAX = 15  # of a backup, while a leader with a corrupt file hands over to another replica
+_REPLICA_FAILURES = (Status.INTERNAL_SERVER_ERROR, Status.WRITE_PROCESS_REJECT)  # it is corrupt, or being repaired
+_NODE_FAILURES = (Status.NO_CONNECTION, Status.TIME_OUT, Status.PARTITION_NOT_READY)  # a restart releases pinned files
+
+
+class BackupCreation:
+    """One run of `nodetool backup`."""
+
+    def __init__(self, node: NodeContext, capturer: Capturer, job: Job) -> None:
+        self._node = node
+        self._capturer = capturer
+        self._job = job
+        self._capture_warnings: list[str] = []
+
+    async def write_full_copy(self, directory: str, *, local_replicas: bool) -> dict[str, Any]:
+        """Back up to a new directory, and return the job's result."""
+        writer = FullCopyWriter(self._node, directory, self._job)
+        await blocking(self._node.world, writer.prepare)
+        backup, groups = await self._write_capture(writer, local_replicas=local_replicas)
+        await self._record(backup)
+        source = {"replicas_of": self._node.id} if local_replicas else {}
+        warnings = {"warnings": self._capture_warnings} if self._capture_warnings else {}
+        return {"directory": backup.location, "groups": groups, "bytes": backup.bytes, **source, **warnings}
+
+    async def add_snapshot(self, repository: Repository, holder: int) -> dict[str, Any]:
+        """Back up to a repository, and return the job's result. `holder` identifies this node in its lock."""
+        warnings = []
+        earlier_locations = {old.location for old in self._node.meta.state.backups.completed}
+        if repository.is_new and repository.location in earlier_locations:
+            warnings.append(
+                f"this cluster has written backups to {repository.location} before, but they are not there: "
+                "check that the volume is mounted, and that this is the same node"
+            )
+            logger.warning("%s", warnings[-1])
+        async with locked(repository, holder, self._job) as lock:
+            writer = await SnapshotWriter.prepare(self._node, repository, lock, self._job)
+            backup, groups = await self._write_capture(writer)
+        await self._record(backup)
+        if writer.archived_count:
+            warnings.append(
+                f"{writer.archived_count} objects of the repository are in an archive storage class, so `restore` and "
+                "`verify` fail until they are retrieved: remove the lifecycle rule that moves them"
+            )
+            logger.warning("%s", warnings[-1])
+        return {
+            "repository": backup.location,
+            "created": repository.is_new,
+            "snapshot": backup.snapshot,
+            "groups": groups,
+            "bytes": backup.bytes,
+            "added_bytes": backup.added_bytes,
+            "warnings": warnings + self._capture_warnings,
+        }
+
+    async def _record(self, backup: CompletedBackup) -> None:
+        node = self._node
+        record = partial(commands.record_backup, cluster_id=cluster_id_of(node.meta.state), backup=backup)
+        try:
+            await node.meta.propose(record, node.deadline(BARRIER_MS))
+        except CallerError as error:
+            logger.warning("the backup is complete, but its metric is not updated: %s", error.message)
+
+    async def _write_capture(
+        self, writer: FullCopyWriter | SnapshotWriter, *, local_replicas: bool = False
+    ) -> tuple[CompletedBackup, int]:
+        """Capture the cluster and write it. Return the backup and its number of groups.
+
+        If another node fails, or a replica is corrupt and there are others, capture the cluster again.
+        """
+        node_failures = replica_failures = 0
+        while True:
+            try:
+                async with self._capturer.capture(self._job, local_replicas=local_replicas) as capture:
+                    corrections = [item for copy in capture.copies for item in copy.listing.corrections]
+                    self._capture_warnings = backup_warnings(capture.meta, corrections)
+                    return await writer.write(capture), len(capture.copies)
+            except (CallerError, CorruptPinnedFile) as error:
+                if isinstance(error, CorruptPinnedFile) or error.code in _REPLICA_FAILURES:
+                    replica_failures += 1
+                    may_retry = self._node.meta.state.replication > 1 and replica_failures < REPAIR_ATTEMPTS_MAX
+                else:
+                    node_failures += 1
+                    may_retry = error.code in _NODE_FAILURES and node_failures < BACKUP_ATTEMPTS_MAX
+                if not may_retry:
+                    raise
+                logger.warning("retrying the backup: %s", error)
+            await asyncio.sleep(BACKUP_RETRY_PAUSE_S)

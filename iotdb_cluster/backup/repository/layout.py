@@ -1,0 +1,281 @@
+"""The format of a repository: immutable objects that are named by their SHA-256, and snapshots that refer to them."""
+
+from __future__ import annotations
+
+import copy
+import errno
+import hashlib
+import logging
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+
+import msgspec
+import numpy as np
+import zstandard
+from crc32c import crc32c
+
+from iotdb_cluster.backup.archive import ArchivedFile, ArchiveIndex, checked_body, with_checksum
+from iotdb_cluster.backup.capture import PIECE_BYTES
+from iotdb_cluster.backup.repository.stores import OBJECTS, RetryPolicy, open_store
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.runtime.world import World
+
+logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.layout")
+
+FORMAT_FILE, FORMAT = "format", b"iotdb backup repository 1\n"
+SNAPSHOTS = "snapshots"
+PENDING = "pending"  # snapshots that are being committed; they only protect their objects
+GENERATIONS = "generations"  # the highest name is the current generation, which every prune advances
+CORRUPT = "corrupt"  # the names of objects that failed a verification, and that backups must write again
+SPARES = "spares"  # second copies of snapshots and of their root objects, under the same names
+OBJECT_NAME = re.compile(r"[0-9a-f]{64}-([0-9]+)(\.[0-9a-f]+\.tmp)?")  # the SHA-256, and the generation
+_SNAPSHOT_ID = re.compile(r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{8}")
+
+
+class BackupSnapshot(msgspec.Struct, frozen=True):
+    """The root of a snapshot. `meta` and the `ArchiveIndex` of each group are compressed.
+
+    `sequence` orders snapshots without relying on clocks. `last_loss` is the meta index of the cluster's last accepted
+    data loss, after which log positions can repeat.
+    """
+
+    id: str
+    sequence: int
+    taken_ms: int
+    cluster_id: str
+    last_loss: int
+    bytes: int
+    added_bytes: int
+    meta: ArchivedFile
+    indexes: list[ArchivedFile]
+
+    @property
+    def root_objects(self) -> list[str]:
+        return [name for file in (self.meta, *self.indexes) for name in file.parts]
+
+
+def _key(name: str) -> int:
+    return int.from_bytes(hashlib.blake2b(name.encode(errors="replace"), digest_size=8).digest())
+
+
+class ObjectSet:
+    """A set of object names that takes 8 bytes for each. False positives are negligible."""
+
+    def __init__(self, names: Iterable[str] = ()) -> None:
+        self._keys = np.zeros(0, np.uint64)
+        self.update(names)
+
+    def update(self, names: Iterable[str]) -> None:
+        self._keys = np.union1d(self._keys, np.fromiter(map(_key, names), np.uint64))
+
+    def __contains__(self, name: str) -> bool:
+        key = np.uint64(_key(name))
+        return key in self._keys[self._keys.searchsorted(key) :][:1]
+
+
+class ObjectListing:
+    """The sizes of a repository's objects, which reveal damage without reading them. The constructor blocks."""
+
+    def __init__(self, repository: Repository) -> None:
+        self._corrupt = set(repository.store.names(CORRUPT))
+        listed = ((_key(name), size, is_archived) for name, size, is_archived in repository.store.listing(OBJECTS))
+        rows = np.fromiter(listed, [("key", np.uint64), ("size", np.int64), ("is_archived", np.bool_)])
+        rows = rows[rows["key"].argsort()]
+        self._keys = rows["key"].copy()  # a search would copy a strided array each time
+        self._sizes = rows["size"]
+        self.archived_count = int(rows["is_archived"].sum())
+
+    def problem(self, file: ArchivedFile) -> str:
+        """Return why a file cannot be intact: an object is missing or has another size. Otherwise return ""."""
+        size = 0
+        for name in file.parts:
+            key = np.uint64(_key(name))
+            position = int(self._keys.searchsorted(key))
+            if key not in self._keys[position : position + 1]:
+                return f"object {name} is missing"
+            size += self._sizes.item(position)
+        return "" if size == file.size else f"object {' or '.join(file.parts)} is corrupt: it has the wrong size"
+
+    def is_usable(self, file: ArchivedFile) -> bool:
+        """Return whether a file has no visible problem, and none of its objects has failed a verification."""
+        return not self.problem(file) and self._corrupt.isdisjoint(file.parts)
+
+
+class Repository:
+    """An open repository. The constructor and all methods block, and raise CallerError, CorruptData or OSError.
+
+    `is_new` is set if the constructor has created it. A salvage reads spares in place of damaged metadata.
+    """
+
+    def __init__(
+        self, world: World, location: str, retries: RetryPolicy, *, create: bool = False, is_salvage: bool = False
+    ) -> None:
+        self.world = world
+        self.location = location
+        self.is_salvage = is_salvage
+        self.is_new = False
+        self.store = open_store(world, location, retries)
+        marker = self._get_record("", FORMAT_FILE)
+        if marker == FORMAT:
+            return
+        has_snapshots = any(self.store.names(SNAPSHOTS))
+        if marker is None and create:
+            self.is_new = not has_snapshots
+            self.store.put("", FORMAT_FILE, FORMAT)
+        elif marker is None and not has_snapshots:
+            text = f"{location} is not a backup repository on this node: it has no file '{FORMAT_FILE}'"
+            raise CallerError(Status.ILLEGAL_PARAMETER, text)
+        elif not is_salvage:
+            raise CorruptData(
+                f"{location}/{FORMAT_FILE} is missing or corrupt, or was written by a newer release: "
+                "`restore --salvage` ignores this file, and `backup` writes it again if it is missing"
+            )
+
+    def for_salvage(self) -> Repository:
+        salvage = copy.copy(self)
+        salvage.is_salvage = True
+        return salvage
+
+    def _get_record(self, folder: str, name: str) -> bytes | None:
+        """Return a small file, None if it is missing, or no bytes if it is on a bad sector."""
+        try:
+            return self.store.get(folder, name)
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            return b""
+
+    # --- objects ------------------------------------------------------------------------------------------------------
+
+    def generation(self) -> int:
+        return max(map(int, filter(str.isdecimal, self.store.names(GENERATIONS))), default=0)
+
+    def advance_generation(self) -> int:
+        """Start a new generation and return it. Unreferenced objects of earlier ones are never used again."""
+        previous = self.generation()
+        self.store.put(GENERATIONS, str(previous + 1), b"")
+        self.store.delete(GENERATIONS, str(previous))
+        return previous + 1
+
+    def mark_corrupt(self, names: Iterable[str]) -> None:
+        """Make the next backup that has the content of these objects write them again."""
+        for name in names:
+            if self.store.durable_size(OBJECTS, name) is not None:
+                self.store.put(CORRUPT, name, b"")
+
+    def mark_corrupt_if_writable(self, names: Iterable[str]) -> None:
+        try:
+            self.mark_corrupt(names)
+        except OSError as error:  # restores and verifications need only read access
+            logger.warning("cannot mark the corrupt objects, so backups will not replace them: %s", error)
+
+    def put_object(self, data: bytes, generation: int, candidates: Sequence[str]) -> tuple[str, int]:
+        """Store data unless an intact object has it. Return the object's name and the number of bytes written.
+
+        `candidates` must belong to a snapshot. No other object of an earlier generation is safe from a running prune.
+        """
+        digest = hashlib.sha256(data).hexdigest()
+        name = next((name for name in candidates if name.startswith(digest)), f"{digest}-{generation}")
+        size = self.store.durable_size(OBJECTS, name)
+        if size == len(data) and self.store.durable_size(CORRUPT, name) is None:
+            return name, 0
+        self.store.put(OBJECTS, name, data)
+        if size is not None:
+            self.store.delete(CORRUPT, name)
+        return name, len(data)
+
+    def get_object(self, name: str) -> bytes:
+        try:
+            return self._get_checked(OBJECTS, name)
+        except CorruptData:
+            if self.is_salvage:
+                with suppress(CorruptData):  # the original's error is the one to report
+                    return self._get_checked(SPARES, name)
+            raise
+
+    def _get_checked(self, folder: str, name: str) -> bytes:
+        if not OBJECT_NAME.fullmatch(name):
+            raise CorruptData(f"{name!r} is not the name of an object")
+        try:
+            data = self.store.get(folder, name)
+        except FileNotFoundError:
+            raise CorruptData(f"object {name} is missing") from None
+        except OSError as error:
+            if error.errno != errno.EIO:  # a bad sector concerns only this object
+                raise
+            raise CorruptData(f"object {name} is corrupt: {error}") from None
+        if not name.startswith(hashlib.sha256(data).hexdigest()):
+            raise CorruptData(f"object {name} is corrupt: it does not match its checksum")
+        return data
+
+    def put_compressed(self, data: bytes, generation: int, candidates: Sequence[str]) -> tuple[ArchivedFile, int]:
+        """Store metadata of any size, with a spare. Return its file, and the bytes written without the spare."""
+        data = zstandard.compress(data)
+        pieces = [data[offset : offset + PIECE_BYTES] for offset in range(0, len(data), PIECE_BYTES)]
+        names, sizes = zip(*(self.put_object(piece, generation, candidates) for piece in pieces), strict=True)
+        for name, piece in zip(names, pieces, strict=True):
+            self.store.put(SPARES, name, piece)
+        return ArchivedFile(len(data), crc32c(data), names), sum(sizes)
+
+    def get_compressed(self, file: ArchivedFile) -> bytes:
+        return zstandard.decompress(b"".join(map(self.get_object, file.parts)))
+
+    def index(self, files: Iterable[ArchivedFile]) -> ArchiveIndex:
+        """Read and combine the indexes of some groups."""
+        index = ArchiveIndex({}, [])
+        for file in files:
+            index.extend(msgspec.msgpack.decode(self.get_compressed(file), type=ArchiveIndex))
+        return index
+
+    def files_of(self, snapshot: BackupSnapshot) -> Iterator[ArchivedFile]:
+        yield snapshot.meta
+        for index in snapshot.indexes:
+            yield index
+            yield from self.index([index]).files()
+
+    # --- snapshots ----------------------------------------------------------------------------------------------------
+
+    def put_snapshot(self, folder: str, snapshot: BackupSnapshot) -> None:
+        self.store.put(folder, snapshot.id, with_checksum(msgspec.json.encode(snapshot)))
+
+    def snapshots(self, folder: str = SNAPSHOTS) -> tuple[list[BackupSnapshot], list[str]]:
+        """Return the readable snapshots, oldest first, and the ids of the corrupt or lost ones."""
+        # A spare is written after its snapshot and deleted before it, so it must be listed first and read last.
+        spares = set(self.store.names(SPARES) if folder == SNAPSHOTS else ())
+        snapshots, corrupt = [], []
+        for name in sorted(filter(_SNAPSHOT_ID.fullmatch, spares.union(self.store.names(folder)))):
+            data = self._get_record(folder, name)
+            if snapshot := _parse_snapshot(name, data):
+                snapshots.append(snapshot)
+                continue
+            spare = _parse_snapshot(name, self._get_record(SPARES, name)) if name in spares else None
+            # Release 0.4.0 prunes a snapshot and its objects, but leaves the spares.
+            if data is None and (spare is None or self.store.durable_size(OBJECTS, spare.meta.parts[0]) is None):
+                continue
+            if spare and self.is_salvage:
+                snapshots.append(spare)
+            else:
+                corrupt.append(name)
+        return sorted(snapshots, key=lambda snapshot: (snapshot.sequence, snapshot.taken_ms, snapshot.id)), corrupt
+
+    def renew_spares(self, snapshot: BackupSnapshot) -> None:
+        """Replace the missing and corrupt spares of a snapshot whose own metadata is intact."""
+        for name in snapshot.root_objects:
+            try:
+                self._get_checked(SPARES, name)
+            except CorruptData:
+                self.store.put(SPARES, name, self.get_object(name))
+        if _parse_snapshot(snapshot.id, self._get_record(SPARES, snapshot.id)) != snapshot:
+            self.put_snapshot(SPARES, snapshot)
+
+    def unknown_snapshot(self, snapshot_id: str) -> CallerError:
+        text = f"{self.location} has no snapshot {snapshot_id}: `nodetool backups` lists them"
+        return CallerError(Status.ILLEGAL_PARAMETER, text)
+
+
+def _parse_snapshot(name: str, data: bytes | None) -> BackupSnapshot | None:
+    body = checked_body(data or b"")
+    return None if body is None else msgspec.structs.replace(msgspec.json.decode(body, type=BackupSnapshot), id=name)

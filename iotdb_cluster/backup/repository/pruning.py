@@ -1,0 +1,215 @@
+"""Removes snapshots by a retention policy, and then the objects that no remaining snapshot needs."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
+
+from iotdb_cluster.backup.jobs import Job
+from iotdb_cluster.backup.repository.layout import (
+    CORRUPT,
+    OBJECT_NAME,
+    PENDING,
+    SNAPSHOTS,
+    SPARES,
+    BackupSnapshot,
+    ObjectListing,
+    ObjectSet,
+    Repository,
+)
+from iotdb_cluster.backup.repository.locks import check_lock, locked
+from iotdb_cluster.backup.repository.stores import OBJECTS
+from iotdb_cluster.backup.workers import blocking, for_each
+from iotdb_cluster.common.errors import CorruptData
+
+logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.pruning")
+
+PENDING_MS_MAX = 30 * 86_400_000  # an older pending snapshot belongs to a backup that died during its commit
+
+
+class Retention(NamedTuple):
+    """How many snapshots of each cluster to keep: the newest ones, and the newest of each recent period, in UTC."""
+
+    keep_last: int = 0
+    keep_daily: int = 0
+    keep_weekly: int = 0
+    keep_monthly: int = 0
+    keep_yearly: int = 0
+
+    def expired(self, snapshots: Sequence[BackupSnapshot]) -> list[str]:
+        """Return the ids of the snapshots, given oldest first, that no rule keeps. Without rules, all are kept.
+
+        The last snapshot before an accepted loss is always kept, because the later ones lack the lost rows.
+        """
+        kept = set()
+        previous: dict[str, BackupSnapshot] = {}  # by cluster
+        for snapshot in snapshots:
+            if (before := previous.get(snapshot.cluster_id)) is not None and before.last_loss < snapshot.last_loss:
+                kept.add(before.id)
+            previous[snapshot.cluster_id] = snapshot
+        for limit, pattern in zip(self, ("", "%Y-%j", "%G-%V", "%Y-%m", "%Y"), strict=True):
+            periods_by_cluster: dict[str, set[str]] = {}
+            for snapshot in reversed(snapshots):
+                period = datetime.fromtimestamp(snapshot.taken_ms // 1000, UTC).strftime(pattern) or snapshot.id
+                periods = periods_by_cluster.setdefault(snapshot.cluster_id, set())
+                if len(periods) < limit and period not in periods:
+                    periods.add(period)
+                    kept.add(snapshot.id)
+        return [snapshot.id for snapshot in snapshots if any(self) and snapshot.id not in kept]
+
+
+class Pruning:
+    """One run of `nodetool prune`. It removes what `retention` does not keep, and the `named` snapshots.
+
+    The snapshots `in_use` are removed only if they are named.
+    """
+
+    def __init__(
+        self,
+        repository: Repository,
+        retention: Retention,
+        named: Sequence[str],
+        in_use: Sequence[str],
+        dry_run: bool,
+        job: Job,
+    ) -> None:
+        self._repository = repository
+        self._retention = retention
+        self._named = sorted(set(named))
+        self._in_use = in_use
+        self._dry_run = dry_run
+        self._job = job
+        self._needed = ObjectSet()
+        self._freed_bytes = 0
+
+    async def run(self, holder: int) -> dict[str, Any]:
+        repository, world = self._repository, self._repository.world
+        if self._dry_run:
+            kept, removed = await self._plan()
+            generation = await blocking(world, repository.generation) + 1
+        else:
+            async with locked(repository, holder, self._job) as lock:
+                kept, removed = await self._plan()
+                generation = await blocking(world, self._remove_snapshots, kept, removed, lock)
+        # No later backup refers to these objects, so deleting them needs no lock and may take any time.
+        unused = await blocking(world, self._unused_objects, OBJECTS, generation)
+        self._job.begin_phase("measuring" if self._dry_run else "deleting", len(unused), "objects")
+        await for_each(unused, self._delete)
+        if not self._dry_run:
+            await blocking(world, self._remove_markers_and_spares, unused, generation)
+        return {"kept": kept, "removed": removed, "objects": len(unused), "freed_bytes": self._freed_bytes}
+
+    async def _plan(self) -> tuple[list[str], list[str]]:
+        """Collect the needed objects. Return the ids of the snapshots to keep and of those to remove."""
+        repository, world = self._repository, self._repository.world
+        await blocking(world, self._keep_pending)  # first, because a pending snapshot may be published meanwhile
+        snapshots, corrupt = await blocking(world, repository.snapshots)
+        expired = self._retention.expired([snapshot for snapshot in snapshots if snapshot.id not in self._named])
+        removed = [snapshot_id for snapshot_id in expired if snapshot_id not in self._in_use]
+        for snapshot_id in self._named:
+            if snapshot_id not in (*corrupt, *(snapshot.id for snapshot in snapshots)):
+                raise repository.unknown_snapshot(snapshot_id)
+            removed.append(snapshot_id)
+        kept = [snapshot for snapshot in snapshots if snapshot.id not in removed]
+        self._job.begin_phase("reading snapshots", len(kept), "snapshots")
+        unreadable = [name for name in corrupt if name not in removed]
+        listing = await blocking(world, ObjectListing, repository)
+        newest = {snapshot.cluster_id: snapshot for snapshot in kept}
+        for snapshot in kept:
+            required = listing if snapshot is newest[snapshot.cluster_id] else None  # it replaces the removed ones
+            if not await blocking(world, self._keep, snapshot, required):
+                unreadable.append(snapshot.id)
+            self._job.done += 1
+        if not unreadable and not listing.archived_count:  # archived objects cannot be read
+            replaced = [snapshot for snapshot in snapshots if snapshot.id in expired and snapshot.id in removed]
+            unreadable = [
+                snapshot.id for snapshot in newest.values() if not await self._may_replace(snapshot, replaced)
+            ]
+        if unreadable:
+            raise CorruptData(
+                "nothing was pruned, because corrupt snapshots would remain: `verify` shows what they lack, and a "
+                "new backup may repair them; otherwise remove them with "
+                f"`prune --snapshot {' --snapshot '.join(unreadable)}`"
+            )
+        return [snapshot.id for snapshot in kept], removed
+
+    async def _may_replace(self, newest: BackupSnapshot, replaced: Sequence[BackupSnapshot]) -> bool:
+        """Return whether the objects that a cluster's newest snapshot adds to its oldest expired one are intact."""
+        repository, world = self._repository, self._repository.world
+        oldest = next((snapshot for snapshot in replaced if snapshot.cluster_id == newest.cluster_id), None)
+        names = [] if oldest is None else await blocking(world, self._objects_added, oldest, newest)
+        corrupt: list[str] = []
+
+        async def check(name: str) -> None:
+            try:
+                await blocking(world, repository.get_object, name)
+            except CorruptData as error:
+                logger.warning("snapshot %s is corrupt: %s", newest.id, error)
+                corrupt.append(name)
+            self._job.done += 1
+
+        self._job.begin_phase(f"verifying {newest.id}", len(names), "objects")
+        await for_each(names, check)
+        if not self._dry_run:
+            await blocking(world, repository.mark_corrupt, corrupt)
+        return not corrupt
+
+    def _objects_added(self, older: BackupSnapshot, newer: BackupSnapshot) -> list[str]:
+        """Return the objects of a snapshot that an older one does not have, or that are not known to be in it."""
+        shared = ObjectSet()
+        try:
+            shared.update([name for file in self._repository.files_of(older) for name in file.parts])
+        except CorruptData as error:
+            logger.warning("cannot read snapshot %s: %s", older.id, error)
+        return sorted({name for file in self._repository.files_of(newer) for name in file.parts if name not in shared})
+
+    def _keep(self, snapshot: BackupSnapshot, listing: ObjectListing | None = None) -> bool:
+        """Record a snapshot's objects as needed. Return False if they are unknown, or unusable by the `listing`."""
+        try:
+            files = list(self._repository.files_of(snapshot))
+        except CorruptData as error:
+            logger.warning("cannot read snapshot %s: %s", snapshot.id, error)
+            return False
+        self._needed.update(name for file in files for name in file.parts)
+        return listing is None or all(map(listing.is_usable, files))
+
+    def _keep_pending(self) -> None:
+        repository = self._repository
+        for snapshot in repository.snapshots(PENDING)[0]:
+            if repository.world.clock.wall_ms() - snapshot.taken_ms < PENDING_MS_MAX:
+                self._keep(snapshot)
+            elif not self._dry_run:
+                repository.store.delete(PENDING, snapshot.id)
+
+    def _remove_snapshots(self, kept: list[str], snapshot_ids: list[str], lock: str) -> int:
+        """Remove snapshots and return the new generation. The last check proves that no backup ran meanwhile. (R)"""
+        for name in sorted(set(self._repository.store.names(SPARES)).difference(kept)):
+            if not OBJECT_NAME.fullmatch(name):
+                check_lock(self._repository, lock)
+                self._repository.store.delete(SPARES, name)
+        for snapshot_id in snapshot_ids:
+            check_lock(self._repository, lock)
+            self._repository.store.delete(SNAPSHOTS, snapshot_id)
+        generation = self._repository.advance_generation()
+        check_lock(self._repository, lock)
+        return generation
+
+    def _unused_objects(self, folder: str, generation: int) -> list[str]:
+        matches = filter(None, map(OBJECT_NAME.fullmatch, self._repository.store.names(folder)))
+        return [match[0] for match in matches if int(match[1]) < generation and match[0] not in self._needed]
+
+    async def _delete(self, name: str) -> None:
+        world, store = self._repository.world, self._repository.store
+        size = await blocking(world, store.durable_size, OBJECTS, name)
+        if not self._dry_run:
+            await blocking(world, store.delete, OBJECTS, name)
+        self._freed_bytes += size or 0
+        self._job.done += 1
+
+    def _remove_markers_and_spares(self, deleted: list[str], generation: int) -> None:
+        for name in self._unused_objects(SPARES, generation):
+            self._repository.store.delete(SPARES, name)
+        for name in sorted(set(self._repository.store.names(CORRUPT)).intersection(deleted)):
+            self._repository.store.delete(CORRUPT, name)

@@ -1,0 +1,115 @@
+"""Chooses a snapshot of a repository and opens it for a restore."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection, Iterator, Sequence
+
+from iotdb_cluster.backup.archive import ArchiveDamage, ArchivedFile, ArchiveIndex, unreadable_metadata
+from iotdb_cluster.backup.jobs import Job
+from iotdb_cluster.backup.repository.layout import BackupSnapshot, ObjectListing, Repository
+from iotdb_cluster.backup.workers import blocking, for_each
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.runtime.cancellation import interruptible
+
+logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.reader")
+
+CLUSTERS_SHOWN_MAX = 10
+
+
+def choose_snapshot(
+    repository: Repository, snapshot_id: str, incomplete: Collection[str], cluster_id: str
+) -> tuple[BackupSnapshot, list[str]]:
+    """Return the named snapshot, else one whose restore is `incomplete`, else the newest, with warnings. Blocks.
+
+    The snapshots of the cluster `cluster_id`, if there are any, take precedence. Otherwise the newest is chosen only
+    if all are of one cluster: a replacement cluster may have been backed up before it is restored.
+    """
+    snapshots, corrupt = repository.snapshots()
+    matching = [snapshot for snapshot in reversed(snapshots) if snapshot_id in ("", snapshot.id)]
+    chosen = max(matching, key=lambda old: (old.id in incomplete, old.cluster_id == cluster_id), default=None)
+    for name in corrupt:
+        may_be_newest = chosen is None or name.partition("-")[0] >= chosen.id.partition("-")[0]
+        if name == snapshot_id or (not snapshot_id and may_be_newest):
+            advice = "" if repository.is_salvage else ", or try --salvage"
+            raise CorruptData(f"snapshot {name} is missing or corrupt: choose another with --snapshot{advice}")
+    if chosen is None and snapshot_id:
+        raise repository.unknown_snapshot(snapshot_id)
+    if chosen is None:
+        raise CallerError(Status.ILLEGAL_PARAMETER, f"{repository.location} has no snapshots")
+    if chosen.id in incomplete or all(old.cluster_id == chosen.cluster_id for old in matching):
+        return chosen, []
+    shared = f"{repository.location} has snapshots of several clusters"
+    if chosen.cluster_id == cluster_id:
+        return chosen, [f"{shared}, and this is the newest of the contacted one; --snapshot selects another"]
+    text = f"{shared}: choose one with --snapshot. The newest of each are {_newest_of_each_cluster(snapshots)}"
+    raise CallerError(Status.ILLEGAL_PARAMETER, text)
+
+
+def _newest_of_each_cluster(snapshots: Sequence[BackupSnapshot]) -> str:
+    newest = sorted({old.cluster_id: old for old in snapshots}.values(), key=lambda old: -old.sequence)
+    return ", ".join(f"{old.id} (cluster {old.cluster_id}, {old.bytes:,} bytes)" for old in newest[:CLUSTERS_SHOWN_MAX])
+
+
+def find_snapshot(
+    repository: Repository, cluster_id: str, matches: Callable[[MetaState], bool]
+) -> BackupSnapshot | None:
+    """Return the newest snapshot whose meta state matches, preferring those of the cluster `cluster_id`. Blocks."""
+    newest_first = reversed(repository.snapshots()[0])
+    for snapshot in sorted(newest_first, key=lambda old: old.cluster_id != cluster_id):
+        try:
+            if matches(MetaState.load(repository.get_compressed(snapshot.meta))):
+                return snapshot
+        except CorruptData as error:
+            logger.warning("cannot read snapshot %s: %s", snapshot.id, error)
+    return None
+
+
+class SnapshotArchive:
+    """The `Archive` of a snapshot. The constructor blocks."""
+
+    def __init__(self, repository: Repository, snapshot: BackupSnapshot) -> None:
+        self._repository = repository
+        self.fingerprint = snapshot.id
+        self.index = ArchiveIndex({}, [])
+        self.damage = ArchiveDamage()
+        try:
+            self.meta = MetaState.load(repository.get_compressed(snapshot.meta))
+        except CorruptData as error:
+            raise unreadable_metadata(error, is_salvage=repository.is_salvage) from None
+        for file in snapshot.indexes:
+            try:
+                self.index.extend(repository.index([file]))
+            except CorruptData as error:
+                self.damage.indexes.append(str(error))
+                self.damage.may_hide_schemas = True
+
+    async def check(self, files: list[ArchivedFile], job: Job) -> None:
+        world = self._repository.world
+        if not self._repository.is_salvage:
+            job.begin_phase("listing the repository", len(files), "files")
+            await blocking(world, self._check_sizes, files)
+            return
+
+        async def read_through(file: ArchivedFile) -> None:
+            try:
+                await blocking(world, sum, map(len, interruptible(self.read(file))))
+            except CorruptData as error:
+                self.damage.files[file] = str(error)
+            job.done += file.size
+
+        job.begin_phase("verifying the backup", sum(file.size for file in files), "bytes")
+        await for_each(files, read_through)
+
+    def _check_sizes(self, files: list[ArchivedFile]) -> None:
+        listing = ObjectListing(self._repository)
+        self.damage.files.update((file, problem) for file in files if (problem := listing.problem(file)))
+
+    def read(self, file: ArchivedFile) -> Iterator[bytes]:
+        for name in file.parts:
+            try:
+                yield self._repository.get_object(name)
+            except CorruptData:
+                self._repository.mark_corrupt_if_writable([name])
+                raise

@@ -1,0 +1,77 @@
+"""Decides what a new snapshot can share with an earlier one.
+
+Replicas have different files for the same points, and compaction replaces them. A shard is therefore compared by the
+log position of its last change. That is valid only within one history: a copied or rolled back cluster can reach the
+same position with other data. Without that guarantee, only objects with the same SHA-256 are shared.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Hashable
+
+from iotdb_cluster.backup.archive import ArchivedFile, ArchivedShard
+from iotdb_cluster.backup.repository.layout import BackupSnapshot, ObjectListing, Repository
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.storage import FileInfo
+from iotdb_cluster.storage.disk.filenames import GENERATION_SHIFT, directory_number
+
+logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.reuse")
+
+
+class BaseSnapshot:
+    """The reusable content of an earlier snapshot. The constructor blocks.
+
+    `ancestors` are the snapshots that the cluster's own meta state records, and so belong to its history.
+    """
+
+    def __init__(self, repository: Repository, cluster_id: str, ancestors: Collection[str], last_loss: int) -> None:
+        snapshots, _ = repository.snapshots()
+        self.next_sequence = snapshots[-1].sequence + 1 if snapshots else 1
+        self.last_loss = last_loss
+        self.root_objects: list[str] = []
+        self.archived_count = 0  # objects of the repository in a storage class that cannot be read at once
+        self._shards: dict[Hashable, ArchivedShard] = {}
+        self._files: dict[Hashable, ArchivedFile] = {}
+        self._similar: dict[tuple[int, int], ArchivedFile] = {}
+        if snapshots:
+            base = max(reversed(snapshots), key=lambda old: (old.id in ancestors, old.cluster_id == cluster_id))
+            self._load(repository, base, base.id in ancestors and base.last_loss == last_loss)
+
+    def _load(self, repository: Repository, base: BackupSnapshot, is_same_history: bool) -> None:
+        listing = ObjectListing(repository)
+        self.root_objects = base.root_objects
+        self.archived_count = listing.archived_count
+        for index_file in base.indexes:
+            try:
+                index = repository.index([index_file])
+            except CorruptData as error:
+                logger.warning("a group of snapshot %s cannot be reused: %s", base.id, error)
+                repository.mark_corrupt(index_file.parts)
+                continue
+            self._similar.update(((file.size, file.crc32c), file) for file in index.files())
+            for shard in index.shards if is_same_history else ():
+                if all(map(listing.is_usable, shard.files.values())):
+                    self._shards[_shard_version(shard)] = shard
+                    self._files.update((_file_version(shard, info), shard.files[info.path]) for info in shard.infos())
+
+    def same_shard(self, shard: ArchivedShard) -> ArchivedShard | None:
+        """Return the stored shard with the same points, whatever its files are."""
+        return self._shards.get(_shard_version(shard))
+
+    def same_file(self, shard: ArchivedShard, info: FileInfo) -> ArchivedFile | None:
+        """Return the stored file that has the same writes of a shard in the same encoding."""
+        return self._files.get(_file_version(shard, info))
+
+    def candidates(self, file: ArchivedFile) -> tuple[str, ...]:
+        """Return the objects of a file that is probably equal. Their SHA-256 decides."""
+        similar = self._similar.get((file.size, file.crc32c))
+        return () if similar is None else similar.parts
+
+
+def _shard_version(shard: ArchivedShard) -> Hashable:
+    return shard.id, directory_number(shard.directory) >> GENERATION_SHIFT, shard.state().last_change
+
+
+def _file_version(shard: ArchivedShard, info: FileInfo) -> Hashable:
+    return shard.id, info.low, info.high, info.folded, shard.files[info.path].size, info.crc32c

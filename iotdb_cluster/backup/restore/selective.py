@@ -1,0 +1,185 @@
+"""Restores one database or table into a cluster that is in use; `meta.partial_restores` has the protocol."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from msgspec import structs
+
+from iotdb_cluster.auth.passwords import account_id
+from iotdb_cluster.backup.restore.data import DataRestore
+from iotdb_cluster.backup.restore.metadata import COMMAND_MS
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
+from iotdb_cluster.meta.continuous import NO_OWNER
+from iotdb_cluster.meta.partial_restores import PartialRestore, RestoreSubject, TreeDefinitions
+from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX
+from iotdb_cluster.tables.catalog import Database, Table
+
+NAMES_SHOWN_MAX = 20
+
+
+class RestoreSelection(NamedTuple):
+    """The options `--database`, `--table` and `--as`."""
+
+    database: str
+    table: str
+    new_database: str
+
+    def incomplete(self, state: MetaState) -> list[PartialRestore]:
+        """Return the cluster's incomplete restores of this database or table."""
+        names = (self.database, self.table.lower()), (self.database.lower(), self.table.lower())
+        return [
+            restore
+            for restore in state.partial_restores.pending
+            if (restore.subject.database, restore.subject.table) in names
+        ]
+
+    def is_in(self, backup: MetaState) -> bool:
+        """Return whether a backup has this table or database. For a tree database, the table is ignored."""
+        if any(database.path == self.database for database in backup.databases()):
+            return True
+        catalog, name = backup.tables, self.database.lower()
+        return (catalog.get(name, self.table.lower()) if self.table else catalog.database(name)) is not None
+
+    def not_found(self, backup: MetaState, advice: str = "choose another one") -> CallerError:
+        """Return the error for a backup that lacks this table or database. It lists those that the backup has."""
+        if (source := backup.tables.database(self.database.lower())) is not None:
+            subject = f"table {source.name}.{self.table.lower()}"
+            names = [table.name for table in backup.tables.tables(source.name)]
+        else:
+            subject = f"database {self.database}"
+            names = [database.name for database in backup.tables.databases()]
+            names += [database.path for database in backup.databases()]
+        shown = ", ".join(names[:NAMES_SHOWN_MAX] + ["..."] * (len(names) > NAMES_SHOWN_MAX)) or "none"
+        return _invalid(f"this backup has no {subject} (it has {shown}): {advice}")
+
+
+async def _propose(node: NodeContext, command: Callable[..., bytes], *arguments: Any) -> Any:
+    return await node.meta.propose(lambda request: command(request, *arguments), node.deadline(COMMAND_MS))
+
+
+async def abort_restores(node: NodeContext, selection: RestoreSelection) -> dict[str, Any]:
+    """Drop the staged data of the incomplete restores of a database or table."""
+    await node.meta.barrier(node.deadline(COMMAND_MS))
+    if not (restores := selection.incomplete(node.meta.state)):
+        raise _invalid("no such restore is incomplete: `nodetool status` lists those that are")
+    for restore in restores:
+        await _propose(node, commands.abort_partial_restore, restore.attempt)
+    return {"aborted": [restore.subject.name for restore in restores]}
+
+
+class SelectiveRestore:
+    """One attempt to restore a selection. Accounts and grants are not restored: those of the cluster apply."""
+
+    def __init__(self, node: NodeContext, data: DataRestore, selection: RestoreSelection) -> None:
+        self._node = node
+        self._data = data
+        self._selection = selection
+        self._backup = data.archive.meta
+        self._attempt = 0
+
+    async def run(self) -> dict[str, Any]:
+        name, trees = self._selection.database, {database.path: database for database in self._backup.databases()}
+        if name in trees and not self._selection.table:
+            restored = await self._restore_tree(trees[name])
+        elif (database := self._backup.tables.database(name.lower())) is not None:
+            restored = await self._restore_tables(database)
+        elif name in trees:
+            raise _invalid(f"{name} is a database of the tree model and has no tables: omit --table")
+        else:
+            raise self._selection.not_found(self._backup)
+        await self._node.meta.settle(self._node.deadline(COMMAND_MS))
+        return await self._data.summary() | {"restored": restored, "stopped_views": self._stopped_views(restored)}
+
+    def _stopped_views(self, restored: list[str]) -> list[str]:
+        """Return the materialized views without a source or owner that were restored, or whose source was."""
+        state, stopped = self._node.meta.state, []
+        for view in state.tables.materialized_views():
+            owner, old_source = view.rollup.owner if view.rollup else None, self._backup.tables.source_of(view)
+            is_affected = any(table.full_name in restored for table in (view, old_source) if table is not None)
+            if is_affected and (state.tables.source_of(view) is None or owner == NO_OWNER):
+                stopped.append(view.full_name)
+        return stopped
+
+    async def _begin(self, sources: list[DatabaseRecord], database: str, table: str = "", tree_path: str = "") -> None:
+        await self._data.prepare(sources)
+        subject = RestoreSubject(self._data.archive.fingerprint, database, table, tree_path)
+        self._attempt = (await _propose(self._node, commands.begin_partial_restore, subject))["attempt"]
+        await self._node.meta.settle(self._node.deadline(COMMAND_MS))  # stops an earlier attempt on another node
+
+    def _check_attempt(self) -> None:
+        self._node.meta.state.partial_restores.by_attempt(self._attempt)
+
+    async def _restore_tables(self, source: Database) -> list[str]:
+        name, target = self._selection.table.lower(), self._selection.new_database.lower() or source.name
+        tables = [table for table in self._backup.tables.tables(source.name) if name in ("", table.name)]
+        if name and not tables:
+            raise self._selection.not_found(self._backup)
+        database = source if target == source.name else Database(target, source.ttl_ms)
+        if self._data.options.without_ttl:
+            database = structs.replace(database, ttl_ms=None)
+            tables = [structs.replace(table, ttl_ms=None) for table in tables]
+        self._node.meta.state.tables.check_restorable(target, tables, is_renamed=target != source.name)
+        storages = [self._backup.table_storage(table.storage_path) for table in tables]
+        await self._begin(list(filter(None, storages)), source.name, name)
+        for table, storage in zip(tables, storages, strict=True):
+            definition = self._data.definition_of(table)
+            staged = await _propose(self._node, commands.stage_table, self._attempt, self._with_valid_owner(definition))
+            if storage is not None:
+                await self._data.restore(storage, staged["path"], self._check_attempt)
+        await _propose(self._node, commands.publish_tables, self._attempt, database)
+        return [f"{target}.{table.name}" for table in tables]
+
+    def _with_valid_owner(self, table: Table) -> Table:
+        """Stop a materialized view if its owner's account is not in this cluster."""
+        if table.rollup is None or table.rollup.owner is None:
+            return table
+        old, new = (state.auth.password_of(table.rollup.owner) for state in (self._backup, self._node.meta.state))
+        if old and new and account_id(old) == account_id(new):
+            return table
+        return structs.replace(table, rollup=structs.replace(table.rollup, owner=NO_OWNER))
+
+    async def _restore_tree(self, source: DatabaseRecord) -> list[str]:
+        state, path = self._node.meta.state, self._selection.new_database or source.path
+        if not path.startswith("root."):
+            raise _invalid(f"{source.path} is a database of the tree model: give --as a path such as root.restored")
+        if (existing := state.live_database_of(path)) is not None:
+            raise _invalid(f"{existing.path} already exists: restore into another database with --as")
+        definitions = self._tree_definitions(source, path)
+        if (template := state.templates.of(path)) is not None and path not in definitions.template_paths:
+            raise _invalid(f"the template {template.name} applies to {path}: choose another path with --as")
+        definitions.merged_with(state.ttl_rules, state.templates)  # reports conflicts before any data is written
+        await self._begin([source], source.path, tree_path=path)
+        await self._data.restore(source, path, self._check_attempt)
+        await _propose(self._node, commands.publish_tree, self._attempt, definitions)
+        return [path]
+
+    def _tree_definitions(self, source: DatabaseRecord, path: str) -> TreeDefinitions:
+        """Return the TTLs and templates that give the database at `path` the behavior that it had in the backup."""
+        backup, current = self._backup, self._node.meta.state.ttl_rules
+
+        def relocate(by_path: dict[str, Any]) -> dict[str, Any]:
+            inside = [old for old in by_path if f"{old}.".startswith(f"{source.path}.")]
+            return {path + old.removeprefix(source.path): by_path[old] for old in inside}
+
+        ttl_ms, rules = None, {}
+        if not self._data.options.without_ttl:
+            rules, ttl_ms = relocate(dict(backup.ttl_rules)), backup.effective_ttl(source.ttl_ms)
+            if ttl_ms is None and path not in rules:  # it may have inherited one
+                ttl_ms = backup.ttl_rules.of(source.path, source.path, None)
+        if ttl_ms is None and current.of(path, path, None) is not None:  # a rule above it must not delete its points
+            rules = {path: None, path + SUBTREE_SUFFIX: None} | rules
+        for rule, current_ms in current:
+            if f"{rule}.".startswith(f"{path}.") and current_ms not in (None, rules.get(rule)):
+                raise _invalid(f"the TTL on {rule} could delete restored points: remove it with UNSET TTL, or use --as")
+        inherited = backup.templates.of(source.path)
+        template_paths = relocate(backup.templates.paths) if inherited is None else {path: inherited.name}
+        templates = list(map(backup.templates.get, sorted(set(template_paths.values()))))
+        return TreeDefinitions(ttl_ms, rules, templates, template_paths)
+
+
+def _invalid(text: str) -> CallerError:
+    return CallerError(Status.ILLEGAL_PARAMETER, text)

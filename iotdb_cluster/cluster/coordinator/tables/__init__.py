@@ -1,1 +1,0 @@
-"""Table sessions at the coordinator: statements, writes and queries of the table model."""

@@ -1,0 +1,191 @@
+"""Checks passwords and throttles password guessing.
+
+Attempts are counted per user and address, so failures at one address do not affect another. Each such pair has a few
+permits for concurrent checks. A failed attempt holds its permit and delays its response, for longer with each failure.
+Further attempts wait for a permit even with the right password, since an immediate response would confirm a guess.
+Repeating a wrong password is not a new guess and holds no permit, so outdated clients do not lock out their neighbors.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import TypeAlias
+
+from iotdb_cluster.auth.passwords import PASSWORD_CHARS_MAX, VerifiedPasswords, account_id
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.addresses import client_host
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import (
+    FAILED_LOGINS_FORGOTTEN_MS,
+    FAILED_LOGINS_FREE,
+    FAILED_LOGINS_TRACKED_MAX,
+    LOGIN_PAUSE_MS_FIRST,
+    LOGIN_PAUSE_MS_MAX,
+    LOGIN_WAIT_MS_MAX,
+    LOGINS_CHECKED_AT_ONCE,
+    PASSWORD_THREADS,
+)
+from iotdb_cluster.coordinator.access.audit import AuditLog
+from iotdb_cluster.coordinator.access.login_queue import LoginQueue
+from iotdb_cluster.rpc.accounts import UserAccount
+from iotdb_cluster.runtime.fair_pool import FairPool
+from iotdb_cluster.runtime.world import Pool
+
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.access.logins")
+
+WRONG_PASSWORDS_KEPT = 4  # per user and address
+_UserAndHost: TypeAlias = tuple[str, str]  # user and address
+
+
+class _Attempts:
+    """The login attempts of one user from one address."""
+
+    def __init__(self) -> None:
+        self.queue = LoginQueue(LOGINS_CHECKED_AT_ONCE)
+        self.pending = 0  # attempts that are neither refused nor accepted yet
+        self.failed = 0
+        self.wrong_fingerprints: tuple[bytes, ...] = ()  # fingerprints of the latest wrong passwords
+        self.failed_ms = 0.0  # monotonic time of the latest failure
+
+    def pause_ms(self) -> float:
+        """Return the delay of the response to the latest failed attempt."""
+        doublings = self.failed - FAILED_LOGINS_FREE - 1
+        return 0.0 if doublings < 0 else min(LOGIN_PAUSE_MS_MAX, LOGIN_PAUSE_MS_FIRST * 2.0 ** min(doublings, 32))
+
+
+class Logins:
+    """Authenticates the clients of this node."""
+
+    def __init__(self, node: NodeContext, audit: AuditLog) -> None:
+        self._node = node
+        self._audit = audit
+        self._passwords = VerifiedPasswords(node.world.random.randbytes(32))
+        self._attempts: dict[_UserAndHost, _Attempts] = {}  # ordered by latest failure, oldest first
+        self._accounts: dict[str, UserAccount] = {}  # existing users that have logged in, by name
+        self._hashing = FairPool(PASSWORD_THREADS, PASSWORD_THREADS)
+        self.accepted = self.refused = 0
+
+    @property
+    def tracked_count(self) -> int:
+        """The number of (user, address) pairs whose login attempts are being tracked."""
+        return len(self._attempts)
+
+    def refresh_accounts(self) -> bool:
+        """Update the accounts from the meta state, which may have skipped entries. Return whether any was dropped."""
+        auth, count = self._node.meta.state.auth, len(self._accounts)
+        for user, account in list(self._accounts.items()):
+            hashed = auth.password_of(user)
+            if hashed == account.password_hash:
+                continue
+            # A restore replaces the administrator's hash, but that account cannot be dropped.
+            if hashed is not None and (account.is_administrator or account_id(hashed) == account.id):
+                account.password_hash = hashed
+            else:
+                self._accounts.pop(user).drop()
+        return len(self._accounts) < count
+
+    async def check(self, user: str, password: str, address: str) -> UserAccount:
+        """Return the user's account, or raise CallerError(WRONG_LOGIN_PASSWORD). `address` is "host:port"."""
+        meta = self._node.meta
+        try:
+            await meta.barrier(self._node.deadline(self._node.settings.read_timeout_ms))
+            while True:  # repeated if the account changes while the password is being hashed
+                hashed = meta.state.auth.password_of(user)
+                await self._check(user, password, hashed, address)
+                if hashed is not None and hashed == meta.state.auth.password_of(user):
+                    break
+        except CallerError as error:
+            self.refused += 1
+            self._audit.log_login(user, address, error)
+            raise
+        self.accepted += 1
+        self._audit.log_login(user, address, None)
+        if user not in self._accounts:
+            self._accounts[user] = UserAccount(account_id(hashed), hashed, user == meta.state.auth.administrator)
+        return self._accounts[user]
+
+    async def _check(self, user: str, password: str, hashed: str | None, address: str) -> None:
+        # unknown users share one entry, to bound memory
+        origin = ("" if hashed is None else user, client_host(address))
+        attempts = self._attempts.get(origin)
+        if attempts is None:
+            if hashed is not None and self._passwords.is_verified(password, hashed):
+                return
+            attempts = self._track(origin)
+        attempts.pending += 1
+        try:
+            await self._check_throttled(attempts, hashed, password, origin)
+        finally:
+            attempts.pending -= 1
+            if not attempts.pending and not attempts.failed and self._attempts.get(origin) is attempts:
+                del self._attempts[origin]
+
+    async def _check_throttled(
+        self, attempts: _Attempts, hashed: str | None, password: str, origin: _UserAndHost
+    ) -> None:
+        """Check a password after waiting in the login queue. If it is wrong, raise after a delay."""
+        fingerprint = self._passwords.fingerprint(password[: PASSWORD_CHARS_MAX + 1], hashed or "")
+
+        def is_guess() -> bool:
+            return fingerprint not in attempts.wrong_fingerprints and not (
+                hashed and self._passwords.is_verified(password, hashed)
+            )
+
+        try:
+            async with asyncio.timeout(LOGIN_WAIT_MS_MAX / 1000):
+                has_permit = await attempts.queue.enter(is_guess)
+        except TimeoutError:
+            text = f"too many failed logins for this user from {origin[1]}: try again later"
+            raise CallerError(Status.WRONG_LOGIN_PASSWORD, text) from None
+        held_s = 0.0
+        try:
+            if (
+                hashed is not None
+                and fingerprint not in attempts.wrong_fingerprints
+                and await self._verify(password, hashed, origin)
+            ):
+                return
+            pause_s = self._record_failure(attempts, origin) / 1000
+            if fingerprint not in attempts.wrong_fingerprints:
+                attempts.wrong_fingerprints = (fingerprint, *attempts.wrong_fingerprints)[:WRONG_PASSWORDS_KEPT]
+                held_s = pause_s
+        finally:  # hold the permit even if the client disconnects without waiting for the response
+            if has_permit:
+                asyncio.get_running_loop().call_later(held_s, attempts.queue.release)
+        await asyncio.sleep(pause_s)
+        raise CallerError(Status.WRONG_LOGIN_PASSWORD, "Authentication failed.")
+
+    async def _verify(self, password: str, hashed: str, origin: _UserAndHost) -> bool:
+        if (is_correct := self._passwords.cached_result(password, hashed)) is not None:
+            return is_correct
+        user, host = origin
+        async with self._hashing.permit((host, user == self._node.meta.state.auth.administrator)):
+            if (is_correct := self._passwords.cached_result(password, hashed)) is not None:
+                return is_correct  # a login that was ahead in the queue had the same password
+            return await self._node.world.workers.run(self._passwords.verify, password, hashed, pool=Pool.PASSWORD)
+
+    def _track(self, origin: _UserAndHost) -> _Attempts:
+        """Start tracking the attempts of a user and address, evicting expired or excess entries."""
+        now_ms = self._node.world.clock.monotonic_ms()
+        while self._attempts:
+            oldest, attempts = next(iter(self._attempts.items()))
+            expired = not attempts.pending and now_ms - attempts.failed_ms > FAILED_LOGINS_FORGOTTEN_MS
+            if not expired and len(self._attempts) < FAILED_LOGINS_TRACKED_MAX:
+                break
+            del self._attempts[oldest]
+        new_attempts = self._attempts[origin] = _Attempts()
+        return new_attempts
+
+    def _record_failure(self, attempts: _Attempts, origin: _UserAndHost) -> float:
+        """Count a failed login, and return the delay of its response in ms."""
+        now_ms = self._node.world.clock.monotonic_ms()
+        if now_ms - attempts.failed_ms > FAILED_LOGINS_FORGOTTEN_MS:
+            attempts.failed = 0
+        attempts.failed += 1
+        attempts.failed_ms = now_ms
+        if self._attempts.pop(origin, None) is not None:
+            self._attempts[origin] = attempts
+        if attempts.failed > FAILED_LOGINS_FREE and attempts.failed.bit_count() == 1:  # only at powers of two
+            logger.warning("%d failed logins of %s from %s", attempts.failed, origin[0] or "unknown users", origin[1])
+        return attempts.pause_ms()

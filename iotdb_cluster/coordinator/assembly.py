@@ -1,0 +1,112 @@
+"""Creates the coordinator of a node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from iotdb_cluster.cluster.config import LoadedSettings
+from iotdb_cluster.cluster.maintenance import Maintenance
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.coordinator.access.accounts import AccountStatements
+from iotdb_cluster.coordinator.access.audit import AuditLog
+from iotdb_cluster.coordinator.access.logins import Logins
+from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.admin.activity import ClusterActivity
+from iotdb_cluster.coordinator.admin.administration import Administration
+from iotdb_cluster.coordinator.admin.backends import PostgresBackends
+from iotdb_cluster.coordinator.admin.cluster_wide import ClusterMaintenance
+from iotdb_cluster.coordinator.admin.reloading import ConfigReloader
+from iotdb_cluster.coordinator.client_handler import CoordinatorHandler
+from iotdb_cluster.coordinator.client_port import ClientPort
+from iotdb_cluster.coordinator.corrections.receipt_expiry import ReceiptExpiry
+from iotdb_cluster.coordinator.jobs.continuous import ContinuousQueryRunner
+from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
+from iotdb_cluster.coordinator.mqtt.rule_statements import MqttStatements
+from iotdb_cluster.coordinator.read.fetch_metadata import MetadataFetcher
+from iotdb_cluster.coordinator.read.queries import QueryExecutor
+from iotdb_cluster.coordinator.read.statement_reads import ReadServices
+from iotdb_cluster.coordinator.schema.auto_creation import AutoCreation
+from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
+from iotdb_cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.coordinator.table_statements import TableStatements
+from iotdb_cluster.coordinator.tree_statements import TreeStatements
+from iotdb_cluster.coordinator.views.source_changes import SourceChangeGuard
+from iotdb_cluster.coordinator.views.source_deletes import tree_delete_warning
+from iotdb_cluster.coordinator.write.service import WriteService
+from iotdb_cluster.coordinator.write.writer import BlockWriter
+
+
+class Coordinator:
+    """The components that handle a node's client requests, wired together.
+
+    `port` serves the clients, and `loops` are background tasks that run as long as the node does. `read_configuration`
+    reads the property files, and `reconfigured` is called after settings have changed.
+    """
+
+    def __init__(
+        self,
+        node: NodeContext,
+        maintenance: Maintenance,
+        read_configuration: Callable[[], LoadedSettings],
+        reconfigured: Callable[[], None],
+    ) -> None:
+        catalog, checkpointer = SchemaCatalog(node), maintenance.checkpointer
+        self.privileges = privileges = PrivilegeChecker(node.meta)
+        creation = AutoCreation(node, catalog, privileges)
+        self.writer = writer = BlockWriter(node, catalog, creation)
+        writes = WriteService(node, privileges, creation, writer)
+        services = ReadServices(
+            node,
+            catalog,
+            lambda deadline: activity.queries(deadline),
+            lambda deadline: activity.flush_tasks(deadline),
+            maintenance.compaction.tasks,
+            writes.write_query_result,
+        )
+        self.queries = queries = QueryExecutor(node.world, services)
+        node.query_budget.headroom = queries.memory_watch.headroom_bytes
+        activity = ClusterActivity(node, queries.running, queries.kill, checkpointer.flush_tasks)
+
+        def on_change() -> None:
+            self.port.reconfigure()
+            reconfigured()
+
+        self.reloader = reloader = ConfigReloader(node, read_configuration, on_change)
+        administration = Administration(node, queries, activity, reloader, checkpointer.snapshot_schema)
+        self.changes = changes = SchemaChanges(node, catalog)
+
+        executors = (ClusterMaintenance(node), privileges, AccountStatements(node), administration)
+        scheduler = JobScheduler(node)
+        continuous = ContinuousQueryRunner(
+            node, scheduler, queries, lambda: maintenance.gossip.median_clock_ms(node.registered), self._next_query_id
+        )
+        self.audit = audit = AuditLog(node.settings)
+        rollup_guard = SourceChangeGuard(node, queries, self._next_query_id)
+        delete_warning = partial(tree_delete_warning, node)
+        statements = TreeStatements(
+            node, writes, changes, queries, *executors, continuous, rollup_guard.before_tree_ttl, delete_warning, audit
+        )
+        mqtt = MqttStatements(node, privileges, lambda: self.port.service.published)
+        self.tables = tables = TableStatements(
+            services, queries, changes, writes, statements, mqtt, privileges, audit, scheduler, self._next_query_id
+        )
+        self.backends = PostgresBackends(node)
+        self.logins = Logins(node, audit)
+        calls = CoordinatorHandler(
+            node,
+            writer,
+            writes,
+            MetadataFetcher(services),
+            changes,
+            queries,
+            statements,
+            tables,
+            privileges,
+            self.logins,
+        )
+        self.port = ClientPort(node, calls, audit)
+        self.loops = [scheduler.run, tables.dropped_columns.run, ReceiptExpiry(node).run]
+
+    def _next_query_id(self) -> int:
+        return self.port.service.next_query_id()

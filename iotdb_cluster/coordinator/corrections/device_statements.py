@@ -1,0 +1,307 @@
+"""Statements that select devices or delete rows: UPDATE, DELETE, and SHOW, COUNT and DELETE DEVICES."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from msgspec import structs
+
+from iotdb_cluster.auth.table_privileges import TablePrivilege
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.buffered_result import BufferedResult, PagedResult
+from iotdb_cluster.coordinator.corrections.execution import CorrectionStatements
+from iotdb_cluster.coordinator.corrections.resends import ResendGuard
+from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
+from iotdb_cluster.coordinator.read.queries import StatementCall, advance
+from iotdb_cluster.coordinator.read.statement_reads import ReadServices, StatementReads
+from iotdb_cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
+from iotdb_cluster.coordinator.table_queries.execution import TableQueries
+from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.definitions import current_definition
+from iotdb_cluster.coordinator.tables.results import columns_result, rows_result
+from iotdb_cluster.coordinator.tables.steps import delete_steps, range_steps, update_steps
+from iotdb_cluster.coordinator.tables.view_binding import frozen_before
+from iotdb_cluster.coordinator.views.source_deletes import table_delete_warning
+from iotdb_cluster.data.entries import IntentKind
+from iotdb_cluster.data.statement_steps import StatementStep
+from iotdb_cluster.dialects.write_outcomes import outcome_of
+from iotdb_cluster.query import Steps
+from iotdb_cluster.rpc.clients.replies import EXECUTED
+from iotdb_cluster.rpc.handler import Completion
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.schema import PathPattern
+from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.tables import statements as st
+from iotdb_cluster.tables.catalog import Category, Table
+from iotdb_cluster.tables.errors import semantic_error, unknown_column
+from iotdb_cluster.tables.layout import attribute_key
+from iotdb_cluster.tables.parsing.parser import parse_condition
+from iotdb_cluster.tables.writes.corrections import RowCorrection
+from iotdb_cluster.tables.writes.deletes import deleted_ranges, device_pattern
+
+if TYPE_CHECKING:
+    from iotdb_cluster.tables.scans.interface import DeviceList
+
+T = TypeVar("T")
+DROP_CHECK_MS = 1_000  # to find out whether a statement failed because its table was dropped
+_ALL_TIMES = (INT64_MIN, INT64_MAX)
+_LISTING_MODULE = "iotdb_cluster.tables.scans.devices"
+
+
+def _strings(array: Any) -> Column:
+    from iotdb_cluster.tables.arrays import from_arrow
+
+    return from_arrow(array, ClientType.STRING)
+
+
+def _assigned_category(table: Table, statement: st.Update) -> Category:
+    """Return whether an UPDATE sets fields or attributes. Raises CallerError for other columns, and for both."""
+    for name, _ in statement.assignments:
+        if name not in table.by_name:
+            raise unknown_column(name)
+        if table.by_name[name].category not in (Category.FIELD, Category.ATTRIBUTE):
+            advice = "copy the rows with INSERT ... SELECT, and delete the old ones"
+            raise semantic_error(f"UPDATE cannot set '{name}', because the time and the tags identify a row: {advice}")
+    category, *others = {table.by_name[name].category for name, _ in statement.assignments}
+    if others:
+        raise semantic_error("UPDATE sets either fields of rows or attributes of devices: use two statements")
+    return category
+
+
+class DeviceStatements:
+    """Executes UPDATE, DELETE and the DEVICES statements. The caller must first bring the meta replica up to date."""
+
+    def __init__(
+        self, services: ReadServices, changes: SchemaChanges, queries: TableQueries, privileges: PrivilegeChecker
+    ) -> None:
+        self._services = services
+        self._node = services.node
+        self._changes = changes
+        self._queue = StatementQueue(services.node, services.catalog, changes)
+        self._resends = ResendGuard(services.node, services.catalog)
+        self._queries = queries
+        self._corrections = CorrectionStatements(
+            services.node, services.catalog, changes, self._queue, queries, privileges
+        )
+
+    def _deadline(self) -> Deadline:
+        return self._node.deadline(self._node.settings.write_timeout_ms)
+
+    async def read_schema(self, call: StatementCall, steps: Steps[T], *, latest: bool = False) -> T:
+        """Run a computation that requests only the schema, as the statement's user."""
+        node, session = self._node, call.session
+        deadline = node.deadline(call.timeout_ms or node.settings.query_timeout_ms)
+        reads = StatementReads(self._services, deadline, node.world.clock.wall_ms(), session.client, session.user)
+        if latest:
+            reads.require_latest()
+        ended, value = await node.world.workers.run(advance, steps, None, pool=Pool.SHORT)
+        while not ended:
+            ended, value = await node.world.workers.run(advance, steps, await reads.execute(value), pool=Pool.LONG)
+        result: T = value
+        return result
+
+    async def _load_listing_module(self, table: Table) -> Any:
+        if table.is_system:
+            raise semantic_error(f"'{table.full_name}' has no devices: use SELECT")
+        return await self._node.world.workers.run(import_module, _LISTING_MODULE, pool=Pool.LONG)  # loads Arrow
+
+    async def _list_devices(self, call: StatementCall, table: Table, *, latest: bool) -> AsyncIterator[DeviceList]:
+        """Yield all devices of a table page by page. An empty table yields one empty page."""
+        listings, request = await self._load_listing_module(table), None
+        while True:
+            devices, next_request = await self.read_schema(call, listings.device_page(table, request), latest=latest)
+            if latest and table.attributes:
+                # An attribute that was dropped meanwhile reads as null, so a condition would select the wrong devices.
+                await self._node.meta.barrier(self._deadline())
+                ids = {column.id for column in current_definition(self._node, table).columns}
+                if any(column.id not in ids for column in table.attributes):
+                    table = structs.replace(
+                        table, columns=tuple(column for column in table.columns if column.id in ids)
+                    )
+                    continue
+            yield devices
+            if (request := next_request) is None:
+                return
+
+    async def _select_devices(
+        self, call: StatementCall, table: Table, where: str | None, *, latest: bool
+    ) -> AsyncIterator[DeviceList]:
+        async for devices in self._list_devices(call, table, latest=latest):
+            if where is None:
+                yield devices
+            else:
+                positions, _ = await self._queries.evaluate(call, devices, where, ())
+                yield await self._node.world.workers.run(devices.take, positions, pool=Pool.SHORT)
+
+    async def _count(self, call: StatementCall, table: Table, where: str | None, *, latest: bool) -> int:
+        if where is None and table.view is None:
+            return int(
+                await self.read_schema(
+                    call, (await self._load_listing_module(table)).device_count(table), latest=latest
+                )
+            )
+        return sum([len(devices) async for devices in self._select_devices(call, table, where, latest=latest)])
+
+    async def show(self, call: StatementCall, statement: st.ShowTableDevices | st.CountTableDevices) -> BufferedResult:
+        table = TableAccess(self._node, call.session).table(statement.table, TablePrivilege.SELECT)
+        if isinstance(statement, st.CountTableDevices):
+            count = await self._count(call, table, statement.where, latest=False)
+            return rows_result("count(devices):INT64", [(count,)])
+        pages = self._result_pages(call, table, statement)
+        return PagedResult(await anext(pages), pages)
+
+    async def _result_pages(
+        self, call: StatementCall, table: Table, statement: st.ShowTableDevices
+    ) -> AsyncIterator[BufferedResult]:
+        start, stop = statement.offset, INT64_MAX if statement.limit is None else statement.offset + statement.limit
+        async for devices in self._select_devices(call, table, statement.where, latest=False):
+            rows = slice(min(start, len(devices)), min(stop, len(devices)))
+            columns = [(name, ClientType.STRING, _strings(values)[rows]) for name, values in devices.labels.items()]
+            yield columns_result(columns, rows.stop - rows.start if columns else 0)
+            start, stop = start - rows.start, stop - rows.stop
+            if not stop:
+                return
+
+    @asynccontextmanager
+    async def _storage(self, table: Table) -> AsyncIterator[DatabaseRef]:
+        """Yield a table's hidden database. If the body fails and the table was dropped, raise that error instead."""
+        try:
+            yield self._services.catalog.table_storage(table.storage_path)
+        except CallerError as error:
+            if not outcome_of(error).is_final:
+                try:
+                    await self._node.meta.barrier(self._deadline().within(self._node.calls.patience_ms(DROP_CHECK_MS)))
+                except CallerError:
+                    raise error from None
+            current_definition(self._node, table)
+            raise
+
+    async def update(self, call: StatementCall, statement: st.Update, context: ParseContext) -> Completion:
+        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.INSERT)
+        category = _assigned_category(table, statement)
+        assignments = tuple((table.by_name[name], text) for name, text in statement.assignments)
+        change = RowCorrection(table, assignments, statement.where)
+        if category is Category.FIELD:
+            return await self._correct(call, change, context)
+        count = 0
+
+        async def plan() -> AsyncIterator[Iterable[StatementStep]]:
+            nonlocal count
+            async for devices in self._list_devices(call, table, latest=True):
+                selected, steps = await self._update_steps(call, devices, statement)
+                count += selected
+                yield steps
+
+        async with self._storage(table) as storage:
+            with self._resends.protect(call.session, change, storage) as check:
+                await self._queue.execute(storage, plan, check)
+        return Completion(EXECUTED, counts={"devices": count})
+
+    async def _correct(self, call: StatementCall, correction: RowCorrection, context: ParseContext) -> Completion:
+        async with self._storage(correction.table) as storage:
+            with self._resends.protect(call.session, correction, storage) as check:
+                count, notice = await self._corrections.execute(call, correction, storage, context, check)
+        return Completion(notice or EXECUTED, counts={"deleted" if correction.deletes else "updated": count})
+
+    async def forget_corrections(self, call: StatementCall, statement: st.ForgetCorrections) -> None:
+        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.ALTER)
+        async with self._storage(table) as storage:
+            await self._corrections.forget(storage)
+
+    async def _update_steps(
+        self, call: StatementCall, devices: DeviceList, statement: st.Update
+    ) -> tuple[int, Iterable[StatementStep]]:
+        """Return the number of devices that an UPDATE of attributes selects, and the steps that change them."""
+        names, expressions = zip(*statement.assignments, strict=True)
+        table = devices.table
+        _assigned_category(table, statement)  # a column may have been dropped meanwhile
+        positions, results = await self._queries.evaluate(call, devices, statement.where, expressions)
+        for name, (kind, _) in zip(names, results, strict=True):
+            if kind not in (None, ClientType.STRING, ClientType.TEXT):
+                raise semantic_error(f"the new value of '{name}' must be a string: use CAST(... AS STRING)")
+        selected = await self._node.world.workers.run(devices.take, positions, pool=Pool.SHORT)
+        old = {attribute_key(column): selected.labels[column.name] for column in table.attributes}
+        new = {attribute_key(table.by_name[name]): array for name, (_, array) in zip(names, results, strict=True)}
+        return len(selected), update_steps(selected.fleet.devices, old, new)
+
+    async def delete(self, call: StatementCall, statement: st.Delete, context: ParseContext) -> Completion | None:
+        access = TableAccess(self._node, call.session)
+        if (table := access.table(statement.table, TablePrivilege.DELETE)).rollup is None:
+            table = access.stored_table(statement.table, TablePrivilege.DELETE)
+        try:
+            ranges = await self._ranges(table, statement.where, context)
+        except CallerError as error:  # patterns cannot express the condition; evaluating it reports an invalid one
+            if table.rollup is not None:
+                text = f"{error.message} ('{table.full_name}' is a materialized view; its source accepts any condition)"
+                raise CallerError(error.code, text, detailed_code=error.detailed_code) from None
+        else:
+            return await self._delete_ranges(call, table, statement.where, ranges, context)
+        return await self._correct(call, RowCorrection(table, (), statement.where), context)
+
+    async def _delete_ranges(
+        self,
+        call: StatementCall,
+        table: Table,
+        where: str | None,
+        ranges: dict[tuple[int, int], list[PathPattern]],
+        context: ParseContext,
+    ) -> Completion | None:
+        if table.rollup and ranges and max(high for _, high in ranges) >= frozen_before(self._node, table):
+            raise semantic_error(
+                f"'{table.full_name}' is a materialized view: delete from its source, or limit the time to windows "
+                "before its frozen_before (see SHOW MATERIALIZED VIEWS)"
+            )
+        steps = list(range_steps(ranges, self._node.partition_interval))
+        count = await self._corrections.count_rows(call, table, where, context.now_ms) if steps else 0
+
+        async def plan() -> AsyncIterator[Iterable[StatementStep]]:
+            yield steps
+
+        async with self._storage(table) as storage:
+            if len(steps) == 1:  # the schema slot completes a single intent by itself
+                await self._changes.delete_in(storage, steps[0], self._deadline())
+            elif steps:
+                await self._queue.execute(storage, plan)
+        last = max((high for _, high in ranges), default=None)
+        warning = None if last is None else table_delete_warning(self._node, call.session, table, last)
+        return warning if count is None else replace(warning or Completion(EXECUTED), counts={"deleted": count})
+
+    async def _ranges(
+        self, table: Table, where: str | None, context: ParseContext
+    ) -> dict[tuple[int, int], list[PathPattern]]:
+        def translate() -> dict[tuple[int, int], list[PathPattern]]:
+            return deleted_ranges(table, None if where is None else parse_condition(where, context), context)
+
+        return await self._node.world.workers.run(translate, pool=Pool.SHORT)
+
+    async def delete_devices(
+        self, call: StatementCall, statement: st.DeleteDevices, context: ParseContext
+    ) -> BufferedResult:
+        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.DELETE)
+        count = 0
+
+        async def plan() -> AsyncIterator[Iterable[StatementStep]]:
+            nonlocal count
+            try:  # a few patterns are much cheaper to apply than one for each device
+                ranges = await self._ranges(table, statement.where, context)
+            except CallerError:  # patterns cannot express the condition; evaluating it reports an invalid one
+                async for devices in self._select_devices(call, table, statement.where, latest=True):
+                    count += len(devices)
+                    yield delete_steps(IntentKind.TIMESERIES, map(device_pattern, devices.fleet.devices))
+            else:
+                count = await self._count(call, table, statement.where, latest=True)
+                yield delete_steps(IntentKind.TIMESERIES, ranges.get(_ALL_TIMES, []) if count else [])
+
+        async with self._storage(table) as storage:
+            await self._queue.execute(storage, plan)
+        return rows_result("num_of_deleted_devices", [(str(count),)])

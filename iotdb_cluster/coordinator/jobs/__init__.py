@@ -1,0 +1,1 @@
+"""Recurring work on the leader of the meta group: its scheduler, and continuous queries."""

@@ -1,0 +1,71 @@
+"""Runs recurring work, continuous queries and refreshes of materialized views, on the leader of the meta group."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable, Iterable
+from typing import NamedTuple
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.coordinator.read.remote_cursors import QueryInterrupted
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
+from iotdb_cluster.query.budget import is_over_budget
+from iotdb_cluster.runtime.tasks import completes_within
+
+POLL_INTERVAL_MS = 1_000  # longest interval between two checks for leadership and due jobs
+
+
+def is_permanent(error: CallerError) -> bool:
+    """Return whether repeating a job with the same data and definitions would cause this error again."""
+    return (
+        outcome_of(error) is WriteOutcome.REJECTED
+        and not isinstance(error, QueryInterrupted)
+        and not is_over_budget(error)
+    )
+
+
+class RecurringJob(NamedTuple):
+    """Work that is due in `delay_ms`. Only one job with the same `key` runs at a time."""
+
+    key: Hashable
+    delay_ms: float
+    run: Callable[[], Awaitable[None]]
+
+
+class JobScheduler:
+    """Starts the jobs that its `sources` list as they become due, while this node leads the meta group."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._running: set[Hashable] = set()
+        self.sources: list[Callable[[], Iterable[RecurringJob]]] = []
+
+    @property
+    def is_active(self) -> bool:
+        """Whether jobs may run on this node now."""
+        meta = self._node.meta
+        return meta.leads and not (meta.state.read_only or meta.state.restoring)
+
+    async def run(self) -> None:
+        while True:
+            if (wait_ms := self.start_due()) is None:
+                await self._node.meta.wait_for_change()
+            else:
+                await completes_within(self._node.meta.wait_for_change(), wait_ms)
+
+    def start_due(self) -> float | None:
+        """Start the jobs that are due. Return the delay until the next check in ms, or None if there are no jobs."""
+        jobs, wait_ms = [job for source in self.sources for job in source()], float(POLL_INTERVAL_MS)
+        for job in jobs if self.is_active else ():
+            if job.delay_ms > 0:
+                wait_ms = min(wait_ms, max(job.delay_ms, 1.0))
+            elif job.key not in self._running:
+                self._running.add(job.key)
+                self._node.tasks.start(self._run_job(job))
+        return wait_ms if jobs else None
+
+    async def _run_job(self, job: RecurringJob) -> None:
+        try:
+            await job.run()
+        finally:
+            self._running.discard(job.key)

@@ -1,0 +1,140 @@
+"""Finds and creates the tables of line protocol, for HTTP writes and for `iotdb import`."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError, CreationDenied
+from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
+from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.tables.access import TableAccess, denial_message
+from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.write.ttl import oldest_accepted
+from iotdb_cluster.dialects.write_outcomes import limit_exceeded
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.catalog import Database, LineSource, Table, TableColumn
+from iotdb_cluster.tables.errors import TableStatus, semantic_error, unknown_database, unknown_table
+from iotdb_cluster.tables.line_protocol.targets import (
+    NEW_TABLE,
+    LineTarget,
+    case_conflict,
+    resolve_measurement,
+    table_name,
+)
+
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.line_catalog")
+
+
+def check_lengths(*names: str) -> None:
+    if max(map(len, names)) > TABLE_NAME_CHARS_MAX:
+        raise limit_exceeded(f"a name exceeds {TABLE_NAME_CHARS_MAX} characters")
+
+
+def creation_error(
+    node: NodeContext, access: TableAccess, scope: GrantScope, has_table: bool, subject: str
+) -> CallerError | None:
+    """Return the error for a `subject`, such as a line, that needs a new column or table; None if it may add them."""
+    creates = node.settings.auto_create_schema
+    if has_table:
+        if not creates:
+            return semantic_error(
+                f"the {subject} has a column that {scope} lacks, and enable_auto_create_schema is false"
+            )
+        if access.permits(TablePrivilege.ALTER, scope) or access.permits(TablePrivilege.CREATE, scope):
+            return None
+        return CreationDenied(f"the {subject} has a new column. {denial_message(TablePrivilege.ALTER, scope)}")
+    has_database = node.meta.state.tables.database(scope.database) is not None
+    if not creates:
+        return unknown_table(*scope) if has_database else unknown_database(scope.database)
+    scope = scope if has_database else GrantScope(scope.database)
+    if access.permits(TablePrivilege.CREATE, scope):
+        return None
+    return CreationDenied(denial_message(TablePrivilege.CREATE, scope))
+
+
+class LineCatalog:
+    """Finds and creates tables for one sender of line protocol. The methods check privileges and raise CallerError."""
+
+    def __init__(self, node: NodeContext, privileges: PrivilegeChecker, session: Session) -> None:
+        self._node, self._privileges = node, privileges
+        self._access = TableAccess(node, session)
+
+    def find(self, database_name: str, source: LineSource) -> tuple[LineTarget, Table | None]:
+        """Return the write target for a measurement, and its table if that exists in this node's catalog.
+
+        An empty retention policy in `source` means the default one.
+        """
+        check_lengths(source.database, source.policy, source.measurement)
+        node, state = self._node, self._node.meta.state
+        database = state.tables.database(database_name) or Database(database_name)
+        table_named = partial(state.tables.get, database_name)
+        allows_legacy, measurement = node.settings.influx_legacy_backslashes, source.measurement
+        if allows_legacy:
+            measurement = resolve_measurement(measurement, table_named)
+        source = LineSource(source.database, source.policy or database.default_policy(source.database), measurement)
+        scope = GrantScope(database_name, table_name(source, table_named))
+        if table_named(scope.table) is None:
+            self._access.require(TablePrivilege.INSERT, scope)
+            table, ttl_ms = None, database.ttl_of_policy(source.database, source.policy)
+        else:
+            table = self._access.stored_table(scope, TablePrivilege.INSERT)
+            ttl_ms = table.ttl_ms
+            if table.spelling is not None and table.spelling != measurement:
+                raise case_conflict(measurement, table.spelling)
+        target = LineTarget(
+            scope,
+            source,
+            NEW_TABLE if table is None else table.by_name,
+            node.settings.timestamp_precision,
+            table_id=0 if table is None else table.id,
+            is_claimed=table is not None and table.line_source is not None,
+            keeps_backslashes=not allows_legacy or table is None or table.keeps_backslashes,
+            oldest=oldest_accepted(node, node.world.clock.wall_ms(), table, ttl_ms),
+            imported_from="" if table is None else table.imported_from,
+        )
+        return target, table
+
+    def may_insert(self, table: GrantScope) -> bool:
+        return self._access.permits(TablePrivilege.INSERT, table)
+
+    def creation_error(self, target: LineTarget) -> CallerError | None:
+        """Return the error for a line that needs a new column or table; None if the sender may create them."""
+        return creation_error(self._node, self._access, target.scope, bool(target.table_id), "line")
+
+    async def declare(
+        self,
+        target: LineTarget,
+        columns: tuple[TableColumn, ...],
+        is_truncated: bool,
+        deadline: Deadline,
+        imported_from: str = "",
+    ) -> None:
+        """Create the target's table and columns, and record the measurement that the table belongs to.
+
+        A concurrent change can prevent that, so call `find` again afterwards.
+        """
+        self._privileges.require_writable()
+        node, scope = self._node, target.scope
+        adds = not target.table_id or any(column.name not in target.columns for column in columns)
+        if adds and (error := self.creation_error(target)) is not None:
+            raise error
+        steps: list[changes.AnyChange] = []
+        if not target.table_id and node.meta.state.tables.database(scope.database) is None:
+            steps.append(changes.CreateLineDatabase(scope.database))
+        steps.append(
+            changes.DeclareLines(*scope, target.table_id, target.source, columns, adds, is_truncated, imported_from)
+        )
+        try:
+            for step in steps:
+                await change_catalog(node, step, deadline)
+        except CallerError as refusal:
+            if refusal.detailed_code not in (TableStatus.DATABASE_NOT_EXIST, TableStatus.TABLE_NOT_EXIST):
+                raise
+        await node.meta.barrier(deadline)
+        if not target.is_claimed and scope.table != target.source.measurement.lower():
+            logger.warning("%r is stored in the separate table %r: see docs/influx.md", target.source, str(scope))

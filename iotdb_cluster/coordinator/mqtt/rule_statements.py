@@ -1,0 +1,151 @@
+"""Executes the statements that create, preview, list and drop MQTT rules."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from msgspec import structs
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, ResponseT, messages
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
+from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.tables.results import columns_result, rows_result
+from iotdb_cluster.meta import commands
+from iotdb_cluster.rpc.handler import Completion, ResultSet, Session
+from iotdb_cluster.rpc.published_messages import TOPICS_MAX, PublishedMessages, RejectedTopic, RuleCounts
+from iotdb_cluster.rpc.zones import canonical_zone, zone_info
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables import statements as st
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.mqtt.definitions import options_text
+from iotdb_cluster.tables.mqtt.preview import preview_columns
+from iotdb_cluster.tables.mqtt.rows import ReadContext
+
+COLLECT_TIMEOUT_MS = 1_000  # a node that does not respond within this time is left out
+_OPERATION = "MANAGE_MQTT_RULES"
+_RULE_TITLES = "name topic database table_name options stored:INT64 rejected:INT64 last_error_time:TIMESTAMP last_error"
+_REJECTION_TITLES = "topic rule messages:INT64 last_time:TIMESTAMP sender error sample"
+_PORT_IS_OFF = "This node's MQTT port is off: set enable_mqtt_service=true on the nodes that devices connect to."
+
+
+class MqttStatements:
+    """Manages MQTT rules. A rule redirects the messages of all users, so every statement needs MAINTAIN."""
+
+    def __init__(
+        self, node: NodeContext, privileges: PrivilegeChecker, published: Callable[[], PublishedMessages]
+    ) -> None:
+        self._node = node
+        self._privileges = privileges
+        self._published = published
+        node.calls.serve(messages.MQTT_RULE_COUNTS, self._serve_counts)
+        node.calls.serve(messages.MQTT_REJECTIONS, self._serve_rejections)
+
+    @property
+    def _per_ms(self) -> int:
+        return PER_MS[self._node.settings.timestamp_precision]
+
+    async def change(self, call: StatementCall, statement: st.CreateMqttRule | st.DropMqttRule) -> Completion | None:
+        """Create or drop a rule, and wait until the reachable nodes use the change."""
+        node = self._node
+        self._privileges.require_locally(call.session, _OPERATION)
+        if isinstance(statement, st.DropMqttRule):
+            command = partial(commands.drop_mqtt_rule, name=statement.name, if_exists=statement.if_exists)
+        else:
+            rule = self._resolve(call.session, statement.rule)
+            command = partial(
+                commands.create_mqtt_rule, rule=rule, replace=statement.replace, if_not_exists=statement.if_not_exists
+            )
+        deadline = node.deadline(node.settings.write_timeout_ms)
+        try:
+            await node.meta.propose(command, deadline)
+        except CallerError as error:
+            if error.code is Status.QUERY_PROCESS_ERROR:  # the meta group does not keep the detailed code
+                raise semantic_error(error.message) from None
+            raise
+        await node.meta.settle(deadline)
+        if isinstance(statement, st.CreateMqttRule) and not node.settings.mqtt_enabled:
+            return Completion(_PORT_IS_OFF)
+        return None
+
+    def _resolve(self, session: Session, rule: MqttRule) -> MqttRule:
+        """Check a rule against the catalog, and return it with its zone and its time of creation."""
+        catalog = self._node.meta.state.tables
+        catalog.check_restorable(rule.database, (), is_renamed=True)  # the database exists or can be created
+        table = catalog.get(rule.database, rule.table)
+        if table is not None and (table.view is not None or table.rollup is not None):
+            raise semantic_error(f"'{table.full_name}' is a view and cannot be written: choose a table")
+        try:
+            zone = canonical_zone(rule.time_zone or session.zone) if rule.time else ""
+        except ValueError as error:
+            raise semantic_error(f"{error}: write time_zone like 'Europe/Berlin' or '+01:00'") from None
+        return structs.replace(rule, time_zone=zone, created_ms=self._node.world.clock.wall_ms())
+
+    async def show(
+        self, session: Session, statement: st.ShowMqttRules | st.ShowMqttRejections | st.PreviewMqttRule
+    ) -> ResultSet:
+        self._privileges.require_locally(session, _OPERATION)
+        if isinstance(statement, st.PreviewMqttRule):
+            return await self._preview(session, statement)
+        return await (self._rules() if isinstance(statement, st.ShowMqttRules) else self._rejections())
+
+    async def _preview(self, session: Session, statement: st.PreviewMqttRule) -> ResultSet:
+        node = self._node
+        rule = self._resolve(session, statement.rule)
+        message = RuleMessage(rule, statement.topic, statement.payload.encode(errors="replace"))
+        if len(message.payload) > node.settings.mqtt_message_bytes_max:
+            raise semantic_error("the payload exceeds mqtt_max_message_size")
+        table = node.meta.state.tables.get(rule.database, rule.table)
+        context = ReadContext(node.world.clock.wall_ns(), zone_info)
+
+        def build() -> ResultSet:
+            columns = preview_columns(message, table, context, 1_000_000 // self._per_ms)
+            typed = [(name, kind, Column.of(kind.stored_type, cells)) for name, kind, cells in columns]
+            return columns_result(typed, len(columns[0][2]))
+
+        return await node.world.workers.run(build, pool=Pool.SHORT)
+
+    async def _collect(self, method: PeerMethod[None, list[ResponseT]]) -> list[ResponseT]:
+        node = self._node
+        deadline = node.patient_deadline(COLLECT_TIMEOUT_MS)
+        responses = await node.calls.collect_responses(node.registered, method, None, deadline)
+        return [item for response in responses.values() for item in response]
+
+    async def _rules(self) -> ResultSet:
+        by_rule: dict[tuple[str, int], list[RuleCounts]] = {}
+        for counts in await self._collect(messages.MQTT_RULE_COUNTS):
+            by_rule.setdefault((counts.name, counts.created_ms), []).append(counts)
+        rows = []
+        for rule in self._node.meta.state.mqtt_rules.all():
+            by_node = by_rule.get((rule.name, rule.created_ms), [])
+            stored = sum(counts.stored for counts in by_node)
+            rejected = sum(counts.rejected for counts in by_node)
+            error_ms, error = max(((counts.last_error_ms, counts.last_error) for counts in by_node), default=(0, ""))
+            definition = rule.name, rule.topic, rule.database, rule.table, options_text(rule)
+            rows.append((*definition, stored, rejected, error_ms * self._per_ms or None, error or None))
+        return rows_result(_RULE_TITLES, rows)
+
+    async def _rejections(self) -> ResultSet:
+        by_topic: dict[str, list[RejectedTopic]] = {}
+        for rejected in sorted(await self._collect(messages.MQTT_REJECTIONS), key=lambda item: -item.last_ms):
+            by_topic.setdefault(rejected.topic, []).append(rejected)
+        rows = []
+        for topic, by_node in list(by_topic.items())[:TOPICS_MAX]:
+            latest = by_node[0]
+            rule = self._node.meta.state.mqtt_rules.topics.match(topic)
+            if not latest.precedes(rule):
+                count = sum(rejected.messages for rejected in by_node)
+                details = latest.sender, latest.error, latest.sample.decode(errors="replace")
+                rows.append((topic, rule.name if rule else None, count, latest.last_ms * self._per_ms, *details))
+        return rows_result(_REJECTION_TITLES, rows)
+
+    async def _serve_counts(self, _: None, __: Deadline) -> list[RuleCounts]:
+        return self._published().rule_counts()
+
+    async def _serve_rejections(self, _: None, __: Deadline) -> list[RejectedTopic]:
+        return self._published().rejected_topics()

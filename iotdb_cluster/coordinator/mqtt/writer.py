@@ -1,0 +1,186 @@
+"""Writes MQTT messages to the tables of their rules, with the privileges of the sender."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Sequence
+from typing import TypeAlias
+
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.mqtt_rules import RuleMessage
+from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.lines.catalog import creation_error
+from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.tables.writer import TableWriter, is_write_outdated
+from iotdb_cluster.coordinator.write.service import WriteService
+from iotdb_cluster.dialects.write_outcomes import most_severe
+from iotdb_cluster.meta.mqtt_rules import RULES_MAX
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.errors import TableStatus
+from iotdb_cluster.tables.mqtt.blocks import assign_times, attribute_values, pack_rows
+from iotdb_cluster.tables.mqtt.rows import MessageRow, MessageRows, ReadContext
+from iotdb_cluster.tables.mqtt.times import ArrivalTimes
+
+INLINE_BYTES_MAX = 16 * KIB  # longer payloads are converted on a worker thread
+ATTEMPTS_MAX = 12  # to fit messages to a table that others are changing
+CLOCK_WAIT_S_MAX = 1.0
+Errors: TypeAlias = list[CallerError | None]
+_zone_named = cached("mqtt_zones", RULES_MAX)(zone_info)
+
+
+class RuleWriter:
+    """Converts messages to rows, creates the tables and columns that they need, and stores them."""
+
+    def __init__(
+        self, node: NodeContext, privileges: PrivilegeChecker, tables: TableWriter, writes: WriteService
+    ) -> None:
+        self._node = node
+        self._privileges = privileges
+        self._tables = tables
+        self._writes = writes
+        self._arrivals = ArrivalTimes(lambda: node.world.clock.wall_ns() // self._unit_ns)
+        self._creating = asyncio.Lock()  # a fleet that starts at once must not propose a column for each device
+
+    @property
+    def _unit_ns(self) -> int:
+        return 1_000_000 // PER_MS[self._node.settings.timestamp_precision]
+
+    async def write(self, session: Session, messages: Sequence[RuleMessage]) -> Errors:
+        """Write the messages. Return for each None if all its values are durable, and otherwise its worst error."""
+        access = TableAccess(self._node, session)
+        by_table: dict[GrantScope, list[RuleMessage]] = {}
+        scopes = [GrantScope(message.rule.database, message.rule.table) for message in messages]
+        for scope, message in zip(scopes, messages, strict=True):
+            by_table.setdefault(scope, []).append(message)
+        if len(by_table) == 1:
+            return await self._write_table(access, scopes[0], messages)
+        results = await asyncio.gather(*(self._write_table(access, *item) for item in by_table.items()))
+        errors = {scope: iter(result) for scope, result in zip(by_table, results, strict=True)}
+        return [next(errors[scope]) for scope in scopes]
+
+    async def _write_table(self, access: TableAccess, scope: GrantScope, messages: Sequence[RuleMessage]) -> Errors:
+        deadline = self._node.deadline(self._node.settings.write_timeout_ms)
+        try:
+            await self._tables.widenings.catch_up()
+            for _ in range(ATTEMPTS_MAX):
+                converted = await self._convert(access, scope, messages)
+                if converted.lacks_columns:
+                    converted = await self._add_columns(access, scope, messages, deadline)
+                if converted.table is None or not converted.rows:
+                    return converted.errors
+                await self._store(converted.table, converted, deadline)
+                if not is_write_outdated(self._node, converted.table):
+                    return converted.errors
+        except CallerError as error:
+            return [error.with_traceback(None)] * len(messages)
+        return [_keeps_changing(scope)] * len(messages)
+
+    def _convert(
+        self, access: TableAccess, scope: GrantScope, messages: Sequence[RuleMessage], *, may_add: bool = False
+    ) -> Awaitable[MessageRows]:
+        """Check the sender's privileges, with `may_add` also that to add columns, and convert the messages."""
+        node = self._node
+        if node.meta.state.tables.get(*scope) is None:
+            access.require(TablePrivilege.INSERT, scope)
+            table = None
+        else:
+            table = access.stored_table(scope, TablePrivilege.INSERT)
+        cannot_add = creation_error(node, access, scope, table is not None, "message") if may_add else None
+        context = ReadContext(node.world.clock.wall_ns(), _zone_named)
+        cost = sum([len(message.payload) for message in messages]) / INLINE_BYTES_MAX
+        return run_by_cost(node.world.workers, cost, MessageRows, messages, table, context, cannot_add)
+
+    async def _add_columns(
+        self, access: TableAccess, scope: GrantScope, messages: Sequence[RuleMessage], deadline: Deadline
+    ) -> MessageRows:
+        """Add the columns that the sender may add, and return the messages' rows in the resulting table."""
+        await self._node.meta.barrier(deadline)  # a node that lags would reject values whose columns exist
+        async with self._creating:
+            for _ in range(ATTEMPTS_MAX):
+                converted = await self._convert(access, scope, messages, may_add=True)
+                if not converted.new_columns:
+                    return converted
+                await self._declare(scope, converted, deadline)
+        raise _keeps_changing(scope)
+
+    async def _declare(self, scope: GrantScope, converted: MessageRows, deadline: Deadline) -> None:
+        self._privileges.require_writable()
+        node = self._node
+        columns = tuple(converted.new_columns.values())
+        change: changes.AnyChange
+        if converted.table is not None:
+            change = changes.AddColumns(
+                scope.database, table=scope.table, if_exists=True, columns=columns, if_column_not_exists=True
+            )
+        elif node.meta.state.tables.database(scope.database) is not None:
+            change = changes.CreateTable(*scope, columns, if_not_exists=True)
+        else:
+            change = changes.CreateLineDatabase(scope.database)
+        try:
+            await change_catalog(node, change, deadline)
+        except CallerError as error:
+            if error.detailed_code != TableStatus.DATABASE_NOT_EXIST:  # dropped meanwhile: the caller starts again
+                raise
+        await node.meta.barrier(deadline)
+
+    def _is_marked(self, table: Table) -> bool:
+        current = self._node.meta.state.tables.get(table.database, table.name)
+        return current is not None and current.id == table.id and current.has_truncated_times
+
+    async def _mark_truncated(self, table: Table, deadline: Deadline) -> None:
+        """Mark a table, so that all nodes also compare the rows whose times need no truncation with stored ones."""
+        self._privileges.require_writable()
+        async with self._creating:
+            if not self._is_marked(table):
+                change = changes.MarkTruncatedTimes(table.database, table=table.name, if_exists=True)
+                await change_catalog(self._node, change, deadline)
+                await self._node.meta.settle(deadline)
+
+    async def _store(self, table: Table, converted: MessageRows, deadline: Deadline) -> None:
+        """Write the rows and their attributes, and add the failures to `converted.errors`."""
+        world = self._node.world
+        unit_ns = self._unit_ns
+        cost = len(converted.rows) / INLINE_ITEMS_MAX
+        timed = await run_by_cost(world.workers, cost, assign_times, converted, unit_ns, self._arrivals)
+        if timed.is_truncated and not table.has_truncated_times:
+            await self._mark_truncated(table, deadline)
+        for is_compared in (timed.is_truncated or table.has_truncated_times), True:
+            packed = await run_by_cost(world.workers, cost, pack_rows, timed, is_compared)
+            failures = await self._writes.write_table_rows(packed.blocks, deadline, compared=is_compared)
+            if is_compared or not self._is_marked(table):
+                break
+            # The table's first truncated timestamp arrived meanwhile. Writing again reports collisions with it.
+        failed: set[int] = set()
+        for failure in failures:
+            rows = packed.rows[failure.origin]
+            failed_rows = rows if failure.rows is None else [rows[index] for index in failure.rows.tolist()]
+            failed.update(map(id, failed_rows))
+            _record_failure(converted.errors, failed_rows, failure.error)
+        if table.attributes:
+            stored = [row for rows in packed.rows if rows[0].layout.attributes for row in rows if id(row) not in failed]
+            values = await run_by_cost(world.workers, cost, attribute_values, stored)
+            if (error := await self._tables.write_attributes(table, values, deadline)) is not None:
+                _record_failure(converted.errors, stored, error)
+        # A burst's times of arrival run ahead of the clock. Slowing its sender down keeps them close to it.
+        if timed.last_arrival and (lead_ns := timed.last_arrival * unit_ns - world.clock.wall_ns()) > 0:
+            await asyncio.sleep(min(lead_ns / 1e9, CLOCK_WAIT_S_MAX))
+
+
+def _record_failure(errors: Errors, rows: Sequence[MessageRow], error: CallerError) -> None:
+    for message in {row.message for row in rows}:
+        errors[message] = most_severe((errors[message], error))
+
+
+def _keeps_changing(scope: GrantScope) -> CallerError:
+    return CallerError(Status.STORAGE_GROUP_NOT_READY, f"the table {scope} keeps changing: try again")

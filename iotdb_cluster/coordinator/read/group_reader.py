@@ -1,0 +1,140 @@
+"""Sends reads to the data groups that own the shards, choosing a member according to the consistency level."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import TypeVar
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, ResponseT, encode_body, messages
+from iotdb_cluster.common.errors import CallerError, StaleSchema, Status
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
+from iotdb_cluster.coordinator.read.revalidation import is_still_valid
+from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
+from iotdb_cluster.query import codec
+from iotdb_cluster.query.budget import shortage_key
+from iotdb_cluster.query.requests import PointRequest
+from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
+
+T = TypeVar("T")
+
+MID_TIMEOUT_MS = 1_000  # at consistency `mid`, other members are read if no leader is found within this time
+SHORTAGE_PAUSES_MS = (20, 50, 100, 200, 400, 800, 1_600)  # delays between retries while a node lacks memory
+LOST_CODES = (Status.NO_CONNECTION, Status.NO_LEADER, Status.QUERY_ID_NOT_EXIST)
+
+
+@dataclass(frozen=True, slots=True)
+class OwnedShards:
+    """The shards of one database that one data group owns, with the schema epoch at which the query was planned."""
+
+    database: DatabaseRef
+    schema_epoch: int
+    owner: int
+    shards: tuple[tuple[int, int, int], ...]  # (shard key, slot, slot epoch), in order of time and not overlapping
+
+
+class GroupReader:
+    """Sends the reads of one statement to the leaders of data groups. `deadline` is that of the current fetch."""
+
+    def __init__(self, node: NodeContext, deadline: Deadline, client: str, indexes: ReadIndexes | None = None) -> None:
+        self._node = node
+        self._indexes = indexes
+        self._client = client
+        self.consistency = node.settings.consistency
+        self.deadline = deadline
+
+    async def wait_for_index(self, owner: int) -> None:
+        if self._indexes is not None:
+            await self._indexes.wait_for(owner)
+
+    def confirmed(self, owner: int) -> messages.ConfirmedIndex | None:
+        """Return the read index to send with a request to a group, if the statement has one."""
+        return None if self._indexes is None else self._indexes.required_of(owner)
+
+    async def read_nearby(self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
+        """Run a read like `read`, but on this node's replica if that is up to date."""
+        if self._indexes is not None and self._indexes.is_current(owner):
+            with suppress(CallerError):  # the leader has the final word, for example on a slot that is moving
+                return await attempt(self._node.id, self.deadline, "strong")
+        return await self.read(owner, attempt)
+
+    async def read(self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
+        """Run a read on the leader of group `owner`, or on another member if the consistency level allows it.
+
+        At `weak` the fastest member responds from its applied state. At `mid` that happens only if there is no leader.
+        """
+
+        async def read(node: int, deadline: Deadline) -> T:
+            return await attempt(node, deadline, "strong" if self.consistency == "mid" else self.consistency)
+
+        await self.wait_for_index(owner)
+        if self.consistency == "weak":
+            return await self._node.leaders.nearest(owner, read, self.deadline)
+        if self.consistency == "strong":
+            return await self._node.leaders.run(owner, read, self.deadline, repeatable=True)
+        try:
+            return await self._node.leaders.run(owner, read, self.deadline, repeatable=True, search_ms=MID_TIMEOUT_MS)
+        except CallerError as error:
+            if error.code not in (*LOST_CODES, Status.CONSISTENCY_FAILURE, Status.TIME_OUT):
+                raise
+
+        async def read_any(node: int, deadline: Deadline) -> T:
+            return await attempt(node, deadline, "mid")
+
+        return await self._node.leaders.nearest(owner, read_any, self.deadline)
+
+    async def read_points(
+        self, target: OwnedShards, method: PeerMethod[messages.ReadPoints, ResponseT], request: PointRequest
+    ) -> tuple[int, ResponseT]:
+        """Send a point request to the owner of the shards. Return the node that responded, and its response."""
+
+        async def attempt(node: int, deadline: Deadline, consistency: str) -> tuple[int, ResponseT]:
+            cost = len(request.parts) / INLINE_ITEMS_MAX
+            arguments = target, request, consistency, self.confirmed(target.owner)
+            body = await run_by_cost(self._node.world.workers, cost, self._encode, *arguments)
+            return node, await self._node.calls.call(node, method, body, deadline)
+
+        try:
+            return await self.read_with_memory_retries(target.owner, attempt)
+        except StaleSchema:
+            target = replace(target, schema_epoch=INT64_MAX)
+            node, response = await self.read_with_memory_retries(target.owner, attempt)
+            if await is_still_valid(self._node, target.database, request, self.deadline):
+                return node, response
+            if isinstance(response, messages.CursorId | messages.StartedScan) and response.cursor is not None:
+                await self._node.calls.collect_responses(
+                    [node], messages.SCAN_CLOSE, messages.CursorIds([response.cursor], self._node.id), self.deadline
+                )
+            raise
+
+    async def read_with_memory_retries(self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
+        """Run a read like `read`, retrying a few times while the serving node is short of query memory."""
+        for pause_ms in SHORTAGE_PAUSES_MS:
+            try:
+                return await self.read(owner, attempt)
+            except CallerError as error:
+                if not shortage_key(error):
+                    raise
+            await asyncio.sleep(pause_ms / 1000)
+        return await self.read(owner, attempt)
+
+    def _encode(
+        self, target: OwnedShards, request: PointRequest, consistency: str, confirmed: messages.ConfirmedIndex | None
+    ) -> bytes:
+        message = messages.ReadPoints(
+            group=target.owner,
+            consistency=consistency,
+            database_id=target.database.id,
+            schema_epoch=target.schema_epoch,
+            shards=target.shards,
+            interval=self._node.partition_interval,
+            client=self._client,
+            confirmed=confirmed,
+            coordinator=self._node.id,
+            buffers=[codec.encode_request(request)],
+        )
+        return bytes(encode_body(message))

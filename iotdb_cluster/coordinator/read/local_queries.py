@@ -1,0 +1,262 @@
+"""The local fast path: small queries are planned and read on the event loop, from this node's own replicas.
+
+It runs the same plans as `queries`, and gives up on anything that is not small and simple; the statement then restarts
+on the distributed path. Only the checks that replicas are up to date leave the node, all in one round.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Hashable
+from functools import partial
+from typing import Generic, NamedTuple, TypeVar
+
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.errors import CallerError, CorruptData
+from iotdb_cluster.common.limits import INLINE_SKIPS_FIRST, INLINE_SKIPS_MAX, INLINE_SLOW_SHAPES_MAX, MATCHES_CACHED_MAX
+from iotdb_cluster.coordinator.buffered_result import BufferedResult, result_header
+from iotdb_cluster.coordinator.read.dependencies import Dependencies, DependencyRecorder
+from iotdb_cluster.coordinator.read.local_reads import LocalReads, MatchCache
+from iotdb_cluster.coordinator.read.local_transport import BarrierNeeded, FastPathUnavailable
+from iotdb_cluster.coordinator.read.query_privileges import QueryPrivileges
+from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
+from iotdb_cluster.coordinator.read.result_cache import CachedResult, ResultCache
+from iotdb_cluster.coordinator.read.statement_reads import ReadServices
+from iotdb_cluster.coordinator.read.statement_statistics import RowsRead
+from iotdb_cluster.dialects import Dialect
+from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.query import QueryContext, QueryPlan, Steps, prepare
+from iotdb_cluster.query.budget import MemoryAccount
+from iotdb_cluster.query.requests import Request
+from iotdb_cluster.runtime.cancellation import Abandoned, renew_inline_limit
+from iotdb_cluster.runtime.turns import TurnGate
+from iotdb_cluster.runtime.world import Clock
+from iotdb_cluster.sql.ast.queries import Query
+from iotdb_cluster.sql.ast.statements import Statement
+
+T = TypeVar("T")
+
+PLANS_MAX = 3  # attempts to plan one statement while schemas keep changing
+SLICE_MS = 2  # after this long, a query lets other tasks run before its next request or step
+SLICES_MAX = 8
+_LITERAL = re.compile(r"\d+|'[^']*'")
+
+
+class _SlowShapes:
+    """Tracks statements that were too slow for the fast path, by their text without numbers and strings.
+
+    Each skips the fast path a few times: twice as often after each further failure, half as often after a success. The
+    oldest entry is evicted first.
+    """
+
+    def __init__(self) -> None:
+        self._skips: dict[str, tuple[int, int]] = {}  # (skips remaining, total skips)
+
+    def should_skip(self, text: str) -> bool:
+        """Return whether the statement skips the fast path this time."""
+        if not self._skips:
+            return False
+        shape = _LITERAL.sub("#", text)
+        remaining, total = self._skips.get(shape, (0, 0))
+        if remaining:
+            self._skips[shape] = remaining - 1, total
+        return remaining > 0
+
+    def record_success(self, text: str) -> None:
+        if not self._skips:
+            return
+        shape = _LITERAL.sub("#", text)
+        _, before = self._skips.pop(shape, (0, 0))
+        if before > INLINE_SKIPS_FIRST:
+            self._skips[shape] = 0, before // 2
+
+    def record_failure(self, text: str) -> None:
+        shape = _LITERAL.sub("#", text)
+        _, before = self._skips.pop(shape, (0, 0))
+        if len(self._skips) >= INLINE_SLOW_SHAPES_MAX:
+            self._skips.pop(next(iter(self._skips)))
+        skips = min(2 * before or INLINE_SKIPS_FIRST, INLINE_SKIPS_MAX)
+        self._skips[shape] = skips, skips
+
+
+def _plan_and_fetch(statement: Statement, context: QueryContext, rows: int) -> Steps[tuple[QueryPlan, RowBatch]]:
+    plan = yield from prepare(statement, context)
+    batch = yield from plan.fetch(rows)
+    yield from plan.look_ahead()
+    if not plan.ended:
+        raise Abandoned
+    return plan, batch
+
+
+class LocalStatement(NamedTuple, Generic[T]):
+    """A statement for the fast path. `plan` returns its steps, and is called again if a schema changes meanwhile."""
+
+    text: str
+    statement: Statement
+    user: str
+    dialect: Dialect
+    now_ms: int
+    plan: Callable[[], Steps[T]]
+    rows_read: RowsRead
+
+
+class _Attempt(Generic[T]):
+    """One attempt to run a statement on the fast path."""
+
+    def __init__(self, steps: Steps[T], reads: LocalReads, privileges: QueryPrivileges, clock: Clock) -> None:
+        self._clock = clock
+        self._steps = steps
+        self._reads = reads
+        self._privileges = privileges
+        self._request: Request | None = None
+        self._response: object = None
+        self.result: T | None = None
+
+    def advance(self) -> bool:
+        """Resume the query for one slice of time. Return whether some groups must be confirmed next."""
+        until_ms = self._clock.monotonic_ms() + SLICE_MS
+        try:
+            while True:
+                if self._request is None:
+                    self._request = self._steps.send(self._response)
+                else:
+                    self._response = self._execute(self._request)
+                    self._request = None
+                if self._clock.monotonic_ms() >= until_ms:
+                    return False
+                renew_inline_limit()
+        except BarrierNeeded:
+            return True
+        except StopIteration as stop:
+            self.result = stop.value
+            return bool(self._reads.transport.unconfirmed)
+
+    def _execute(self, request: Request) -> object:
+        for path in self._privileges.request_paths(request):
+            self._privileges.require(path)
+        result = self._reads.execute(request)
+        for path in self._privileges.result_paths(request, result):
+            self._privileges.require(path)
+        return result
+
+
+def only_reads_points(statement: Statement) -> bool:
+    """Return whether the statement is a SELECT without INTO."""
+    return isinstance(statement, Query) and not statement.into
+
+
+def _cache_key(text: str, context: QueryContext, rows: int) -> Hashable:
+    """Return a result's cache key: everything that it depends on, except the data and the current time."""
+    return text, rows, context.user, context.dialect, context.zone, context.series_max
+
+
+class LocalQueries:
+    """Runs the small queries of one node's clients, and owns the result cache."""
+
+    def __init__(self, services: ReadServices) -> None:
+        self._node = services.node
+        self._services = services
+        self._matches = MatchCache("matched_series", entries_max=MATCHES_CACHED_MAX)
+        self._results = ResultCache()
+        self._gate = TurnGate(self._node.world.clock.monotonic_ms, SLICE_MS)
+        self._slow = _SlowShapes()
+
+    async def try_execute(
+        self,
+        text: str,
+        statement: Statement,
+        context: QueryContext,
+        rows: int,
+        indexes: ReadIndexes,
+        rows_read: RowsRead,
+    ) -> BufferedResult | None:
+        """Return a tree query's whole result if it has at most `rows` rows, or None if it needs the other path."""
+        key = _cache_key(text, context, rows)
+        cached = self._results.get(key)
+        if cached is not None and (cached.statement is statement or cached.statement == statement):
+            try:
+                if await self._is_valid(cached, indexes):
+                    return BufferedResult(cached.header, cached.rows)
+            except (CallerError, CorruptData):
+                return None  # the distributed path retries, or reports the error
+            self._results.pop(key)
+        steps = partial(_plan_and_fetch, statement, context, rows)
+        local = LocalStatement(text, statement, context.user, context.dialect, context.now_ms, steps, rows_read)
+        if (outcome := await self.try_run(local, indexes)) is None:
+            return None
+        (plan, first), recorder = outcome
+        header, dependencies = result_header(plan.header), recorder.dependencies()
+        if dependencies is not None:
+            self._results.add(key, statement, dependencies, header, first)
+        return BufferedResult(header, first)
+
+    async def try_run(self, local: LocalStatement[T], indexes: ReadIndexes) -> tuple[T, DependencyRecorder] | None:
+        """Run a statement's steps. Return their result and what they read, or None if they need the other path."""
+        if self._slow.should_skip(local.text):
+            return None
+        try:
+            for _ in range(PLANS_MAX):
+                outcome = await self._attempt(local, indexes)
+                if outcome is not None:
+                    self._slow.record_success(local.text)
+                    return outcome
+        except Abandoned:
+            self._slow.record_failure(local.text)
+        except (CallerError, CorruptData, FastPathUnavailable, RecursionError):
+            pass  # the distributed path retries, or reports the error
+        return None
+
+    def cache(
+        self,
+        text: str,
+        statement: Statement,
+        context: QueryContext,
+        rows: int,
+        dependencies: Dependencies,
+        plan: QueryPlan,
+        all_rows: RowBatch,
+    ) -> None:
+        """Cache a complete result of the distributed path."""
+        self._results.add(
+            _cache_key(text, context, rows), statement, dependencies, result_header(plan.header), all_rows
+        )
+
+    async def _is_valid(self, cached: CachedResult, indexes: ReadIndexes) -> bool:
+        """Return whether the query would give this result again. Raises CallerError or CorruptData."""
+        node = self._node
+        if not cached.dependencies.are_valid_at(node):
+            return False
+        if node.settings.consistency == "weak":
+            return True
+        unconfirmed = {group for group in (META_GROUP, *cached.dependencies.groups) if not indexes.is_current(group)}
+        if not unconfirmed:
+            return True
+        await indexes.wait_until_current(unconfirmed)
+        return cached.dependencies.are_valid_at(node)
+
+    async def _attempt(self, local: LocalStatement[T], indexes: ReadIndexes) -> tuple[T, DependencyRecorder] | None:
+        """Try to run the statement locally. Return its result, or None if a schema changed meanwhile.
+
+        Raises `Abandoned` if it takes too long or has too many rows.
+        """
+        node = self._node
+        reader = local.user if local.dialect.exact_patterns else ""
+        privileges = QueryPrivileges(node.meta.state.auth, local.user, local.dialect, local.statement)
+        reads = LocalReads(self._services, self._matches, local.now_ms, reader, indexes)
+        steps = local.plan()
+        run = _Attempt(steps, reads, privileges, node.world.clock)
+        account = MemoryAccount(node.query_budget, node.settings)
+        try:
+            for _ in range(SLICES_MAX):
+                if await self._gate.run(lambda: node.world.workers.inline(lambda: account.run(run.advance))):
+                    await reads.transport.confirm()
+                    if not reads.transport.is_unchanged:
+                        return None
+                if run.result is not None:
+                    return run.result, reads.transport.recorder
+            raise Abandoned
+        finally:
+            account.close()
+            steps.close()
+            reads.transport.close()
+            local.rows_read.local += reads.transport.rows_read

@@ -1,0 +1,181 @@
+"""Serves the requests of one statement on the distributed path.
+
+Databases, TTLs and slot owners are determined when the statement begins, with one barrier on the meta group. The
+series and shards of a database are determined by the first read of its schema.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from iotdb_cluster.auth import AuthState
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import ROLLUP_STATUS, Deadline, messages
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.errors import CallerError, InvariantViolation
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.coordinator.read.group_reader import MID_TIMEOUT_MS, GroupReader
+from iotdb_cluster.coordinator.read.live_devices import list_live_devices
+from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
+from iotdb_cluster.coordinator.read.remote_transport import RemoteTransport
+from iotdb_cluster.coordinator.read.router import HANDLERS
+from iotdb_cluster.coordinator.read.routing import RoutingContext
+from iotdb_cluster.coordinator.read.statement_statistics import list_statements
+from iotdb_cluster.coordinator.read.table_listings import TableListings, list_table_devices
+from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
+from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.query.requests import (
+    ClusterInfo,
+    DescribeCluster,
+    FlushTasks,
+    FlushTasksInfo,
+    GroupInfo,
+    ListLiveDevices,
+    ListQueries,
+    ListRollups,
+    ListStatements,
+    ListTableDevices,
+    MemberInfo,
+    MergeInfo,
+    MergeTasks,
+    Request,
+    RunningQuery,
+    Write,
+)
+
+TABLE_LISTINGS_BYTES_MAX = 64 * MIB  # enough to cache about 300,000 devices of tables
+TABLE_LISTINGS_MAX = 4_096
+LIVENESS_TIMEOUT_MS = 1_000  # a node that does not respond within this time is shown as unknown
+
+
+@dataclass(frozen=True, slots=True)
+class ReadServices:
+    """The services of a node that the reads of a statement use."""
+
+    node: NodeContext
+    catalog: SchemaCatalog
+    running: Callable[[Deadline], Awaitable[list[RunningQuery]]]  # lists the queries of all nodes
+    flushing: Callable[[Deadline], Awaitable[FlushTasksInfo]]  # counts the flushes of all nodes
+    merging: Callable[[], list[MergeInfo]]  # lists the compactions of this node
+    write: Callable[[Write, Deadline], Awaitable[None]]
+    table_listings: TableListings = field(
+        default_factory=lambda: Cache(
+            "table_devices", entries_max=TABLE_LISTINGS_MAX, bytes_max=TABLE_LISTINGS_BYTES_MAX, grows=True
+        )
+    )
+
+
+class StatementReads:
+    """Serves the read requests of one statement on the distributed path. Always call `close`."""
+
+    def __init__(
+        self,
+        services: ReadServices,
+        deadline: Deadline,
+        now_ms: int,
+        client: str = "",
+        reader: str = "",
+        indexes: ReadIndexes | None = None,
+    ) -> None:
+        """Prepare the reads of a statement. If `reader` names a user, glob matches omit what that user may not read.
+
+        Without `indexes`, each request sees the writes that were acknowledged before that request.
+        """
+        self._indexes = indexes
+        self._services = services
+        self.node = services.node
+        self._group_reader = GroupReader(services.node, deadline, client, indexes)
+        self.transport = RemoteTransport(services.node, services.catalog, self._group_reader)
+        self.routing = RoutingContext(services.node, services.catalog, self.transport, now_ms, reader)
+
+    def require_latest(self) -> None:
+        """Read at strong consistency, whatever the configured level is, because a change depends on the result."""
+        self._group_reader.consistency = "strong"
+
+    @property
+    def auth(self) -> AuthState:
+        """The users and privileges in this node's replica of the meta state."""
+        return self.node.meta.state.auth
+
+    async def begin(self) -> None:
+        """Bring this node's replica of meta up to date, as far as the consistency level demands."""
+        consistency = self._group_reader.consistency
+        if self._indexes is not None:
+            self._indexes.request_all()
+            if self._indexes.is_current(META_GROUP):
+                return
+        if consistency != "weak":
+            try:
+                limit = self.node.settings.read_timeout_ms if consistency == "strong" else MID_TIMEOUT_MS
+                await self.node.meta.barrier(self._group_reader.deadline.within(limit))
+            except CallerError:
+                if consistency == "strong":
+                    raise
+
+    def reset_deadline(self, limit_ms: float) -> None:
+        """Set a new deadline: each fetch has its own timeout."""
+        self._group_reader.deadline = self.node.deadline(limit_ms, self._group_reader.deadline.waits)
+
+    async def execute(self, request: Request) -> Any:
+        """Return the result of a request. If slots have moved, it is sent again. Raises CallerError."""
+        handler = HANDLERS.get(type(request))
+        attempt = partial(self._serve, request) if handler is None else partial(handler, self.routing, request)
+        return await self._services.catalog.retry_on_move(attempt, self._group_reader.deadline)
+
+    async def close(self) -> None:
+        """Close the cursors that are still open."""
+        await self.transport.close()
+
+    async def _serve(self, request: Request) -> Any:
+        """Serve a request that needs the node's services, which the fast path lacks."""
+        services, deadline = self._services, self._group_reader.deadline
+        match request:
+            case ListTableDevices():
+                return await list_table_devices(self.routing, services.table_listings, request)
+            case ListLiveDevices():
+                directory = self.transport.directory(request.database_id)
+                route = directory.between(request.low, request.high, self.node.partition_interval).all()
+                targets = self.transport.targets(request.database_id, route)
+                return await list_live_devices(self.node, self._group_reader, targets, request)
+            case Write():
+                return await services.write(request, deadline)
+            case FlushTasks():
+                return await services.flushing(deadline)
+            case MergeTasks():
+                return services.merging()
+            case ListQueries():
+                return await services.running(deadline)
+            case ListStatements():
+                return await list_statements(self.node, deadline)
+            case ListRollups():
+                return await self.node.send_to_leader(META_GROUP, ROLLUP_STATUS, None, deadline)
+            case DescribeCluster():
+                return await _describe_cluster(self.node)
+        raise InvariantViolation(f"there is no handler for {type(request).__name__}")
+
+
+async def _describe_cluster(node: NodeContext) -> ClusterInfo:
+    state = node.meta.state
+    alive = await node.calls.collect_responses(
+        node.registered, messages.ACTIVITY, None, node.patient_deadline(LIVENESS_TIMEOUT_MS)
+    )
+    leader = node.leaders.guess(0)
+    slots = Counter(state.table.counts())
+    members = [
+        MemberInfo(record.id, *record.address, record.id in alive, record.id == leader) for record in state.nodes
+    ]
+    groups = [
+        GroupInfo(record.id, record.nodes, node.leaders.guess(record.id), slots[record.id]) for record in state.groups
+    ]
+    return ClusterInfo(
+        node.settings.cluster_name,
+        state.replication,
+        state.partition_interval,
+        node.settings.consistency,
+        tuple(members),
+        tuple(groups),
+    )

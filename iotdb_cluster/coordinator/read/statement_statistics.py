@@ -1,0 +1,74 @@
+"""Sums the cost of queries by their shape, for `information_schema.statements`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from itertools import islice
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline, messages
+from iotdb_cluster.cluster.transport.messages import StatementTotals
+from iotdb_cluster.coordinator.read.statement_shapes import statement_shape
+from iotdb_cluster.rpc.handler import Session
+
+SHAPES_MAX = 500  # per node
+DATABASE_CHARS_MAX = 256  # a REST request can name a database that does not exist
+UNUSED_MS_MAX = 7 * 86_400_000  # a shape is forgotten after this time without a call
+COLLECT_TIMEOUT_MS = 1_000  # a node that does not respond within this time is left out
+
+
+@dataclass(slots=True)
+class RowsRead:
+    """The rows that all attempts of one query have read, on the fast path and through remote transports."""
+
+    local: int = 0
+    remote: list[Counter[str]] = field(default_factory=list)
+
+    @property
+    def total(self) -> int:
+        return self.local + sum(counters["rows_read"] for counters in self.remote)
+
+
+class StatementStatistics:
+    """The totals of the queries that one node has coordinated since it started."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._totals: dict[tuple[str, str | None, str], StatementTotals] = {}  # least recently called first
+        node.calls.serve(messages.STATEMENTS, self._serve)
+
+    def record(self, session: Session, text: str, duration_ms: float, rows_read: int, rows_returned: int) -> None:
+        """Add a finished query to the totals of its user, database and shape."""
+        database = session.database and session.database[:DATABASE_CHARS_MAX]
+        key = session.user, database, statement_shape(text, is_table_sql=session.tables)
+        old = self._totals.pop(key, None) or StatementTotals(*key, 0, 0.0, 0.0, 0, 0, 0)
+        if len(self._totals) >= SHAPES_MAX:
+            self._evict()
+        self._totals[key] = StatementTotals(
+            *key,
+            old.calls + 1,
+            old.total_ms + duration_ms,
+            max(old.max_ms, duration_ms),
+            old.rows_read + rows_read,
+            old.rows_returned + rows_returned,
+            self._node.world.clock.wall_ms(),
+        )
+
+    def _evict(self) -> None:
+        """Forget the cheapest of the less recent shapes, so that both expensive and new ones stay."""
+        older = islice(self._totals, SHAPES_MAX // 2)
+        for key in sorted(older, key=lambda key: self._totals[key].total_ms)[: SHAPES_MAX // 10]:
+            del self._totals[key]
+
+    async def _serve(self, _: None, __: Deadline) -> list[StatementTotals]:
+        oldest_ms = self._node.world.clock.wall_ms() - UNUSED_MS_MAX
+        self._totals = {key: totals for key, totals in self._totals.items() if totals.last_call_ms >= oldest_ms}
+        return list(self._totals.values())
+
+
+async def list_statements(node: NodeContext, deadline: Deadline) -> list[tuple[int, StatementTotals]]:
+    """Return the totals of each node that responds, with its id."""
+    deadline = deadline.within(node.calls.patience_ms(COLLECT_TIMEOUT_MS))
+    responses = await node.calls.collect_responses(node.registered, messages.STATEMENTS, None, deadline)
+    return [(node_id, totals) for node_id in sorted(responses) for totals in responses[node_id]]

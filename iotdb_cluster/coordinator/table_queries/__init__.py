@@ -1,0 +1,1 @@
+"""Runs table queries and INSERT statements: their engines, their reads of the cluster, and their results."""

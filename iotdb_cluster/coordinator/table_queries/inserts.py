@@ -1,0 +1,136 @@
+"""Executes INSERT ... VALUES and INSERT ... SELECT on tables."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from iotdb_cluster.auth.table_privileges import TablePrivilege
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
+from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.table_queries.execution import TableQueries
+from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.writer import AutoCreate, TableWriter
+from iotdb_cluster.coordinator.write.parts import WriteFailure
+from iotdb_cluster.dialects.write_outcomes import most_severe, outcome_of
+from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, run_by_cost
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.tables.catalog import Table, TableColumn
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.rows import TableRows
+from iotdb_cluster.tables.statements import Cell, CellKind, TableInsertStatement
+from iotdb_cluster.tables.writes.assignments import assigned_values
+from iotdb_cluster.tables.writes.inserts import cell_of, inserted_columns, literal_rows, rows_of
+from iotdb_cluster.tables.writes.merged_rows import MergedRowCounter
+
+EXPRESSIONS_PER_QUERY = 100
+
+
+class TableInserts:
+    """Executes INSERT statements on tables. Unlike tablets, they never create tables or columns."""
+
+    def __init__(self, node: NodeContext, writer: TableWriter, queries: TableQueries) -> None:
+        self._node = node
+        self._writer = writer
+        self._queries = queries
+
+    async def execute(
+        self, call: StatementCall, statement: TableInsertStatement, context: ParseContext
+    ) -> dict[str, int]:
+        """Execute an INSERT, and return the numbers of its written and merged rows."""
+        node = self._node
+        await self._writer.widenings.catch_up()
+        local_table = node.meta.state.tables.get(*statement.table)
+        if local_table is None or not local_table.by_name.keys() >= set(statement.columns or ()):
+            await node.meta.barrier(self._deadline())
+        table = TableAccess(node, call.session).stored_table(statement.table, TablePrivilege.INSERT)
+        columns = inserted_columns(table, statement.columns)
+        if statement.query is not None:
+            query = replace(call, text=statement.query, fetch_rows=SCAN_BATCH_ROWS)
+            return await self._insert_select(query, table, columns)
+        arguments = table, columns, statement.rows, await self._evaluate(call, statement.expressions), context
+        cost = len(call.text) / INLINE_STATEMENT_CHARS_MAX
+        rows, invalid = await run_by_cost(node.world.workers, cost, literal_rows, *arguments)
+        _raise_failure(await self._writer.write(call.session, rows, AutoCreate.NOTHING, self._deadline()), invalid)
+        if len(rows.times) == 1:
+            return {"written": 1, "merged": 0}
+        counter = MergedRowCounter(table)
+        await run_by_cost(node.world.workers, cost, counter.add, rows)
+        return await run_by_cost(node.world.workers, cost, counter.counts)
+
+    def _deadline(self) -> Deadline:
+        return self._node.deadline(self._node.settings.write_timeout_ms)
+
+    async def _evaluate(self, call: StatementCall, expressions: Sequence[str]) -> dict[Cell, Cell]:
+        """Return the literal that each expression evaluates to."""
+        values: dict[Cell, Cell] = {}
+        for start in range(0, len(expressions), EXPRESSIONS_PER_QUERY):
+            batch = expressions[start : start + EXPRESSIONS_PER_QUERY]
+            query = "SELECT " + ", ".join(f"({text})" for text in batch)
+            result = await self._queries.execute(replace(call, text=query))
+            try:
+                row = await result.fetch(call.fetch_rows)
+            finally:
+                await result.close()
+            for text, kind, column in zip(
+                batch, result.header.type_names or (), row.columns if row else (), strict=True
+            ):
+                values[CellKind.EXPRESSION, text] = cell_of(column.tolist()[0], ClientType[kind])
+        return values
+
+    async def _insert_select(
+        self, query: StatementCall, table: Table, columns: Sequence[TableColumn]
+    ) -> dict[str, int]:
+        """Insert a query's result into the table batch by batch. Batches written before a failure remain."""
+        if table.time not in columns:
+            raise semantic_error(f"INSERT ... SELECT must have the column '{table.time.name}'")
+        result = await self._queries.execute(query, target_id=table.id)
+        workers = self._node.world.workers
+        counter = MergedRowCounter(table)
+        has_begun = False
+        try:
+            kinds = [ClientType[name] for name in result.header.type_names or ()]
+            if len(kinds) != len(columns):
+                raise semantic_error(f"the query returns {len(kinds)} columns for {len(columns)} columns of the table")
+            while (batch := await result.fetch(query.fetch_rows)) is not None:
+                rows = _selected_rows(table, columns, kinds, batch)
+                failures = await self._writer.write_to(query.session, table, rows, self._deadline())
+                has_begun = True
+                _raise_failure(failures)
+                await workers.run(counter.add, rows, pool=Pool.SHORT)
+        except CallerError as error:
+            if not has_begun:
+                raise
+            text = f"{error.message} (INSERT ... SELECT stopped after at least {counter.total} rows)"
+            if outcome_of(error).is_final:
+                raise CallerError(error.code, text, detailed_code=error.detailed_code) from None
+            raise OutcomeUnknown(text) from None  # an automatic retry would read the rows that are already written
+        finally:
+            await result.close()
+        return await workers.run(counter.counts, pool=Pool.LONG)
+
+
+def _raise_failure(failures: Sequence[WriteFailure], invalid: CallerError | None = None) -> None:
+    if (error := most_severe([invalid, *(failure.error for failure in failures)])) is not None:
+        raise error
+
+
+def _selected_rows(
+    table: Table, columns: Sequence[TableColumn], kinds: Sequence[ClientType], batch: RowBatch
+) -> TableRows:
+    values = {
+        column: assigned_values(selected, kind, column, "the query")
+        for column, kind, selected in zip(columns, kinds, batch.columns, strict=True)
+    }
+    times = values.pop(table.time)
+    if not times.mask().all():
+        raise semantic_error(f"the query returns a null for the column '{table.time.name}'")
+    return rows_of(table, list(values), np.asarray(times.values), list(values.values()))

@@ -1,0 +1,103 @@
+"""Implements the `TableReader` through which a table query reads the cluster. Importing this module loads Arrow."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pyarrow as pa
+
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport.messages import StatementTotals
+from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.view_listing import rollup_rows
+from iotdb_cluster.query.requests import ListQueries, ListStatements, ReadCounters, RunningQuery, Steps
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.tables.arrays import array_of
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.errors import no_database_selected, unknown_table
+from iotdb_cluster.tables.information_schema import Row, rows_about
+from iotdb_cluster.tables.scans.devices import table_devices, view_devices
+from iotdb_cluster.tables.scans.fragment_scans import FragmentCursor
+from iotdb_cluster.tables.scans.interface import (
+    AggregateScan,
+    BatchCursor,
+    DeviceFilter,
+    DeviceList,
+    FragmentScan,
+    RowScan,
+    TableScan,
+)
+from iotdb_cluster.tables.scans.row_scans import RowCursor
+from iotdb_cluster.tables.scans.state_scans import AggregateCursor, LatestCursor
+
+
+class ClusterTableReader:
+    """A statement's `TableReader`. Its requests must be served by a `StatementReads` for the same user."""
+
+    def __init__(self, node: NodeContext, session: Session, now_ms: int) -> None:
+        self._node = node
+        self._access = TableAccess(node, session)
+        self._database = session.database
+        self._now_ms = now_ms
+        self.partition_interval = node.partition_interval
+
+    def table(self, database: str | None, name: str) -> Table:
+        database = database or self._database
+        if database is None:
+            raise no_database_selected()
+        return self._access.table(GrantScope(database, name), TablePrivilege.SELECT)
+
+    def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
+        visible_from = max(INT64_MIN, self._node.valid_from(self._now_ms, table.ttl_ms))
+        if table.view is None:
+            return table_devices(table, wanted, visible_from)
+        return view_devices(table, table.view, wanted.tags, visible_from)
+
+    def scan(self, request: TableScan) -> BatchCursor:
+        if isinstance(request, FragmentScan):
+            return FragmentCursor(request)
+        if isinstance(request, RowScan):
+            return RowCursor(request)
+        return AggregateCursor(request) if isinstance(request, AggregateScan) else LatestCursor(request)
+
+    def counters(self) -> Steps[Counter[str]]:
+        counters: Counter[str] = yield ReadCounters()
+        return counters
+
+    def system_rows(self, table: Table) -> Steps[pa.Table]:
+        if table.name == "queries":
+            rows = list(map(self._query_row, (yield ListQueries())))
+        elif table.name == "statements":
+            rows = [self._statement_row(*item) for item in (yield ListStatements())]
+        elif table.name == "materialized_views":
+            rows = yield from rollup_rows(self._node, self._access)
+        elif table.name == "databases":
+            rows = self._access.database_rows()
+        else:
+            visible = (item for database in self._access.databases() for item in self._access.tables(database.name))
+            rows = rows_about(table.name, visible)
+        arrays = [array_of([row[index] for row in rows], column.type) for index, column in enumerate(table.columns)]
+        return pa.Table.from_arrays(arrays, list(table.by_name))
+
+    def _statement_row(self, node_id: int, totals: StatementTotals) -> Row:
+        costs = totals.calls, totals.total_ms, totals.max_ms, totals.rows_read, totals.rows_returned
+        last_call = from_ms(totals.last_call_ms, self._node.settings.timestamp_precision)
+        return totals.user, totals.database, totals.shape, node_id, *costs, last_call
+
+    def _query_row(self, query: RunningQuery) -> Row:
+        start = from_ms(query.start_ms, self._node.settings.timestamp_precision)
+        seconds = max(0, self._now_ms - query.start_ms) / 1000
+        return str(query.id), start, query.id // QUERY_IDS_PER_NODE, seconds, query.statement
+
+
+class PostgresReader(ClusterTableReader):
+    """The reader of a PostgreSQL session, in which the tables of the session's database form the schema `public`."""
+
+    def table(self, database: str | None, name: str) -> Table:
+        """Return a table. `database` is the name of its schema, if the query has one."""
+        if database not in (None, "public"):
+            raise unknown_table(database, name, "the tables of the connected database are in the schema public")
+        return super().table(None, name)

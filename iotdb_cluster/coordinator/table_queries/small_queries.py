@@ -1,0 +1,166 @@
+"""Runs small table queries on the local fast path. Importing this module loads Arrow and DuckDB."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import TypeAlias, TypeVar
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.coordinator.buffered_result import BufferedResult
+from iotdb_cluster.coordinator.read.local_queries import LocalQueries, LocalStatement
+from iotdb_cluster.coordinator.read.local_transport import FastPathUnavailable
+from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
+from iotdb_cluster.query.budget import MemoryAccount
+from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.rpc.handler import ResultHeader
+from iotdb_cluster.runtime.cancellation import Abandoned
+from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.sql.ast.statements import Statement
+from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineNeededError
+from iotdb_cluster.table_sql.execute.execution import Execution
+from iotdb_cluster.table_sql.execute.inputs import OpenInput, Read, Reads
+from iotdb_cluster.table_sql.planner import Translation
+
+T = TypeVar("T")
+ExecutionFactory: TypeAlias = Callable[[EngineConnection, int, Read | None], Execution]
+"""Creates an execution from its connection, the start of the statement in ms, and the function that reads."""
+
+PLANNING_THREADS = 2
+PLANNING_WAITERS_MAX = 32  # further statements are planned after they have passed the query queue
+SCANS_MAX = 8
+COLUMNS_MAX = 100
+INPUT_BYTES_MAX = 256 * KIB  # rows that are processed on the event loop, or kept while the query waits for an engine
+KEPT_SQL_CHARS_MAX = 64 * KIB  # a longer translation is not kept while the query waits
+
+
+@dataclass(slots=True)
+class TableStatementRun:
+    """One run of a table query, with the work that the fast path leaves to the distributed path.
+
+    `query` and `inputs` are valid while the meta state is at `meta_index`. `execution` produces the result.
+    """
+
+    call: StatementCall
+    create: ExecutionFactory
+    meta_index: int = 0
+    query: Translation | None = None
+    inputs: dict[str, OpenInput] | None = None
+    execution: Execution | None = None
+
+
+def result_header(execution: Execution) -> ResultHeader:
+    names, kinds = zip(*execution.columns, strict=True)
+    return ResultHeader(
+        names,
+        [kind.stored_type for kind in kinds],
+        True,
+        "QUERY",
+        type_names=[kind.name for kind in kinds],
+        physical=range(len(names)),
+    )
+
+
+class SmallTableQueries:
+    """Reads the scans of small table queries on the event loop, and completes those that need no engine."""
+
+    def __init__(self, node: NodeContext, local: LocalQueries) -> None:
+        self._node = node
+        self._local = local
+        self._planning = asyncio.Semaphore(PLANNING_THREADS)
+        self._planning_count = 0
+
+    async def try_execute(self, run: TableStatementRun, indexes: ReadIndexes) -> BufferedResult | None:
+        """Return the whole result of a query, or None after recording in `run` how far it got."""
+        node, call = self._node, run.call
+        if not node.clock.confirmed.is_set():
+            return None
+        now_ms = node.world.clock.wall_ms()
+        run.meta_index = node.meta.index
+        try:
+            execution = run.create(EngineConnection(), now_ms, None)
+            query = await self._translate(execution, call.text)
+        except CallerError:
+            return None  # this node's catalog may be outdated, so the distributed path reports errors
+        if query is None or len(query.sql) > KEPT_SQL_CHARS_MAX:
+            return None
+        run.query = query
+        if not _may_be_small(query):
+            return None
+        steps = partial(self._steps, run, now_ms)
+        local = LocalStatement(
+            call.text, Statement(), call.session.user, call.session.dialect, now_ms, steps, call.rows_read
+        )
+        if (outcome := await self._local.try_run(local, indexes)) is None:
+            return None
+        (execution, inputs, rows), _ = outcome
+        if rows is None or not execution.ended:
+            run.query, run.inputs = execution.query, inputs
+            return None
+        run.execution = execution
+        return BufferedResult(result_header(execution), rows)
+
+    async def _translate(self, execution: Execution, text: str) -> Translation | None:
+        """Return a cached plan, or make one on a worker. Return None if too many statements wait for that."""
+        node = self._node
+        try:
+            return node.world.workers.inline(partial(execution.translation, text))
+        except Abandoned:
+            if self._planning_count >= PLANNING_WAITERS_MAX:
+                return None
+        self._planning_count += 1
+        account = MemoryAccount(node.query_budget, node.settings)
+        try:
+            async with self._planning:
+                return await node.world.workers.run(account.run, execution.translation, text, pool=Pool.LONG)
+        finally:
+            account.close()
+            self._planning_count -= 1
+
+    def _steps(
+        self, run: TableStatementRun, now_ms: int
+    ) -> Steps[tuple[Execution, dict[str, OpenInput], RowBatch | None]]:
+        """Read all input of a query. Also return its first rows, unless they need an engine."""
+        if self._node.meta.index != run.meta_index:
+            raise FastPathUnavailable
+        execution = run.create(EngineConnection(), now_ms, None)
+        execution.query = run.query
+        try:
+            _, inputs = yield from _requests_of(execution.open(run.call.text))
+        except EngineNeededError:
+            raise FastPathUnavailable from None
+        if sum([opened.ahead_bytes for opened in inputs.values()]) > INPUT_BYTES_MAX:
+            raise Abandoned
+        try:
+            return execution, inputs, (yield from _requests_of(execution.start(run.call.text, run.call.fetch_rows)))
+        except EngineNeededError:
+            return execution, inputs, None
+
+
+def _may_be_small(query: Translation) -> bool:
+    """Return whether the scans of a query can be read on the event loop if they have few rows."""
+    if query.statement.explain or query.probes or len(query.scans) > SCANS_MAX:
+        return False
+    return max(query.used_column_count, len(query.columns)) <= COLUMNS_MAX and all(
+        scan.is_stored and (scan.fragment is None or scan.row_filter) and len(scan.table.columns) <= INLINE_ITEMS_MAX
+        for scan in query.scans
+    )
+
+
+def _requests_of(reads: Reads[T]) -> Steps[T]:
+    """Run the steps of each read in turn."""
+    response = None
+    while True:
+        try:
+            read = reads.send(response)
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+        response = yield from read.steps

@@ -1,0 +1,238 @@
+"""Writes rows to tables. Tablets, INSERT and every other interface go through `TableWriter.write`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import IntEnum
+
+import numpy as np
+from msgspec import structs
+
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.blocks import Shape, span_of
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnknown, Status
+from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.read.statement_reads import ReadServices
+from iotdb_cluster.coordinator.tables.access import TableAccess, denial_message
+from iotdb_cluster.coordinator.tables.attributes import AttributeWriter
+from iotdb_cluster.coordinator.tables.definitions import change_catalog, current_definition
+from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
+from iotdb_cluster.coordinator.write.parts import WriteFailure
+from iotdb_cluster.coordinator.write.service import WriteService
+from iotdb_cluster.dialects.write_outcomes import is_transient
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.runtime.offload import run_by_cost
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.catalog import Category, Table
+from iotdb_cluster.tables.errors import TableStatus, unknown_column, unknown_database, unknown_table
+from iotdb_cluster.tables.rows import TableRows, WritePlan, declared_columns, with_remainders, write_plan
+
+PLANS_MAX = 4_096
+INLINE_ROWS_MAX = 12_000  # the devices of more rows are computed on a worker thread
+ATTEMPTS_MAX = 5  # for a write whose database, table or columns keep disappearing
+
+
+class AutoCreate(IntEnum):
+    """The missing objects that a write may create, if `enable_auto_create_schema` and privileges allow it."""
+
+    NOTHING = 0
+    TABLE = 1  # the table and its columns
+
+
+class TableWriter:
+    """Writes rows to tables after checking privileges and the read-only mode.
+
+    Rows without a failure are durable, with their attributes.
+    """
+
+    def __init__(
+        self, services: ReadServices, privileges: PrivilegeChecker, writes: WriteService, attributes: AttributeWriter
+    ) -> None:
+        self._node = services.node
+        self._catalog = services.catalog
+        self._privileges = privileges
+        self._writes = writes
+        self._attributes = attributes
+        self.widenings = AnnouncedWidenings(services.node)
+        # A plan keeps its table alive, so the table's identity is a safe key.
+        self._plans = Cache[tuple[int, Shape, tuple[Category, ...]], WritePlan]("table_writes", entries_max=PLANS_MAX)
+
+    async def write(
+        self, session: Session, rows: TableRows, creates: AutoCreate, deadline: Deadline
+    ) -> list[WriteFailure]:
+        """Write rows to the table that they name, and return the failures of individual rows.
+
+        See `write_outcomes.outcome_of` for their meaning. Raises CallerError if the whole write fails.
+        """
+        access = TableAccess(self._node, session)
+        access.require(TablePrivilege.INSERT, rows.table)
+        self._privileges.require_writable()
+        if not len(rows.times):
+            return []
+        await self.widenings.catch_up()
+        for _ in range(ATTEMPTS_MAX):
+            plan = self._current_plan(rows) or await self._prepare(access, rows, creates, deadline)
+            try:
+                return await self._write_by_id(plan, rows, deadline)
+            except CallerError as error:
+                if error.detailed_code != TableStatus.TABLE_NOT_EXIST:  # retry if it was dropped with the rows
+                    raise
+        raise _keeps_changing_error(rows.table)
+
+    async def write_to(self, session: Session, table: Table, rows: TableRows, deadline: Deadline) -> list[WriteFailure]:
+        """Write to this table and its columns, even if they have been renamed; otherwise like `write`.
+
+        Creates nothing. Raises TABLE_NOT_EXIST if the table has been dropped.
+        """
+        TableAccess(self._node, session).require(TablePrivilege.INSERT, rows.table)
+        self._privileges.require_writable()
+        plan = self._plan(table, rows)
+        if plan.missing:
+            raise unknown_column(plan.missing[0].name)
+        return await self._write_by_id(plan, rows, deadline) if len(rows.times) else []
+
+    async def _write_by_id(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[WriteFailure]:
+        """Write the rows by column id, and repeat that if a column turns out to have been dropped and recreated."""
+        names = rows.shape.measurements
+        for _ in range(ATTEMPTS_MAX):
+            failures = await self._write(plan, rows, deadline)
+            current = current_definition(self._node, plan.table)
+            if current is plan.table or (successor := with_recreated_columns(plan.table, current, names)) is None:
+                return failures
+            plan = write_plan(successor, rows.shape, rows.categories)
+        raise _keeps_changing_error(rows.table)
+
+    def _plan(self, table: Table, rows: TableRows) -> WritePlan:
+        key = id(table), rows.shape, rows.categories
+        plan = self._plans.get(key)
+        if plan is None:
+            self._plans.put(key, plan := write_plan(table, rows.shape, rows.categories))
+        return plan
+
+    def _current_plan(self, rows: TableRows) -> WritePlan | None:
+        """Return the cached write plan, or None unless the rows fit the table in this node's catalog unchanged."""
+        table = self._node.meta.state.tables.get(*rows.table)
+        if table is None or table.view is not None or table.rollup is not None:
+            return None
+        plan = self._plans.get((id(table), rows.shape, rows.categories))
+        return None if plan is None or plan.missing or plan.error else plan
+
+    async def _prepare(
+        self, access: TableAccess, rows: TableRows, creates: AutoCreate, deadline: Deadline
+    ) -> WritePlan:
+        """Plan the write with the newest catalog, after creating what is missing."""
+        node, scope = self._node, rows.table
+        creates = creates if node.settings.auto_create_schema else AutoCreate.NOTHING
+        for _ in range(ATTEMPTS_MAX):
+            await node.meta.barrier(deadline)
+            if node.meta.state.tables.get(*scope) is None:
+                await self._create_table(access, rows, creates, deadline)
+            elif missing := self._plan(access.stored_table(scope, TablePrivilege.INSERT), rows).missing:
+                if not creates:
+                    raise unknown_column(missing[0].name)
+                if not access.permits(TablePrivilege.ALTER, scope):
+                    _require_creation(access, scope)
+                added = changes.AddColumns(
+                    scope.database, table=scope.table, if_exists=True, columns=tuple(missing), if_column_not_exists=True
+                )
+                await self._change(added, deadline)
+            if node.meta.state.tables.get(*scope) is not None:
+                plan = self._plan(access.stored_table(scope, TablePrivilege.INSERT), rows)
+                if not plan.missing:
+                    return plan
+        raise _keeps_changing_error(scope)
+
+    async def _create_table(
+        self, access: TableAccess, rows: TableRows, creates: AutoCreate, deadline: Deadline
+    ) -> None:
+        scope, columns = rows.table, tuple(declared_columns(rows.shape, rows.categories))
+        if self._node.meta.state.tables.database(scope.database) is None:
+            raise unknown_database(scope.database)
+        if not creates:
+            raise unknown_table(*scope)
+        _require_creation(access, scope)
+        await self._change(changes.CreateTable(*scope, columns, if_not_exists=True), deadline)
+
+    async def _change(self, change: changes.AnyChange, deadline: Deadline) -> None:
+        try:
+            await change_catalog(self._node, change, deadline)
+        except CallerError as error:
+            if error.detailed_code == TableStatus.COLUMN_ALREADY_EXISTS:  # only the time column is added implicitly
+                raise CallerError(error.code, error.message, detailed_code=TableStatus.CATEGORY_MISMATCH) from None
+            if error.detailed_code != TableStatus.DATABASE_NOT_EXIST:  # dropped meanwhile: the caller starts again
+                raise
+        await self._node.meta.barrier(deadline)  # without it, a node that lags would report a final error
+
+    async def _write(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[WriteFailure]:
+        workers, cost = self._node.world.workers, len(rows.times) / INLINE_ROWS_MAX
+        tablet = await run_by_cost(workers, cost, plan.tablet, rows)
+        if rows.remainders is not None:
+            tablet = with_remainders(tablet, rows.remainders)
+        self._writes.check_plausible(span_of(tablet)[1])
+        failures = await self._writes.write_table_rows([tablet], deadline, compared=rows.remainders is not None)
+        if plan.attributes:
+            stored = np.ones(len(tablet), np.bool_)
+            for failure in failures:
+                stored[slice(None) if failure.rows is None else failure.rows] = False
+            values = await run_by_cost(workers, cost, plan.attribute_values, rows, tablet, stored)
+            if (error := await self.write_attributes(plan.table, values, deadline)) is not None:
+                failures = [*failures, WriteFailure(0, None, error)]
+        return failures if plan.error is None else [*failures, WriteFailure(0, None, plan.error)]
+
+    async def write_attributes(
+        self, table: Table, values: dict[str, dict[str, bytes]], deadline: Deadline
+    ) -> CallerError | None:
+        """Write the attributes of stored rows, given by key and device. Return the error for those rows, if any."""
+        try:
+            if any(values.values()):
+                await self._attributes.write(self._catalog.table_storage(table.storage_path), values, deadline)
+        except CallerError as error:
+            incomplete = f"the rows are stored, but not their attributes; send them again: {error.message}"
+            return OutcomeUnknown(incomplete) if is_transient(error) else error
+        return None
+
+
+def is_write_outdated(node: NodeContext, table: Table, *, needs_exact_times: bool = False) -> bool:
+    """Return whether a write has to be repeated, because its table was dropped or had a column recreated.
+
+    A write that `needs_exact_times` is also outdated once the table is marked as having truncated timestamps.
+    """
+    try:
+        current = current_definition(node, table)
+    except CallerError:
+        return True
+    if current is table or current.name != table.name:  # after a rename, the rows would go to a second table
+        return False
+    if current.has_truncated_times and needs_exact_times:
+        return True
+    return with_recreated_columns(table, current, table.by_name) is not None
+
+
+def with_recreated_columns(earlier: Table, current: Table, names: Iterable[str]) -> Table | None:
+    """Update a table definition with the new ids of the named columns that were dropped and added again.
+
+    Returns an updated copy of `earlier`, or None if there are no such columns.
+    """
+    remaining, recreated = {column.id for column in current.columns}, {}
+    for name in map(str.lower, names):
+        old, new = earlier.by_name[name], current.by_name.get(name)
+        if new is None or old.id in remaining or new.id < earlier.next_column_id:
+            continue
+        if (new.category, new.type) == (old.category, old.type):  # otherwise the write counts as before the drop
+            recreated[name] = new
+    if not recreated:
+        return None
+    return structs.replace(earlier, columns=tuple(recreated.get(column.name, column) for column in earlier.columns))
+
+
+def _keeps_changing_error(table: GrantScope) -> CallerError:
+    text = f"the table {table} was altered repeatedly during the write: try again"
+    return CallerError(Status.STORAGE_GROUP_NOT_READY, text)
+
+
+def _require_creation(access: TableAccess, scope: GrantScope) -> None:
+    if not access.permits(TablePrivilege.CREATE, scope):
+        raise CreationDenied(denial_message(TablePrivilege.CREATE, scope))

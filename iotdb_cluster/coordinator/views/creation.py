@@ -1,0 +1,121 @@
+"""Executes CREATE MATERIALIZED VIEW."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from msgspec import structs
+
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.cluster.maintenance import SourceTtls
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.tables.view_binding import (
+    frozen_before,
+    hidden_before,
+)
+from iotdb_cluster.coordinator.views.health import time_text
+from iotdb_cluster.coordinator.views.services import RefreshServices
+from iotdb_cluster.coordinator.views.source_changes import short_ttl_warning
+from iotdb_cluster.rpc.handler import Completion
+from iotdb_cluster.rpc.zones import canonical_zone, zone_info
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables import statements as st
+from iotdb_cluster.tables.catalog import Rollup, Table
+from iotdb_cluster.tables.errors import semantic_error
+
+if TYPE_CHECKING:
+    from iotdb_cluster.table_sql.views.analysis import RollupPlan
+
+QUERY_CHARS_MAX = 64 * KIB
+
+
+def _checked_zone(name: str) -> str:
+    try:
+        return canonical_zone(name)
+    except ValueError as error:
+        raise semantic_error(f"time_zone must be a name such as 'Europe/Berlin', or an offset: {error}") from None
+
+
+class RollupStatements:
+    """Creates and replaces materialized views. The caller must first bring the meta replica up to date."""
+
+    def __init__(self, services: RefreshServices) -> None:
+        self._services, self._node = services, services.node
+
+    def _deadline(self) -> Deadline:
+        return self._node.deadline(self._node.settings.write_timeout_ms)
+
+    async def create(
+        self, call: StatementCall, statement: st.CreateMaterializedView, context: ParseContext
+    ) -> Completion | None:
+        node, session, access = self._node, call.session, TableAccess(self._node, call.session)
+        access.require(TablePrivilege.CREATE, statement.table)
+        if statement.replace:
+            access.require(TablePrivilege.DROP, statement.table)
+        if len(statement.query) > QUERY_CHARS_MAX:
+            raise semantic_error(f"the query of a materialized view may have at most {QUERY_CHARS_MAX} characters")
+
+        def lookup(database: str | None, name: str) -> Table:
+            scope = GrantScope(database or session.database or statement.table.database, name)
+            return access.table(scope, TablePrivilege.SELECT)
+
+        def analyze() -> tuple[RollupPlan, str]:
+            from iotdb_cluster.table_sql.views.analysis import plan_rollup
+
+            zone = session.zone if statement.zone is None else _checked_zone(statement.zone)
+            return plan_rollup(statement.query, replace(context, zone=zone_info(zone)), lookup), zone
+
+        await self._services.queries.load()
+        plan, zone = await node.world.workers.run(analyze, pool=Pool.LONG)
+        windows = await node.world.workers.run(plan.windows.signature, pool=Pool.SHORT)
+        session.require_open()
+        owner = None if session.user == node.meta.state.auth.administrator else session.user
+        source = plan.source.database, plan.source.id, plan.source_columns
+        rollup = Rollup(statement.query, zone, windows, owner, *source, stale_since_ms=context.now_ms)
+        old = node.meta.state.tables.get(*statement.table)
+        if old is not None and statement.replace and not statement.if_not_exists:
+            self._check_replacement(old, rollup)
+        if old is not None and old.rollup is not None and old.rollup.source_id != plan.source.id:
+            # The old source's TTL no longer protects the stored rows, and the new one's expiry was not recorded.
+            cutoff = max(frozen_before(node, old), hidden_before(node, plan.source))
+            trusted_ms = node.clock.without_steps(node.meta.state.grace, context.now_ms)
+            latest = max(old.rollup.expired.latest, from_ms(trusted_ms, context.precision))  # despite a wrong clock
+            rollup = structs.replace(rollup, expired_before=min(cutoff, latest))
+        options = statement.ttl_ms, statement.comment, statement.if_not_exists, statement.replace
+        (database, name), deadline = statement.table, self._deadline()
+        change = changes.DefineRollup(database, name, plan.columns, rollup, *options, may_add_fields=True)
+        await change_catalog(node, change, deadline)
+        await node.meta.settle(deadline)
+        ttls_ms = plan.source.ttl_ms, *SourceTtls.of(node.meta.state, plan.source).by_path.values()
+        warning = short_ttl_warning(rollup, ttls_ms, node.settings.timestamp_precision)
+        if old is None and (view := node.meta.state.tables.get(database, name)) is not None:
+            warning = warning or self._erasure_warning(view, plan.source)
+        return Completion(warning) if warning else None
+
+    def _erasure_warning(self, view: Table, source: Table) -> str:
+        """Return a warning if a new view leaves out windows in which its source can show rows, or an empty string."""
+        if (cutoff := frozen_before(self._node, view)) <= hidden_before(self._node, source):
+            return ""
+        return (
+            f"The view leaves out the windows before {time_text(cutoff, self._node.settings.timestamp_precision)}, "
+            "because an earlier TTL has erased source rows there. If they are back, run "
+            f"REFRESH MATERIALIZED VIEW {view.full_name} WHERE {view.time.name} >= START."
+        )
+
+    def _check_replacement(self, old: Table, rollup: Rollup) -> None:
+        """Explain the refusals of CREATE OR REPLACE whose cause is not in the text of the query."""
+        if old.rollup is None:
+            return
+        if old.rollup.windows != rollup.windows and old.rollup.zone != rollup.zone:
+            raise semantic_error(
+                f"the new query of '{old.full_name}' must have the same windows as the old one. The view uses the time "
+                f"zone {old.rollup.zone}, and this statement {rollup.zone}: add WITH (time_zone='{old.rollup.zone}')"
+            )

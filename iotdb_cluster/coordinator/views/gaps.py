@@ -1,0 +1,115 @@
+"""Records the windows that a materialized view has missed. A missed window that is frozen is a *gap*."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.cutoffs import Cutoffs
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
+from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, current_view, frozen_before
+from iotdb_cluster.coordinator.views.health import is_stuck
+from iotdb_cluster.data.change_tracking import ChangeTracker
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables.changes import RecordMissed
+
+if TYPE_CHECKING:
+    from iotdb_cluster.coordinator.views.reads import RollupReads
+    from iotdb_cluster.table_sql.views.windows import RollupWindows
+
+
+class Interruption(NamedTuple):
+    """The reasons why changes may have waited for a refresh for longer than usual.
+
+    `late_since_ms` is the wall-clock time up to which all changes were attempted, if that is too long ago.
+    """
+
+    is_new_leader: bool
+    was_stopped: bool
+    late_since_ms: int | None
+
+
+def _between(low: int, end: int) -> Intervals:
+    return ((low, end - 1),) if low < end else ()
+
+
+class MissedWindows:
+    """The windows of one view that lack changes, as stored in its catalog entry."""
+
+    def __init__(self, node: NodeContext, binding: RollupBinding, windows: RollupWindows, reads: RollupReads) -> None:
+        self._node = node
+        self._binding = binding
+        self._windows = windows
+        self._reads = reads
+
+    def _recorded(self) -> Intervals:
+        view = self._binding.view
+        return current_view(self._node.meta.state, view.database, view.id)[1].missed
+
+    def unfrozen(self) -> Intervals:
+        """Return the times in which no row of the view is frozen."""
+        view, _ = current_view(self._node.meta.state, self._binding.view.database, self._binding.view.id)
+        return ((self._windows.first_start_from(frozen_before(self._node, view)), INT64_MAX),)
+
+    def computable(self) -> Intervals:
+        """Return the missed windows that a refresh can still correct."""
+        recorded = self._recorded()
+        return intersect([recorded, self.unfrozen()]) if recorded else ()
+
+    def _held_ttl_ms(self) -> int | None:
+        """Return the view's own TTL, ignoring a change that can still be undone."""
+        storage = self._node.meta.state.database(self._binding.storage_id)
+        return self._binding.view.ttl_ms if storage is None else self._node.erasure_policy(storage).ttl_ms
+
+    async def update(self, missed: Intervals, corrected: Intervals) -> None:
+        """Add the `missed` windows and remove the `corrected` ones. Nothing is logged if that changes nothing."""
+        node, view = self._node, self._binding.view
+        recorded = self._recorded()
+        if not (missed or recorded):
+            return
+        expired = _between(INT64_MIN, node.valid_from(node.world.clock.wall_ms(), self._held_ttl_ms()))
+        # The stored cutoff, unlike the clock, shows that these windows can never be part of the view again.
+        erased = intersect([expired, _between(INT64_MIN, self._binding.rollup.expired.earliest)])
+        added = subtract(intersect([missed, (self._windows.domain,)]), unite([recorded, corrected, expired]))
+        removed = intersect([recorded, unite([corrected, erased])])
+        if added or removed:
+            change = RecordMissed(view.database, view.id, added, removed)
+            await change_catalog(node, change, node.deadline(node.settings.write_timeout_ms))
+
+    async def record_frozen_changes(self, trackers: Sequence[ChangeTracker], interruption: Interruption) -> None:
+        """Record the changed windows that froze while the view was not refreshed, or before they had ended.
+
+        Other changes in frozen windows are late rows and deletes, which such windows ignore by design.
+        """
+        node = self._node
+        now_ms = node.world.clock.wall_ms()
+        view, _ = current_view(node.meta.state, self._binding.view.database, self._binding.view.id)
+        pending = unite([tracker.pending for tracker in trackers])
+        changed = unite([pending, *(tracker.claimed for tracker in trackers)])
+        lost: list[Intervals] = []
+        if interruption.late_since_ms is not None:
+            starts = (self._hidden(time_ms).latest for time_ms in (interruption.late_since_ms, now_ms))
+            lost.append(intersect([changed, _between(*map(self._windows.first_start_from, starts))]))
+        cutoff = self._hidden(now_ms).earliest if interruption.is_new_leader else INT64_MIN
+        if pending and (interruption.was_stopped or is_stuck(node, view, self._windows)):
+            cutoff = frozen_before(node, view)
+        lost.append(await self._new_windows(pending, self._windows.first_start_from(cutoff)))
+        if ranges := unite(lost):
+            await self.update(await node.world.workers.run(self._windows.covering, ranges, pool=Pool.LONG), ())
+
+    async def _new_windows(self, pending: Intervals, end: int) -> Intervals:
+        """Return the changes before `end` that are in the view's newest window or later, and so cannot be late rows."""
+        bounded = tuple((low, high) for low, high in pending if low > INT64_MIN and high < INT64_MAX)  # unlike deletes
+        if not intersect([bounded, _between(INT64_MIN, end)]):
+            return ()
+        newest = await self._reads.newest_stored_time(end - 1)
+        return intersect([bounded, _between(INT64_MIN if newest is None else newest, end)])
+
+    def _hidden(self, now_ms: int) -> Cutoffs:
+        """Return the times before which the source's current TTLs hide rows at `now_ms`."""
+        node, binding = self._node, self._binding
+        cutoffs = binding.source_ttls.cutoffs(now_ms, node.settings.timestamp_precision)
+        return cutoffs | Cutoffs.uniform(node.valid_from(now_ms, binding.source.ttl_ms))

@@ -1,0 +1,98 @@
+"""Finds and describes the defects of a materialized view that no refresh corrects: it is stuck, or it has gaps."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, NamedTuple
+
+from iotdb_cluster.cluster.maintenance import SourceTtls
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.cutoffs import Cutoffs
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.precision import PER_MS, from_ms
+from iotdb_cluster.common.time_ranges import Intervals, intersect
+from iotdb_cluster.coordinator.tables.view_binding import frozen_before
+from iotdb_cluster.tables.catalog import Table
+
+if TYPE_CHECKING:
+    from iotdb_cluster.table_sql.views.windows import RollupWindows
+
+STUCK, INCOMPLETE = "STUCK", "INCOMPLETE"  # the states of a view with a defect
+RANGES_SHOWN_MAX = 5
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+class Defect(NamedTuple):
+    """The state of a view that needs a user's action, and a message that says which."""
+
+    state: str
+    message: str
+
+
+def time_text(time: int, precision: str) -> str:
+    """Return a time as an SQL literal: a date in UTC, or a number if no date has that exact value."""
+    time_ms, rest = divmod(time, PER_MS[precision])
+    try:
+        moment = _EPOCH + timedelta(milliseconds=time_ms)
+    except OverflowError:
+        return str(time)
+    text = moment.isoformat(timespec="milliseconds" if moment.microsecond else "seconds")
+    return str(time) if rest else text.replace("+00:00", "Z")
+
+
+def ranges_text(ranges: Intervals, precision: str) -> str:
+    """Describe the first few time ranges. The end of each is exclusive."""
+    texts = [f"{time_text(low, precision)} to {time_text(high + 1, precision)}" for low, high in ranges]
+    more = f" and in {len(texts) - RANGES_SHOWN_MAX} more ranges" if len(texts) > RANGES_SHOWN_MAX else ""
+    return ", ".join(texts[:RANGES_SHOWN_MAX]) + more
+
+
+def current_time(node: NodeContext) -> int:
+    return from_ms(node.world.clock.wall_ms(), node.settings.timestamp_precision)
+
+
+def is_stuck(node: NodeContext, view: Table, windows: RollupWindows | None) -> bool:
+    """Return whether rows with the current time cannot reach a view. Without `windows`, only a future cutoff counts.
+
+    A short TTL on some devices of the tree does not count, because the view still follows the others.
+    """
+    now, cutoff = current_time(node), frozen_before(node, view)
+    source = node.meta.state.tables.source_of(view)
+    if view.rollup is None or source is None or windows is None or not now - windows.length < cutoff <= now:
+        return cutoff > now
+    start, now_ms = windows.bounds(now)[0], node.world.clock.wall_ms()
+    hidden = SourceTtls.of(node.meta.state, source).cutoffs(now_ms, node.settings.timestamp_precision)
+    hidden |= Cutoffs.uniform(node.valid_from(now_ms, source.ttl_ms))
+    return hidden.earliest > start or not (hidden | Cutoffs.uniform(start)).covers(view.rollup.expired)
+
+
+def gaps_of(node: NodeContext, view: Table) -> Intervals:
+    """Return the missed time ranges of a view that begin in a frozen window and that its own TTL has not ended."""
+    if view.rollup is None or not view.rollup.missed:
+        return ()
+    cutoff = frozen_before(node, view)
+    visible = ((node.valid_from(node.world.clock.wall_ms(), view.ttl_ms), INT64_MAX),)
+    return intersect([tuple((low, high) for low, high in view.rollup.missed if low < cutoff), visible])
+
+
+def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -> Defect | None:
+    """Return the more severe defect of a view, if it has any."""
+    precision = node.settings.timestamp_precision
+    recompute = f"REFRESH MATERIALIZED VIEW {view.full_name} WHERE {view.time.name} >= START"
+    if is_stuck(node, view, windows):
+        cutoff = time_text(frozen_before(node, view), precision)
+        return Defect(
+            STUCK,
+            f"new rows do not reach it, because the windows before {cutoff} are frozen: correct the clock or the TTL "
+            f"of its source, and if it stays frozen, run {recompute}",
+        )
+    if view.rollup is None or not (gaps := gaps_of(node, view)):
+        return None
+    advice = f"restore the source's rows and run {recompute}"
+    if gaps[0][0] >= view.rollup.expired.latest:
+        advice = "the source's rows are only hidden so far, so correct the clock or raise the source's TTL"
+    return Defect(
+        INCOMPLETE,
+        f"it lacks changes in the frozen windows from {ranges_text(gaps, precision)}: {advice}, "
+        f"or run ALTER MATERIALIZED VIEW {view.full_name} ACCEPT GAPS",
+    )

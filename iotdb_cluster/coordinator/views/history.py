@@ -1,0 +1,180 @@
+"""Executes REFRESH, FREEZE and ACCEPT GAPS, the statements that bring a view's history up to date or protect it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.cluster.transport import ROLLUP_STATUS, Deadline, RefreshFailure
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
+from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
+from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.tables.view_binding import (
+    RollupStopped,
+    bind_rollup,
+    current_view,
+    frozen_before,
+)
+from iotdb_cluster.coordinator.tables.view_listing import failure_text
+from iotdb_cluster.coordinator.views import health
+from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
+from iotdb_cluster.coordinator.views.waiting import (
+    REFRESH_TIMEOUT_MS,
+    refresh_order,
+    wait_until_current,
+)
+from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.rpc.handler import Completion
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables import statements as st
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.writes.deletes import selected_times
+
+if TYPE_CHECKING:
+    from iotdb_cluster.coordinator.views.recomputation import RangeRecomputer, RecomputedRange
+
+
+class HistoryStatements:
+    """Executes REFRESH, FREEZE and ACCEPT GAPS. The caller must first bring the meta replica up to date."""
+
+    def __init__(self, services: RefreshServices) -> None:
+        self._services = services
+        self._node = services.node
+        self._precision = services.node.settings.timestamp_precision
+
+    def _deadline(self) -> Deadline:
+        return self._node.deadline(self._node.settings.write_timeout_ms)
+
+    def _view(self, call: StatementCall, scope: GrantScope, privilege: TablePrivilege | None) -> Table:
+        view = TableAccess(self._node, call.session).table(scope, privilege)
+        st.check_kind(view, st.RelationKind.MATERIALIZED_VIEW)
+        return view
+
+    def _error(self, call: StatementCall, view: Table, failure: RefreshFailure) -> CallerError:
+        _, rollup = current_view(self._node.meta.state, view.database, view.id)
+        reason = failure_text(TableAccess(self._node, call.session), rollup, failure)
+        text = f"cannot refresh '{view.full_name}': {reason}"
+        return semantic_error(text) if failure.is_lasting else CallerError(Status.TIME_OUT, text)
+
+    async def _wait(self, call: StatementCall, views: list[Table]) -> None:
+        for view in views:
+            if failure := await wait_until_current(self._node, self._services.executor, call, view):
+                raise self._error(call, view, failure)
+
+    async def _defect_warning(self, view: Table) -> str:
+        """Return a sentence about a view that is stuck or has gaps, or an empty string."""
+        for status in await self._node.send_to_leader(META_GROUP, ROLLUP_STATUS, None, self._deadline()):
+            if status.table == view.id and status.failure and status.state in (health.STUCK, health.INCOMPLETE):
+                return f"'{view.full_name}' is {status.state}: {status.failure.message}."
+        return ""
+
+    async def refresh(self, call: StatementCall, statement: st.RefreshMaterializedView) -> Completion | None:
+        """Wait until a view reflects all earlier changes, including those of the views that it is computed from."""
+        view = self._view(call, statement.table, None)
+        chain = refresh_order(self._node, view)
+        await self._wait(call, chain)
+        warning = await self._defect_warning(view)
+        if warning and any(health.is_stuck(self._node, member, None) for member in chain):
+            raise semantic_error(warning.removesuffix("."))
+        return Completion(warning) if warning else None
+
+    async def _recomputer(self, view: Table) -> RangeRecomputer:
+        await self._services.queries.load()
+        await self._node.meta.barrier(self._deadline())
+        binding = bind_rollup(self._node.meta.state, view)
+
+        def create() -> RangeRecomputer:
+            from iotdb_cluster.coordinator.views.recomputation import RangeRecomputer
+
+            return RangeRecomputer(self._services, binding)
+
+        return await self._node.world.workers.run(create, pool=Pool.LONG)
+
+    async def recompute(
+        self, call: StatementCall, statement: st.RecomputeMaterializedView, context: ParseContext
+    ) -> Completion:
+        """Recompute the windows that a condition selects, and report which of them kept their rows."""
+        node, view = self._node, self._view(call, statement.table, TablePrivilege.ALTER)
+        starts = await node.world.workers.run(selected_times, view, statement.condition, context, pool=Pool.SHORT)
+        *sources, _ = refresh_order(node, view)
+        await self._wait(call, sources)
+        # This records the gaps that the leader has not seen yet. A failure in another window is no obstacle.
+        await wait_until_current(node, self._services.executor, call, view)
+        unlimited = replace(call, timeout_ms=call.timeout_ms or REFRESH_TIMEOUT_MS)
+        outcome = await self._services.executor.compute(unlimited, lambda _: self._recompute(call, view, starts))
+        await wait_until_current(node, self._services.executor, call, view)
+        await node.meta.barrier(self._deadline())
+        sentences = *self._describe(view, outcome), await self._defect_warning(view)
+        return Completion(" ".join(filter(None, sentences)))
+
+    async def _recompute(self, call: StatementCall, view: Table, starts: Intervals) -> RecomputedRange:
+        try:
+            return await (await self._recomputer(view)).recompute(starts)
+        except RefreshSuperseded:
+            text = f"'{view.full_name}', its source or the cluster's mode changed during the statement: run it again"
+            raise CallerError(Status.STORAGE_GROUP_NOT_READY, text) from None
+        except CallerError as error:
+            if not is_permanent(error):
+                raise
+            failure = RefreshFailure(error.message, True, not isinstance(error, RollupStopped))
+            raise self._error(call, view, failure) from None
+
+    def _describe(self, view: Table, outcome: RecomputedRange) -> list[str]:
+        sentences = [f"Rows added or changed: {outcome.written_rows}."]
+        if outcome.newest_kept is not None:
+            sentences.append(
+                f"Frozen rows kept because the query no longer returns their values: {outcome.kept_rows}, the newest "
+                f"at {health.time_text(outcome.newest_kept, self._precision)}. To unfreeze their windows, delete them "
+                "from the view and repeat the statement."
+            )
+        if outcome.incomplete:
+            sentences.append(
+                f"Skipped {health.ranges_text(outcome.incomplete, self._precision)}, where the source has lost the "
+                "first rows of a window. To compute such a window from the rest, select only that window."
+            )
+        return [*sentences, self._frozen_text(view)]
+
+    def _frozen_text(self, view: Table) -> str:
+        view, _ = current_view(self._node.meta.state, view.database, view.id)
+        cutoff = frozen_before(self._node, view)
+        return f"Windows before {health.time_text(cutoff, self._precision)} are frozen." if cutoff > INT64_MIN else ""
+
+    async def alter(self, call: StatementCall, statement: st.FreezeWindows | st.AcceptGaps) -> Completion | None:
+        TableAccess(self._node, call.session).require(TablePrivilege.ALTER, statement.table)
+        if statement.if_exists and self._node.meta.state.tables.get(*statement.table) is None:
+            return None
+        view = self._view(call, statement.table, TablePrivilege.ALTER)
+        if isinstance(statement, st.FreezeWindows):
+            return await self._freeze(call, view, statement.before)
+        await wait_until_current(self._node, self._services.executor, call, view)  # it may find more gaps
+        # Windows that still fail and are not frozen are recorded again by the next refresh.
+        await change_catalog(self._node, changes.RecordMissed(view.database, view.id, (), ALL_TIME), self._deadline())
+        return None
+
+    async def _freeze(self, call: StatementCall, view: Table, before: int) -> Completion | None:
+        """Refresh a view, and freeze its windows that start before a time."""
+        node, warning = self._node, ""
+        limit = health.current_time(node)
+        try:
+            limit = (await self._recomputer(view)).windows.bounds(limit)[0]
+        except RollupStopped:
+            warning = f"'{view.full_name}' is stopped, so its frozen windows may lack recent changes."
+        if before > limit:
+            raise semantic_error(
+                f"new rows would not reach '{view.full_name}': freeze it before a time of at most "
+                f"{health.time_text(limit, self._precision)}"
+            )
+        if not warning:
+            await self._wait(call, refresh_order(node, view))
+        deadline = self._deadline()
+        await change_catalog(node, changes.RecordExpiry(view.database, view.id, (((), before),)), deadline)
+        await node.meta.settle(deadline)
+        return Completion(" ".join(filter(None, [self._frozen_text(view), warning])))

@@ -1,0 +1,268 @@
+"""Schedules the refreshes of all materialized views on the leader of the meta group, and reports their state."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING
+
+from iotdb_cluster.cluster.replicas import leader_replica
+from iotdb_cluster.cluster.transport import (
+    AWAIT_REFRESH,
+    ROLLUP_STATUS,
+    AwaitRefresh,
+    Deadline,
+    RefreshFailure,
+    RefreshOutcome,
+    RollupStatus,
+)
+from iotdb_cluster.common.errors import CallerError, InvariantViolation
+from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob, is_permanent
+from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.tables.view_binding import (
+    RollupStopped,
+    bind_rollup,
+    current_view,
+)
+from iotdb_cluster.coordinator.views.gaps import Interruption
+from iotdb_cluster.coordinator.views.health import INCOMPLETE, STUCK, Defect, find_defect, gaps_of
+from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
+from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.runtime.tasks import completes_within
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.changes import RecordRefresh
+
+if TYPE_CHECKING:
+    from iotdb_cluster.coordinator.views.refresher import ViewRefresher
+
+logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.rollups.jobs")
+
+PAUSE_MS_MIN, LAG_TARGET_MS = 5_000, 45_000
+PAUSE_PER_DURATION = 1_000  # costly refreshes run less often, because each one recomputes the whole current window
+RETRY_MS = 1_000
+CURRENT_LAG_MS_MAX = 60_000
+ROUND_MS_MIN = 200  # between the starts of refreshes that leave work
+VIEWS_NAMED_MAX = 5  # in a warning
+AWAIT_MS = 2_000  # longest wait within one `AWAIT_REFRESH` call
+
+
+@dataclass(slots=True)
+class ViewProgress:
+    """The leader's state of one view. It reflects all changes before the wall-clock time `current_ms`.
+
+    Refreshes are numbered as they begin. `finished` is the last one that ended, `completed` the last one that left
+    nothing to do, and a client is waiting for one from `requested` on. `due_ms` is on the monotonic clock.
+    `attempted_ms` is like `current_ms`, but also advances while some windows fail.
+    """
+
+    view: Table
+    current_ms: int
+    attempted_ms: int | None = None
+    was_stopped: bool = False
+    due_ms: float = 0
+    finished: int = 0
+    completed: int = 0
+    requested: int = 0
+    failure: RefreshFailure | None = None
+    refresher: ViewRefresher | None = None
+    counters: Counter[str] = field(default_factory=Counter)
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class RollupJobs:
+    """Provides the scheduler with one job per materialized view. `progress` is by table id, and empty on followers."""
+
+    def __init__(self, services: RefreshServices) -> None:
+        self._services, self._node, self._clock = services, services.node, services.node.world.clock
+        self.progress: dict[int, ViewProgress] = {}
+        self._begun = 0
+        services.scheduler.sources.append(self._jobs)
+        self._node.calls.serve(AWAIT_REFRESH, self._await_refresh)
+        self._node.calls.serve(ROLLUP_STATUS, self._serve_status)
+
+    def _jobs(self) -> list[RecurringJob]:
+        current, jobs = {}, []
+        for view in self._node.meta.state.tables.materialized_views():
+            stale_since_ms = view.rollup.stale_since_ms if view.rollup else None
+            progress = self.progress.get(view.id) or ViewProgress(view, stale_since_ms or self._clock.wall_ms())
+            current[view.id], progress.view = progress, view
+            jobs.append(RecurringJob(("view", view.id), self._delay_ms(progress), partial(self._catch_up, progress)))
+        self.progress = current if self._node.meta.leads else {}
+        return jobs
+
+    def _delay_ms(self, progress: ViewProgress) -> float:
+        return 0 if progress.requested > progress.finished else progress.due_ms - self._clock.monotonic_ms()
+
+    async def _catch_up(self, progress: ViewProgress) -> None:
+        while (
+            self._services.scheduler.is_active
+            and self.progress.get(progress.view.id) is progress
+            and self._delay_ms(progress) <= 0
+        ):
+            number = self._begun = self._begun + 1
+            failure = await self._attempt(progress, number)
+            if failure is not None and failure != progress.failure and progress.view.id in self.progress:
+                logger.warning("materialized view %s is not current: %s", progress.view.full_name, failure.message)
+            progress.failure, progress.finished = failure, number
+            await self._record(progress)
+            progress.ended.set()
+            progress.ended.clear()
+
+    async def _attempt(self, progress: ViewProgress, number: int) -> RefreshFailure | None:
+        """Run one refresh and schedule the next. Return its failure, if any."""
+        began_ms, upstream = self._clock.monotonic_ms(), self._upstream(progress)
+        current_ms = self._clock.wall_ms() if upstream is None else upstream.current_ms
+        progress.due_ms = began_ms + ROUND_MS_MIN
+        try:
+            refresher = await self._refresher(progress)
+            began_ms = self._clock.monotonic_ms()  # loading the libraries is not a recurring cost
+            result = await refresher.refresh(self._interruption(progress))
+        except RefreshSuperseded:
+            return None
+        except CallerError as error:
+            is_lasting = is_permanent(error)
+            progress.was_stopped |= isinstance(error, RollupStopped)
+            progress.due_ms = self._clock.monotonic_ms() + (PAUSE_MS_MIN if is_lasting else RETRY_MS)
+            return RefreshFailure(error.message, is_lasting, not isinstance(error, RollupStopped))
+        except InvariantViolation:
+            raise
+        except Exception as error:
+            logger.exception("the refresh of materialized view %s failed", progress.view.full_name)
+            progress.due_ms = self._clock.monotonic_ms() + LAG_TARGET_MS
+            return RefreshFailure(f"internal error: {error!r}", is_lasting=True, may_quote_rows=True)
+        progress.was_stopped = False
+        if result.is_complete:
+            progress.attempted_ms = current_ms
+            now_ms = self._clock.monotonic_ms()
+            progress.due_ms = now_ms + self._pause_ms(refresher, now_ms - began_ms)
+        for downstream in self.progress.values():
+            if self._upstream(downstream) is progress:  # otherwise the pauses along a chain would add up
+                downstream.requested = self._begun + 1
+        if result.window_error is not None:
+            return RefreshFailure(result.window_error.message, is_lasting=True, may_quote_rows=True)
+        if result.is_complete:
+            progress.completed, progress.current_ms = number, current_ms
+        return None
+
+    def _interruption(self, progress: ViewProgress) -> Interruption:
+        since_ms = progress.current_ms if progress.attempted_ms is None else progress.attempted_ms
+        is_late = self._clock.wall_ms() - since_ms >= CURRENT_LAG_MS_MAX
+        return Interruption(progress.attempted_ms is None, progress.was_stopped, since_ms if is_late else None)
+
+    def _upstream(self, progress: ViewProgress) -> ViewProgress | None:
+        """Return the progress of a view's source, if that is a materialized view too."""
+        return self.progress.get(progress.view.rollup.source_id) if progress.view.rollup else None
+
+    def _deadline(self) -> Deadline:
+        return self._node.deadline(self._node.settings.write_timeout_ms)
+
+    async def _refresher(self, progress: ViewProgress) -> ViewRefresher:
+        await self._node.meta.barrier(self._deadline())
+        binding = bind_rollup(self._node.meta.state, progress.view)
+
+        def create() -> ViewRefresher:
+            from iotdb_cluster.coordinator.views.refresher import ViewRefresher
+
+            return ViewRefresher(self._services, binding, progress.counters)
+
+        if progress.refresher is None or progress.refresher.binding != binding:
+            await self._services.queries.load()
+            progress.refresher = await self._node.world.workers.run(create, pool=Pool.LONG)
+        return progress.refresher
+
+    def _pause_ms(self, refresher: ViewRefresher, duration_ms: float) -> float:
+        """Return the pause after a refresh. With a short TTL, each window must be refreshed before it freezes."""
+        pause_ms = max(PAUSE_MS_MIN, min(PAUSE_PER_DURATION * duration_ms, LAG_TARGET_MS - 2 * duration_ms))
+        window_ms = refresher.windows.length / PER_MS[self._node.settings.timestamp_precision]
+        ttls_ms = {refresher.binding.ttl_ms, *refresher.binding.source_ttls.by_path.values()}
+        margins_ms = [ttl_ms - window_ms for ttl_ms in ttls_ms if ttl_ms is not None and ttl_ms > window_ms]
+        return min([pause_ms, *(max(ROUND_MS_MIN, margin_ms / 4) for margin_ms in margins_ms)])
+
+    async def _record(self, progress: ViewProgress) -> None:
+        """Store in the catalog since when a view is stale, so that its lag outlasts this leader."""
+        try:
+            view, rollup = current_view(self._node.meta.state, progress.view.database, progress.view.id)
+            stale_since_ms = rollup.stale_since_ms
+            if progress.failure is not None or progress.completed == progress.finished:
+                stale_since_ms = progress.current_ms if progress.failure else None
+            if stale_since_ms != rollup.stale_since_ms and self._services.scheduler.is_active:
+                change = RecordRefresh(view.database, view.id, stale_since_ms)
+                await change_catalog(self._node, change, self._deadline())
+        except CallerError as error:
+            logger.info("cannot record the state of materialized view %s: %s", progress.view.full_name, error.message)
+
+    # --- requests of other nodes --------------------------------------------------------------------------------------
+
+    async def _require_leadership(self, deadline: Deadline) -> None:
+        group = leader_replica(self._node.driver, META_GROUP)
+        await self._node.meta.barrier(deadline)
+        if not self._node.meta.leads:
+            raise group.not_leader()
+        self._services.scheduler.start_due()
+
+    async def _await_refresh(self, request: AwaitRefresh, deadline: Deadline) -> RefreshOutcome:
+        await self._require_leadership(deadline)
+        progress = self.progress[current_view(self._node.meta.state, request.database, request.table)[0].id]
+        process, ticket = (self._node.id, self._node.requests.start), request.ticket
+        if ticket is None or ticket[:2] != process:
+            ticket = *process, self._begun
+        if not self._services.scheduler.is_active:
+            return RefreshOutcome(ticket, False, RefreshFailure("the cluster is read-only or being restored", True))
+        if progress.completed <= ticket[2]:
+            progress.requested = max(progress.requested, ticket[2] + 1)
+            self._services.scheduler.start_due()
+            await completes_within(progress.ended.wait(), min(AWAIT_MS, deadline.left_ms / 2))
+        failure = progress.failure if progress.finished > ticket[2] else None
+        return RefreshOutcome(ticket, progress.completed > ticket[2], failure)
+
+    async def _serve_status(self, _: None, deadline: Deadline) -> list[RollupStatus]:
+        await self._require_leadership(deadline)
+        return list(map(self.status, self.progress.values()))
+
+    def warnings(self) -> list[str]:
+        """Return warnings for the operator about views that need a user's action."""
+        count = sum(item.failure is not None and item.failure.is_lasting for item in self.progress.values())
+        advice = "see last_error in information_schema.materialized_views"
+        texts = [f"{count} of {len(self.progress)} materialized views cannot be refreshed: {advice}"] if count else []
+        defects = [(item.view.full_name, defect) for item in self.progress.values() if (defect := self._defect(item))]
+        for state, problem in ((STUCK, "are stuck and ignore new rows"), (INCOMPLETE, "have gaps in their history")):
+            if names := [name for name, defect in defects if defect.state == state]:
+                listed = ", ".join(names[:VIEWS_NAMED_MAX])
+                texts.append(f"{len(names)} of {len(self.progress)} materialized views {problem} ({listed}): {advice}")
+        return texts
+
+    def gap_count(self, progress: ViewProgress) -> int:
+        view = self._node.meta.state.tables.by_id(progress.view.database, progress.view.id)
+        return 0 if view is None else len(gaps_of(self._node, view))
+
+    def _defect(self, progress: ViewProgress) -> Defect | None:
+        """Return the defect of a view, or else that of the view from which it is computed."""
+        view = self._node.meta.state.tables.by_id(progress.view.database, progress.view.id)
+        windows = None if progress.refresher is None else progress.refresher.windows
+        if view is not None and (defect := find_defect(self._node, view, windows)):
+            return defect
+        upstream = self._upstream(progress)
+        if upstream is None or (defect := self._defect(upstream)) is None:
+            return None
+        return Defect(defect.state, f"its source is {defect.state}: repair that materialized view")
+
+    def status(self, progress: ViewProgress) -> RollupStatus:
+        lag_ms = max(0, self._clock.wall_ms() - progress.current_ms)
+        failure = progress.failure
+        if not self._services.scheduler.is_active:
+            state = "PAUSED"
+        elif failure is not None:
+            state = "FAILING"
+        elif (defect := self._defect(progress)) is not None:
+            state = defect.state
+            failure = RefreshFailure(defect.message, is_lasting=True)
+        elif 0 < progress.completed == progress.finished and lag_ms < CURRENT_LAG_MS_MAX:
+            state = "CURRENT"
+        else:
+            state = "REFRESHING"
+        return RollupStatus(progress.view.id, state, lag_ms, failure)

@@ -1,0 +1,169 @@
+"""The reads of a refresh: the view's query and its stored rows in a time range. Importing this module loads Arrow."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from contextlib import closing
+from functools import partial
+
+import numpy as np
+from msgspec import structs
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, unite
+from iotdb_cluster.coordinator.read.queries import QueryExecutor, QueryStepRunner, StatementCall
+from iotdb_cluster.coordinator.table_queries.execution import TableQueries
+from iotdb_cluster.coordinator.table_queries.reader import ClusterTableReader
+from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, check_result_types
+from iotdb_cluster.data.change_tracking import RANGES_MAX
+from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.query.budget import MemoryAccount
+from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
+from iotdb_cluster.table_sql.planner import PlanExtension
+from iotdb_cluster.table_sql.views.analysis import plan_rollup
+from iotdb_cluster.table_sql.views.counters import HIDDEN_COLUMNS, with_previous_readings
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.scans.interface import DeviceFilter
+
+FETCH_ROWS = 100_000
+COPIES = 3  # of the rows, at the peak of their comparison
+
+
+class _BoundReader(ClusterTableReader):
+    """A reader that resolves any name to one table. `bind_rollup` has checked the privileges on it."""
+
+    def __init__(self, node: NodeContext, session: Session, table: Table, now_ms: int) -> None:
+        super().__init__(node, session, now_ms)
+        self._table = table
+
+    def table(self, database: str | None, name: str) -> Table:
+        return structs.replace(self._table, database=database or self._table.database, name=name)
+
+
+class RollupReads:
+    """Runs the reads of one view as queries of its owner, at strong consistency. Create it on a worker.
+
+    `latest_ms` is the highest wall-clock time at which a read has applied the TTLs. The rows have the columns of
+    `view`, which include any hidden ones.
+    """
+
+    def __init__(
+        self,
+        node: NodeContext,
+        executor: QueryExecutor,
+        queries: TableQueries,
+        next_query_id: Callable[[], int],
+        binding: RollupBinding,
+    ) -> None:
+        self._node, self._executor, self._queries = node, executor, queries
+        self._next_query_id, self._binding = next_query_id, binding
+        self.latest_ms = 0
+        client, database = f"materialized view {binding.view.full_name}", binding.view.database
+        self._session = Session(
+            0, binding.owner, binding.rollup.zone, client, CURRENT_DIALECT, tables=True, database=database
+        )
+        times = ParseContext(zone_info(self._session.zone), precision=node.settings.timestamp_precision)
+        self.plan = plan_rollup(binding.rollup.query, times, self._reader(binding.source, 0).table)
+        check_result_types(binding, self.plan.columns)
+        hidden = HIDDEN_COLUMNS if self.plan.counters else ()
+        self.view = structs.replace(binding.view, columns=(*binding.view.columns, *hidden))
+
+    def _call(self, text: str = "") -> StatementCall:
+        text, zone = text or self._binding.rollup.query, zone_info(self._session.zone)
+        return StatementCall(self._session, text, zone, FETCH_ROWS, 0, self._next_query_id())
+
+    def _reader(self, table: Table, now_ms: int) -> _BoundReader:
+        self.latest_ms = max(self.latest_ms, now_ms)
+        return _BoundReader(self._node, self._session, table, now_ms)
+
+    async def computed_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
+        """Run the view's query on the source's rows in [low, high], and charge its result to `account`."""
+        extension = with_previous_readings if self.plan.counters else None
+        return await self._select(self._call(), self._binding.source, (low, high), account, extension)
+
+    async def stored_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
+        view = self.view
+        return await self._select(self._call(f"SELECT * FROM {quote_name(view.name)}"), view, (low, high), account)
+
+    async def next_readings(self, changed: Intervals) -> Intervals:
+        """Return time ranges with each counter's first reading after a changed range, whose step may have changed."""
+        node = self._node
+        following: Intervals = ()
+        if (counters := self.plan.counters) is None:
+            return following
+        # A reading beyond the next changed range is also the first one after that range.
+        for unchanged in complement(changed):
+            if unchanged[0] == INT64_MIN:
+                continue
+            with closing(MemoryAccount(node.query_budget, node.settings)) as account:
+                call = self._call(counters.first_reading_times())
+                for batch in await self._select(call, counters.source, unchanged, account):
+                    following = await node.world.workers.run(self._with_times, following, batch, pool=Pool.LONG)
+        return following
+
+    def _with_times(self, ranges: Intervals, times: RowBatch) -> Intervals:
+        return coarsen(unite([ranges, self.plan.windows.cells_of(np.asarray(times.columns[0].values))]), RANGES_MAX)
+
+    async def _select(
+        self,
+        call: StatementCall,
+        table: Table,
+        time_range: tuple[int, int],
+        account: MemoryAccount,
+        extension: PlanExtension | None = None,
+    ) -> list[RowBatch]:
+        reader_at = partial(self._reader, table)
+        result = await self._queries.execute_in_range(call, reader_at, time_range, extension=extension)
+        batches = []
+        try:
+            while (batch := await result.fetch(FETCH_ROWS)) is not None:
+                account.change(COPIES * batch.nbytes, "the rows of a window")
+                batches.append(batch)
+        finally:
+            await result.close()
+        return batches
+
+    async def next_row_time(self, low: int, high: int) -> int | None:
+        """Return the time of the first row of the source or the view in [low, high], or None if they have none."""
+        tables = self._binding.source, self._binding.view
+        return min([time for table in tables for time in await self._edge(table, low, high)], default=None)
+
+    async def newest_stored_time(self, high: int) -> int | None:
+        """Return the time of the view's last row up to `high`, or None if it has none."""
+        return max(await self._edge(self._binding.view, INT64_MIN, high, newest=True), default=None)
+
+    async def source_extent(self, low: int, high: int, devices: Collection[str] = ()) -> Intervals:
+        """Return the time range from the source's first to its last row in [low, high], of some or of all devices."""
+        edge = partial(self._edge, self._binding.source, low, high, devices)
+        times = await edge() + await edge(newest=True)
+        return ((min(times), max(times)),) if times else ()
+
+    async def _edge(
+        self, table: Table, low: int, high: int, only: Collection[str] = (), *, newest: bool = False
+    ) -> list[int]:
+        """Return the time of the oldest or newest row in a range, or an empty list. `only` selects devices."""
+
+        def steps(now_ms: int) -> Steps[list[int]]:
+            reader = self._reader(table, now_ms)
+            unexpired = structs.replace(table, ttl_ms=None) if only else table  # a longer TTL can reveal their rows
+            devices = yield from reader.devices(unexpired, DeviceFilter({}, (), low, high))
+            if only:
+                devices = devices.take(np.flatnonzero(list(map(only.__contains__, devices.fleet.devices))))
+            times = yield from RowTimeProbe(reader, devices).edges(low, high, newest=newest)
+            return list(map(int, times[:1]))
+
+        async def search(runner: QueryStepRunner) -> list[int]:
+            runner.reads.require_latest()
+            if needed := runner.query.needed_bytes:
+                await self._executor.queue.acquire(runner.query, needed, needed)
+            return await runner.run_unbounded(steps(runner.start_ms))
+
+        return await self._executor.compute(self._call(), search)

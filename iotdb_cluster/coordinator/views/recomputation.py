@@ -1,0 +1,147 @@
+"""Recomputes a time range of a materialized view, including its frozen windows. Importing this module loads Arrow."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import closing
+from dataclasses import dataclass
+
+from iotdb_cluster.common.cutoffs import Cutoffs
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
+from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_rollup
+from iotdb_cluster.coordinator.views.refresher import RefreshResult, ViewRefresher
+from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
+from iotdb_cluster.query.budget import MemoryAccount
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.table_sql.views.differences import RowDifferences, compare_rows
+from iotdb_cluster.tables.changes import UnfreezeWindows
+
+
+@dataclass(slots=True)
+class RecomputedRange:
+    """The outcome of a recomputation.
+
+    `kept_rows` counts the frozen rows with values that the query no longer returns, and `newest_kept` is the time of
+    the last one. `incomplete` are the windows that were left alone because the source has lost their first rows.
+    """
+
+    written_rows: int = 0
+    kept_rows: int = 0
+    newest_kept: int | None = None
+    incomplete: Intervals = ()
+
+
+class RangeRecomputer(ViewRefresher):
+    """Executes one REFRESH with a time range, on the node of its client.
+
+    The data groups take its writes for changes of the view, so the leader corrects any that a newer change overtakes.
+    """
+
+    def __init__(self, services: RefreshServices, binding: RollupBinding) -> None:
+        super().__init__(services, binding, Counter())
+        self._stored = binding.rollup.expired
+        self._is_overriding = True  # while it is set, the stored cutoffs are ignored and nothing is deleted
+        self._outcome = RecomputedRange()
+
+    async def _confirm_binding(self) -> None:
+        """Raise unless the cluster accepts writes, and the view's definition and privileges are unchanged."""
+        await self._node.meta.barrier(self._deadline())
+        state = self._node.meta.state
+        binding = bind_rollup(state, self.binding.view)
+        if state.read_only or state.restoring or binding != self.binding:
+            raise RefreshSuperseded
+        self._expired = Cutoffs.uniform(INT64_MIN) if self._is_overriding else binding.rollup.expired
+
+    def _step_cutoffs(self) -> Cutoffs:
+        return self._cutoffs() | self._stored
+
+    async def _apply(self, differences: RowDifferences) -> int:
+        if self._is_overriding:
+            times, outcome = differences.reduced_times, self._outcome
+            if len(frozen := times[times < self._stored.latest]):
+                outcome.kept_rows += len(frozen)
+                earlier = INT64_MIN if outcome.newest_kept is None else outcome.newest_kept
+                outcome.newest_kept = max(int(frozen.max()), earlier)
+            differences = differences._replace(deletes={})
+        return await super()._apply(differences)
+
+    async def recompute(self, starts: Intervals) -> RecomputedRange:
+        """Recompute the windows that start at these times. Raises CallerError or `RefreshSuperseded`."""
+        await self._confirm_binding()
+        selected = await self._node.world.workers.run(self.windows.starting_in, starts, pool=Pool.LONG)
+        outcome = self._outcome
+        outcome.incomplete = await self._incomplete_windows(selected)
+        computed = await self._compute(subtract(selected, outcome.incomplete))
+        corrected = [await self._extent_in_source(*gap) for gap in intersect([self.binding.rollup.missed, computed])]
+        unfrozen = await self._unfreeze(computed)
+        # The leader has ignored the changes that arrived in these windows since they were read.
+        self._is_overriding = False
+        await self._confirm_binding()
+        await self._compute(unite([unfrozen, await self._reads.next_readings(computed)]))
+        await self._missed.update((), unite(corrected))
+        outcome.written_rows = self._counters["written"]
+        return outcome
+
+    async def _compute(self, ranges: Intervals) -> Intervals:
+        """Refresh these ranges without a time limit, and return those that no TTL hides."""
+        result = RefreshResult(is_complete=True)
+        is_done = False
+        while not is_done:
+            is_done = await self._refresh_ranges(ranges, result)
+            if result.window_error is not None:
+                raise result.window_error
+        return result.refreshed
+
+    async def _incomplete_windows(self, selected: Intervals) -> Intervals:
+        """Return the selected windows from which a cutoff has removed the first rows, unless only one is selected."""
+        if not selected or self.windows.bounds(selected[0][0])[1] == selected[-1][1]:
+            return ()
+        incomplete: list[Intervals] = []
+        for cutoff in sorted(set(self._stored.by_path.values())):
+            first, last = self.windows.bounds(cutoff)
+            is_cut = self._first_unfrozen() <= first < cutoff <= last and intersect([selected, ((first, last),)])
+            if is_cut and await self._lacks_first_rows(first, cutoff, last):
+                incomplete.append(((first, last),))
+        return unite(incomplete)
+
+    async def _lacks_first_rows(self, first: int, cutoff: int, last: int) -> bool:
+        """Return whether a window has rows, but the source has none before `cutoff` for the window or for a group."""
+        node = self._node
+        async with self._services.permits:
+            with closing(MemoryAccount(node.query_budget, node.settings)) as account:
+                restored = await self._reads.computed_rows(first, cutoff - 1, account)
+                if not sum(map(len, restored)):
+                    return await self._reads.next_row_time(first, last) is not None
+                stored = await self._reads.stored_rows(first, last, account)
+                arguments = self._reads.view, restored, stored, first, last
+                differences = await node.world.workers.run(compare_rows, *arguments, pool=Pool.LONG)
+        return bool(len(differences.reduced_times))
+
+    async def _extent_in_source(self, low: int, high: int) -> Intervals:
+        """Return the windows from the first to the last row that the source has in a range."""
+        return self.windows.covering(await self._reads.source_extent(low, high))
+
+    async def _unfreeze(self, computed: Intervals) -> Intervals:
+        """Lower the cutoffs past the windows that now equal the query, and return these windows.
+
+        A window with a kept row stays frozen, as do all earlier ones: a later refresh would delete that row.
+        """
+        if self._outcome.newest_kept is not None:
+            computed = intersect([computed, ((self.windows.bounds(self._outcome.newest_kept)[1] + 1, INT64_MAX),)])
+
+        def lowered(cutoff: int) -> int:
+            start = next((low for low, high in computed if low < cutoff <= high + 1), cutoff)
+            return start if start > self.windows.domain[0] else INT64_MIN
+
+        await self._confirm_binding()
+        targets = Cutoffs({path: lowered(cutoff) for path, cutoff in self._stored.by_path.items()})
+        targets |= self._cutoffs()  # expiry may be deleting the rows that a TTL hides
+        if targets.covers(self._stored):
+            return ()
+        view = self.binding.view
+        cutoffs = tuple(self._stored.by_path.items()), tuple(targets.by_path.items())
+        change = UnfreezeWindows(view.database, view.id, self.binding.rollup.revision, *cutoffs)
+        await change_catalog(self._node, change, self._deadline())
+        return intersect([computed, ((targets.earliest, self.windows.bounds(self._stored.latest)[1]),)])

@@ -1,0 +1,103 @@
+"""Protects materialized views from changes to the definitions and TTLs of their sources."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from datetime import UTC
+
+from iotdb_cluster.cluster.maintenance import SourceTtls
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
+from iotdb_cluster.coordinator.views.waiting import lacks_disk_space, refresh_order, wait_until_current
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.schema import PathPattern
+from iotdb_cluster.sql.ast.statements import SetTtl, UnsetTtl
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.catalog import Rollup, Table
+from iotdb_cluster.tables.errors import semantic_error
+
+
+def short_ttl_warning(rollup: Rollup, ttls_ms: Iterable[int | None], precision: str) -> str:
+    """Return a warning if one of the source's TTLs is too short for a view's windows, or an empty string."""
+    first, last, *_ = rollup.windows
+    ttl_ms = min((ttl for ttl in ttls_ms if ttl is not None), default=None)
+    if ttl_ms is None or from_ms(ttl_ms, precision) > last - first + 1:
+        return ""
+    return (
+        f"The source's TTL of {ttl_ms} ms is not longer than the windows of a materialized view, so each window "
+        "freezes before it is complete. Raise the TTL, or compute the view from one with shorter windows."
+    )
+
+
+class SourceChangeGuard:
+    """Prepares materialized views for a change to their source. Each method returns a warning, or an empty string."""
+
+    def __init__(self, node: NodeContext, executor: QueryExecutor, next_query_id: Callable[[], int]) -> None:
+        self._node, self._executor, self._next_query_id = node, executor, next_query_id
+        self._precision = node.settings.timestamp_precision
+
+    async def before_table_change(self, call: StatementCall, table: Table, change: changes.AnyChange) -> str:
+        """Refresh the views of a table if its TTL becomes shorter, and warn of a change that stops them."""
+        catalog, warning = self._node.meta.state.tables, ""
+        ttl_ms = catalog.ttl_for(table, change.ttl_ms) if isinstance(change, changes.SetTableTtl) else None
+        for view in catalog.materialized_views():
+            if view.rollup is None or view.rollup.source_id != table.id:
+                continue
+            if ttl_ms is not None and (table.ttl_ms is None or ttl_ms < table.ttl_ms):
+                warning = short_ttl_warning(view.rollup, [ttl_ms], self._precision) or warning
+                warning = await self._refresh(call, view) or warning
+            elif _stops_view(change, table, view.rollup):
+                warning = "Materialized views depended on this. They keep their rows, but are no longer refreshed."
+        return warning
+
+    async def before_tree_ttl(self, session: Session, statement: SetTtl | UnsetTtl) -> str:
+        """Refresh the views over the tree in which a statement shortens the TTL of any device."""
+        node, warning = self._node, ""
+        ttl_ms = statement.ttl if isinstance(statement, SetTtl) else None
+        if isinstance(statement, SetTtl) and ttl_ms is None:
+            return ""
+        await node.meta.barrier(node.deadline(node.settings.write_timeout_ms))
+        state, paths = node.meta.state, [statement.path]
+        for view in state.tables.materialized_views():
+            if view.rollup is None or (source := state.tables.source_of(view)) is None or source.view is None:
+                continue
+            if not statement.any_path:
+                paths = [database.path for database in state.databases(PathPattern.parse(statement.path))]
+            if await node.world.workers.run(SourceTtls.of(state, source).is_shortened_by, paths, ttl_ms):
+                text = f"refresh before a change of the TTL of {statement.path}"
+                call = StatementCall(session, text, UTC, 0, 0, self._next_query_id())
+                warning = short_ttl_warning(view.rollup, [ttl_ms], self._precision) or warning
+                warning = await self._refresh(call, view) or warning
+        return warning
+
+    async def _refresh(self, call: StatementCall, view: Table) -> str:
+        """Refresh a view before its source rows expire.
+
+        Raises CallerError if that fails, unless the view is stopped or the disk is full.
+        """
+        warning = ""
+        for member in refresh_order(self._node, view):
+            if (failure := await wait_until_current(self._node, self._executor, call, member)) is None:
+                continue
+            if lacks_disk_space(failure):  # the TTL may be the only way to free space
+                warning = (
+                    f"The disk is too full to refresh '{member.full_name}': it will lack the latest changes to rows "
+                    "that now expire."
+                )
+                continue
+            text = f"the TTL was not changed, because the materialized view '{member.full_name}' has not read all rows"
+            if not failure.is_lasting:
+                raise CallerError(Status.TIME_OUT, f"{text}: try again")
+            if not failure.is_stopped:
+                raise semantic_error(f"{text}: fix its error (see SHOW MATERIALIZED VIEWS), or drop it")
+            warning = "A materialized view of this data is stopped, and will lack the rows that now expire."
+        return warning
+
+
+def _stops_view(change: changes.AnyChange, source: Table, rollup: Rollup) -> bool:
+    if isinstance(change, changes.DropColumn):
+        column = source.by_name.get(change.column)
+        return column is not None and column.id in dict(rollup.source_columns).values()
+    return isinstance(change, changes.DropTable) or (isinstance(change, changes.CreateTable) and change.replace)

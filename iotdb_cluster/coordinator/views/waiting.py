@@ -1,0 +1,49 @@
+"""Waits for refreshes of materialized views on behalf of a client's statement."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from iotdb_cluster.cluster.replicas import DISK_FULL_ADVICE, NodeContext
+from iotdb_cluster.cluster.transport import AWAIT_REFRESH, AwaitRefresh, Deadline, RefreshFailure
+from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
+from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.tables.catalog import Table
+
+REFRESH_TIMEOUT_MS = 24 * 3_600_000  # unless the client sets one; a first fill can take much longer than any query
+
+
+def refresh_order(node: NodeContext, view: Table) -> list[Table]:
+    """Return the materialized views that `view` is computed from, sources first, and then `view` itself."""
+    chain = [view]
+    while (source := node.meta.state.tables.source_of(chain[0])) is not None and source.rollup is not None:
+        chain.insert(0, source)
+    return chain
+
+
+def lacks_disk_space(failure: RefreshFailure) -> bool:
+    return DISK_FULL_ADVICE in failure.message
+
+
+async def wait_until_current(
+    node: NodeContext, executor: QueryExecutor, call: StatementCall, view: Table
+) -> RefreshFailure | None:
+    """Wait for a complete refresh, as a query that can be killed. Return the failure that prevents it, if any."""
+
+    def deadline() -> Deadline:
+        return node.deadline(node.settings.write_timeout_ms)
+
+    async def wait(_runner: object) -> RefreshFailure | None:
+        ticket, retry_deadline = None, deadline()
+        while True:
+            request = AwaitRefresh(view.database, view.id, ticket)
+            outcome = await node.send_to_leader(META_GROUP, AWAIT_REFRESH, request, deadline())
+            ticket = outcome.ticket
+            if outcome.is_current:
+                return None
+            if outcome.failure is None:
+                retry_deadline = deadline()
+            elif outcome.failure.is_lasting or lacks_disk_space(outcome.failure) or retry_deadline.passed:
+                return outcome.failure
+
+    return await executor.compute(replace(call, timeout_ms=call.timeout_ms or REFRESH_TIMEOUT_MS), wait)

@@ -1,0 +1,83 @@
+"""Sends rows with truncated timestamps to their shards' leaders, which compare them with the stored rows."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+import numpy as np
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
+from iotdb_cluster.cluster.transport.messages import INSERT_COMPARED
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.coordinator.schema.catalog import SlotLocation
+from iotdb_cluster.coordinator.write.parts import PartOutcomes, WritePart
+from iotdb_cluster.coordinator.write.shared_entries import LocatedParts, OpenShardCallback
+from iotdb_cluster.data.entries import EntryHeader, encode_insert
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables.errors import time_collision
+
+CONCURRENT_SHARDS_MAX = 32  # shards of one call that are written concurrently
+
+
+class ComparedEntries:
+    """Proposes rows that the leader must compare with stored rows.
+
+    Unlike `SharedEntries`, it gives each block its own entry, since blocks of one entry are not compared with each
+    other.
+    """
+
+    def __init__(self, node: NodeContext, open_shard: OpenShardCallback) -> None:
+        self._node = node
+        self._open_shard = open_shard
+
+    async def write(self, located: LocatedParts, deadline: Deadline) -> PartOutcomes:
+        """Write the parts, and return their rows regrouped by outcome. The blocks of a shard are written in order."""
+        by_shard: dict[tuple[int, int], list[tuple[WritePart, SlotLocation]]] = {}
+        for part, location in located:
+            by_shard.setdefault((part.database.id, part.partition), []).extend(
+                (part.with_rows([piece], part.partition), location) for piece in part.batch
+            )
+        pending, results = iter(by_shard.values()), PartOutcomes()
+
+        async def write_pending() -> None:
+            for parts in pending:
+                for part, location in parts:
+                    results.extend(await self._write_block(part, location, deadline))
+
+        if len(by_shard) == 1:
+            await write_pending()
+        else:
+            await asyncio.gather(*(write_pending() for _ in range(min(len(by_shard), CONCURRENT_SHARDS_MAX))))
+        return results
+
+    async def _write_block(self, part: WritePart, location: SlotLocation, deadline: Deadline) -> PartOutcomes:
+        block = part.batch[0].block
+
+        def payload(request: RequestId) -> bytes:
+            header = EntryHeader(
+                request, part.database.id, location.slot, location.epoch, part.epoch, part.partition, part.generation
+            )
+            return encode_insert(header, [block])
+
+        open_shard = partial(self._open_shard, part, deadline)
+        entry = ProposedEntry(payload, open_shard, method=INSERT_COMPARED)
+        try:
+            collisions = await self._node.proposals.propose_once(lambda: location.group, entry, deadline)
+        except CallerError as error:
+            return [(part, error)]
+        if not collisions:
+            return [(part, None)]
+        return await self._node.world.workers.run(_split, part, collisions, pool=Pool.SHORT)
+
+
+def _split(part: WritePart, collisions: list[int]) -> PartOutcomes:
+    """Split a part into its stored rows and the rows that were rejected for a timestamp collision."""
+    rejected = np.array(collisions, np.int64)
+    stored = np.delete(np.arange(len(part.batch[0].block)), rejected)
+    outcomes = (stored, None), (rejected, time_collision())
+    return [
+        (part.with_rows([part.batch[0].take(rows)], part.partition), outcome) for rows, outcome in outcomes if len(rows)
+    ]

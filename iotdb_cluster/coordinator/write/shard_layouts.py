@@ -1,0 +1,158 @@
+"""Splits the rows of an insert among shards, using a cache of how devices are assigned to buckets."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import chain
+from typing import Any
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.shard_keys import BUCKETS_MAX, ROSTER_DEVICES_MAX, key_bucket, key_partition, shard_key
+from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
+from iotdb_cluster.coordinator.write.parts import WritePart
+from iotdb_cluster.data.splitting import Batch
+from iotdb_cluster.partition.buckets import (
+    UNDIVIDED,
+    BucketLayout,
+    Roster,
+    bucket_slot,
+    device_hashes,
+    members_by_bucket,
+)
+
+RECENT_PARTITIONS, UPCOMING_PARTITIONS = 1_000, 100  # around the current partition; exempt from the partition limit
+LAYOUTS_MAX = 100_000
+ROSTERS_BYTES_MAX = 64 << 20
+_ROSTER_BYTES, _ROSTER_DEVICE_BYTES = 500, 130
+_EMPTY = Roster()
+
+
+class ShardLayouts:
+    """Caches the bucket layouts of partitions and the device rosters of databases, and proposes new layouts.
+
+    A layout is fixed for a generation of its partition, which the shards check. Rosters only grow.
+    """
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._layouts = Cache[tuple[int, int], tuple[BucketLayout, int]]("partition_layouts", entries_max=LAYOUTS_MAX)
+        self._rosters = Cache[int, Roster]("write_rosters", bytes_max=ROSTERS_BYTES_MAX)
+        self._owned: tuple[int, dict[int, list[int]]] = (-1, {})  # by the version of the slot table
+
+    def layout(self, database: DatabaseRef, partition: int) -> BucketLayout | None:
+        """Return the layout of a partition, or None if it is not cached."""
+        return self.listing(database, partition)[0]
+
+    def listing(self, database: DatabaseRef, partition: int) -> tuple[BucketLayout | None, int]:
+        """Return the cached layout and generation of a partition."""
+        return self._layouts.get((database.id, partition)) or (None, 0)
+
+    def evict(self, database: DatabaseRef, partition: int) -> None:
+        self._layouts.pop((database.id, partition))
+
+    def roster(self, database: DatabaseRef) -> Roster:
+        """Return the part of a database's roster that is cached."""
+        return self._rosters.get(database.id) or _EMPTY
+
+    def record(self, database: DatabaseRef, partition: int, listed: Any) -> None:
+        """Cache a time partition's bucket layout and its database's device roster.
+
+        `listed` is the schema slot's response to adding the partition's bucket 0 to the shard directory.
+        """
+        layout = BucketLayout(listed["buckets"], listed["fill"]) if "buckets" in listed else UNDIVIDED
+        self._layouts.put((database.id, partition), (layout, listed.get("generation", 0)))
+        packed = bytes.fromhex(listed.get("roster", ""))
+        if len(packed) > 4 * len(self.roster(database)):
+            roster = Roster(packed)
+            self._rosters.put(database.id, roster, _ROSTER_BYTES + _ROSTER_DEVICE_BYTES * len(roster))
+
+    def clear(self) -> None:
+        self._layouts.clear()
+        self._rosters.clear()
+
+    def is_spread(self, database: DatabaseRef) -> bool:
+        """Return whether the database is known to have more devices than its first bucket takes."""
+        return len(self.roster(database)) > self._node.settings.shard_min_devices
+
+    def buckets(self, database: DatabaseRef, partition: int, devices: Sequence[str]) -> frozenset[int] | None:
+        """Return the buckets that these devices are expected in; None if the partition is not known to be divided."""
+        layout = self.layout(database, partition)
+        if layout is None or layout == UNDIVIDED:
+            return None
+        buckets = self.roster(database).buckets_of(device_hashes(devices), layout)
+        return frozenset([buckets] if isinstance(buckets, int) else buckets.tolist())
+
+    # --- proposals; the first one that reaches the schema slot wins ---------------------------------------------------
+
+    def proposed_layout(self, database: DatabaseRef) -> BucketLayout:
+        """Return the bucket layout to propose for a new time partition of this database."""
+        state, settings = self._node.meta.state, self._node.settings
+        if not state.bootstrapped or state.slot_map.is_pinned(database.path):
+            return UNDIVIDED
+        buckets = settings.partition_shards
+        if not buckets:
+            nodes = sum(node.stays for node in state.nodes)  # joining nodes get their buckets when the slots move
+            buckets = min(nodes, BUCKETS_MAX) if nodes > state.cluster.replication else 1
+        if buckets <= 1:
+            return UNDIVIDED
+        return BucketLayout(buckets, min(settings.shard_min_devices, ROSTER_DEVICES_MAX // buckets))
+
+    def current_partition(self) -> int:
+        """Return the time partition that this node's clock is in."""
+        node = self._node
+        return from_ms(node.world.clock.wall_ms(), node.settings.timestamp_precision) // node.partition_interval
+
+    def is_exempt(self, database: DatabaseRef, partition: int) -> bool:
+        """Return whether a partition is exempt from the partition limit: it is near the present, or being restored."""
+        node = self._node
+        current = self.current_partition()
+        is_restored = node.meta.state.restoring or node.meta.state.is_staged(database.path)
+        return -RECENT_PARTITIONS <= partition - current <= UPCOMING_PARTITIONS or is_restored
+
+    def proposed_slot(self, database: DatabaseRef, key: int) -> int:
+        """Return the slot to propose for a new shard whose bucket is above 0."""
+        slots, partition, bucket = self._node.meta.state.slot_map, key_partition(key), key_bucket(key)
+        buckets = max((self.layout(database, partition) or UNDIVIDED).buckets, bucket + 1)
+        schema_slot, first_slot = slots.schema_slot_of(database.path), slots.slot_of(database.path, partition)
+        return bucket_slot(self._owned_slots(), schema_slot, first_slot, bucket, buckets)
+
+    def _owned_slots(self) -> dict[int, list[int]]:
+        """Return the slots of each group that has any, without the groups that are being emptied."""
+        state = self._node.meta.state
+        if self._owned[0] != state.members_changed:
+            owned: dict[int, list[int]] = {}
+            for slot, owner in enumerate(state.table.owners):
+                owned.setdefault(owner, []).append(slot)
+            staying = {node.id: owned[node.id] for node in state.nodes if node.stays and node.id in owned}
+            self._owned = state.members_changed, staying or owned
+        return self._owned[1]
+
+
+def unenrolled_devices(parts: Sequence[WritePart], layout: BucketLayout, roster: Roster) -> list[int]:
+    """Return the hashes of the devices that must join the roster before these parts can be split by bucket."""
+    names = chain.from_iterable(piece.block.devices.names for part in parts for piece in part.batch)
+    return roster.unplaced(device_hashes(names), layout)
+
+
+def split_by_bucket(part: WritePart, layout: BucketLayout, roster: Roster) -> list[WritePart] | None:
+    """Return a part for each shard, or None if the roster must first be extended. May run on a worker.
+
+    The rows of a device stay together and in order, so the same row wins as without buckets.
+    """
+    if len(roster) < layout.capacity:
+        if unenrolled_devices([part], layout, roster):
+            return None
+        if len(roster) <= layout.fill:
+            return [part]
+    batches: dict[int, Batch] = {}
+    for piece in part.batch:
+        devices = piece.block.devices
+        buckets = roster.buckets_of(device_hashes(devices.names), layout)
+        if isinstance(buckets, int):
+            batches.setdefault(buckets, []).append(piece)
+            continue
+        for bucket, members in members_by_bucket(devices.per_row(buckets, len(piece.block))):
+            batches.setdefault(bucket, []).append(piece.take(members))
+    return [part.with_rows(batch, shard_key(part.partition, bucket)) for bucket, batch in batches.items()]

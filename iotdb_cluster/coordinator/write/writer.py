@@ -1,0 +1,302 @@
+"""Executes inserts on the coordinator: resolves the series, splits the rows by shard, and sends them to the owners."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from functools import partial
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline, RetryStep, step_after
+from iotdb_cluster.common.blocks import Block, span_of, times_of
+from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status
+from iotdb_cluster.coordinator.schema.auto_creation import AutoCreation
+from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
+from iotdb_cluster.coordinator.schema.resolved_series import (
+    DatabaseRef,
+    ResolvedColumns,
+    RetrySeparately,
+    WriteOptions,
+)
+from iotdb_cluster.coordinator.write.block_resolver import (
+    BlockResolution,
+    BlockResolver,
+    RoutedRows,
+    convert_block,
+)
+from iotdb_cluster.coordinator.write.change_entries import ChangeEntries
+from iotdb_cluster.coordinator.write.compared_entries import ComparedEntries
+from iotdb_cluster.coordinator.write.hot_devices import HotDeviceCounter
+from iotdb_cluster.coordinator.write.joined_calls import (
+    JOINED_LOAD_MAX,
+    DestinationPredictor,
+    JoinableCall,
+    JoinedCalls,
+    WriteDestination,
+    failed_pieces,
+)
+from iotdb_cluster.coordinator.write.lanes import Lanes, StartPolicy
+from iotdb_cluster.coordinator.write.parts import (
+    WriteFailure,
+    WritePart,
+    cut_parts,
+    failures_of,
+    split_into_waves,
+    without_rows,
+)
+from iotdb_cluster.coordinator.write.shard_opener import ShardOpener
+from iotdb_cluster.coordinator.write.shared_entries import SharedEntries, may_concern_one_part
+from iotdb_cluster.coordinator.write.ttl import expired_rows
+from iotdb_cluster.data.correction_entries import RowChange
+from iotdb_cluster.data.splitting import Batch, BlockPiece, batch_of, nulls_in
+from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.runtime.offload import run_by_cost
+from iotdb_cluster.runtime.turns import next_turn
+
+CUT_INLINE_ROWS, CUT_INLINE_BLOCKS = 50_000, 5_000  # calls with more are split into entries on a worker thread
+ROWS_PER_TURN = 10_000  # rows of several devices that are planned before other tasks get a turn
+REPLAN_PAUSE_MS = 5.0
+_INTERNAL = WriteOptions()
+PARTITIONS_PER_STEP = 1_000  # an insert opens and writes this many partitions before the next ones
+
+
+class TypesNotCached(StaleSchema):
+    """The failure of rows with `WriteOptions.cached_types` whose series must be looked up again."""
+
+
+def _unless_expired(failures: Sequence[WriteFailure]) -> list[CallerError]:
+    return [failure.error for failure in failures if failure.error.code is not Status.OUT_OF_TTL]
+
+
+class BlockWriter:
+    """Writes blocks to the groups that own their slots."""
+
+    def __init__(self, node: NodeContext, catalog: SchemaCatalog, creation: AutoCreation) -> None:
+        self._catalog = catalog
+        self._node = node
+        self._resolver = BlockResolver(catalog, creation)
+        self._shards = ShardOpener(node, catalog)
+        self.cache = self._resolver.cache
+        self.destinations = DestinationPredictor(node, self.cache, self._shards.layouts)
+        self._entries = SharedEntries(node, self._shards.open)
+        self._compared = ComparedEntries(node, self._shards.open)
+        self._changes = ChangeEntries(node, self._shards.open)
+        self._lanes = Lanes(node, self._insert_calls, JOINED_LOAD_MAX, lambda _: "a write for several calls")
+        self._losses: object = ()  # the accepted losses of data when the caches were last cleared
+        self.latencies = node.write_latencies
+        self.rows = self.points = 0  # written since the start
+        self.hot_devices = HotDeviceCounter(node.world.clock)
+
+    async def insert(
+        self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions = _INTERNAL
+    ) -> list[WriteFailure]:
+        """Write all blocks, and return the failures. Rows that are older than their TTL fail with 305."""
+        try:
+            if (joinable := self.destinations.predict(batch, now_ms, options)) is None:
+                return await self._insert(batch, now_ms, deadline, options, StartPolicy.ROUND)
+            (failures,) = await self._lanes.submit([joinable], deadline)
+            if failures and (
+                retried := [failure for failure in failures if isinstance(failure.error, RetrySeparately)]
+            ):
+                failures = [failure for failure in failures if not isinstance(failure.error, RetrySeparately)]
+                failures += await self._insert(
+                    failed_pieces(batch, retried), now_ms, deadline, options, StartPolicy.ROUND
+                )
+            return failures
+        finally:
+            self.latencies.add(deadline.log_if_slow("an insert"))
+
+    async def change_rows(self, change: RowChange, blocks: Sequence[Block], deadline: Deadline) -> None:
+        """Apply a step of a correction, except to rows that have expired. After a CallerError, repeat the call."""
+        options, now_ms = WriteOptions(CURRENT_DIALECT, change=change), self._node.world.clock.wall_ms()
+        if errors := _unless_expired(await self._insert(batch_of(blocks), now_ms, deadline, options, StartPolicy.NOW)):
+            raise errors[0]
+
+    async def _insert_calls(
+        self, destination: WriteDestination, calls: Sequence[JoinableCall], deadline: Deadline
+    ) -> list[list[WriteFailure]]:
+        """Plan and write several calls as one. Return the failures of each."""
+        options, start = destination.options, StartPolicy.TURN if self._lanes.in_progress > 1 else StartPolicy.NOW
+        if len(calls) == 1:
+            return [await self._insert(calls[0].batch, calls[0].now_ms, deadline, options, start)]
+        joined, options = JoinedCalls(calls, options.compared), options._replace(shared=True)
+        return joined.split(await self._insert(joined.batch, calls[0].now_ms, deadline, options, start))
+
+    async def _insert(
+        self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions, start: StartPolicy
+    ) -> list[WriteFailure]:
+        failures: list[WriteFailure] = []
+        pause_ms = 0.0
+        while batch:
+            slots_version, losses = self._catalog.slots_version, self._clear_caches_after_loss()
+            parts, refused = await self._plan(batch, now_ms, deadline, options)
+            failures += refused
+            if options.change is not None and _unless_expired(refused):  # a shard accepts only one entry for a step
+                return failures
+            batch, moved = [], False
+            for wave in split_into_waves(parts):
+                for part, error in await self._write(wave, losses, options, deadline, start):
+                    if error is None:
+                        self._count(part)
+                    elif (
+                        options.shared
+                        and may_concern_one_part(error)
+                        and (pause_ms or step_after(error) is not RetryStep.REPLAN)
+                    ):
+                        failures += failures_of(part.batch, RetrySeparately(error.code, error.message))
+                    elif step_after(error) is RetryStep.REPLAN and deadline.left_ms > pause_ms:
+                        if isinstance(error, Moved):
+                            moved = True
+                        else:
+                            self._evict(part)
+                        batch.extend(part.batch)
+                    else:
+                        failures += failures_of(part.batch, error)
+            if batch:
+                await asyncio.sleep(pause_ms / 1000)
+                pause_ms = min(2 * pause_ms + REPLAN_PAUSE_MS, 20 * REPLAN_PAUSE_MS)
+                try:
+                    await (
+                        self._catalog.wait_for_newer_slots(slots_version, deadline)
+                        if moved
+                        else self._catalog.refresh(deadline)
+                    )
+                except CallerError as error:
+                    return failures + failures_of(batch, error)
+        return failures
+
+    def _clear_caches_after_loss(self) -> object:
+        """Return the accepted losses of data, and clear the caches if there is a new one.
+
+        A schema slot may have lost series, listings and part of a roster. The groups that hold the shards cannot detect
+        that, so they would accept rows that no query finds.
+        """
+        losses = self._node.meta.state.losses
+        if losses != self._losses:
+            self._losses = losses
+            self.cache.clear()
+            self._shards.clear()
+        return losses
+
+    def _count(self, part: WritePart) -> None:
+        for piece in part.batch:
+            rows = len(block := piece.block)
+            self.rows += rows
+            self.points += rows * len(block.shape.types) - nulls_in(block)
+            if self.hot_devices.watched:
+                self.hot_devices.add_block(block)
+
+    def has_series(self, device: str, measurements: Iterable[str]) -> bool:
+        """Return whether these series existed when the device was last resolved."""
+        profile = self.cache.profiles.get(device)
+        return profile is not None and profile.measurements.issuperset(measurements)
+
+    def leader_hint(self, block: Block) -> SlotLocation | None:
+        """Return where the device of a block is written, for the redirect hint to clients; None if it is unknown."""
+        device, *others = block.devices.names
+        if others or not len(block) or not (profile := self.cache.profiles.get(device)):
+            return None
+        partition = int(times_of(block)[0]) // self._node.partition_interval
+        return self._shards.device_location(profile.database, device, partition)
+
+    # --- planning -----------------------------------------------------------------------------------------------------
+
+    async def _plan(
+        self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions
+    ) -> tuple[list[WritePart], list[WriteFailure]]:
+        results: list[ResolvedColumns | BlockResolution] = []
+        incomplete: list[tuple[Block, BlockResolution]] = []
+        total = since_turn = 0
+        for piece in batch:
+            block = piece.block
+            if since_turn > ROWS_PER_TURN:
+                since_turn = 0
+                await next_turn()
+            results.append(result := self._resolver.resolve_cached(block, options))
+            if isinstance(result, BlockResolution) and not result.by_device:
+                incomplete.append((block, result))
+            total += len(block)
+            since_turn += len(block.devices.names)
+        if incomplete and options.cached_types:
+            return [], failures_of(batch, TypesNotCached("the series have changed: try again"))
+        if incomplete:
+            await self._resolver.complete(incomplete, options, deadline)
+        failures: list[WriteFailure] = []
+        by_database: dict[int, list[tuple[DatabaseRef, BlockPiece, int, int, int]]] = {}
+        for piece, result in zip(batch, results, strict=True):
+            if isinstance(result, ResolvedColumns):
+                routes: list[RoutedRows] = [(convert_block(piece.block, result), None, result)]
+            else:
+                if total > ROWS_PER_TURN:
+                    await next_turn()
+                routes = result.routes(piece.block)
+                failures += [
+                    WriteFailure(piece.origin, piece.rows_in_call(rows), error) for rows, error in result.errors()
+                ]
+            if not len(piece.block):
+                continue
+            low, high = span_of(piece.block)
+            for block, rows, resolved in routes:
+                database = self._catalog.current(resolved.database) or resolved.database
+                routed = BlockPiece(block, piece.origin, piece.rows_in_call(rows))
+                expired = [] if options.ignores_ttl else expired_rows(self._node, now_ms, database, block, low)
+                if (kept := without_rows(routed, expired, failures) if expired else routed) is not None:
+                    by_database.setdefault(database.id, []).append((database, kept, resolved.epoch, low, high))
+        parts: list[WritePart] = []
+        cost = max(total / CUT_INLINE_ROWS, len(batch) / CUT_INLINE_BLOCKS)
+        for members in by_database.values():
+            databases, pieces, epochs, lows, highs = zip(*members, strict=True)
+            span, interval = (min(lows), max(highs)), self._node.partition_interval
+            cut = partial(cut_parts, databases[0], min(epochs), list(pieces), span, interval, failures)
+            parts += await run_by_cost(self._node.world.workers, cost, cut)
+        return parts, failures
+
+    def _evict(self, part: WritePart) -> None:
+        """Evict the cached series and shard of a part that was refused because they are outdated.
+
+        After a move of the slot both remain valid, because the new owner has them.
+        """
+        self._shards.evict(part.database, part.partition)
+        for piece in part.batch:
+            self.cache.evict(piece.block.devices.names)
+
+    # --- writing ------------------------------------------------------------------------------------------------------
+
+    async def _write(
+        self, parts: Sequence[WritePart], losses: object, options: WriteOptions, deadline: Deadline, start: StartPolicy
+    ) -> list[tuple[WritePart, CallerError | None]]:
+        """Write parts, with one call per data group. Return the part for each shard with its error or None.
+
+        `losses` has the data losses that had been accepted when the parts were planned.
+        """
+        if len(parts) <= PARTITIONS_PER_STEP:
+            return await self._write_step(parts, losses, options, deadline, start)
+        # If opening all shards used up the timeout, they would be retired as empty, and no retry could get further.
+        by_partition: dict[int, list[WritePart]] = {}
+        for part in parts:
+            by_partition.setdefault(part.partition, []).append(part)
+        current = self._shards.layouts.current_partition()
+        nearest_first = sorted(by_partition, key=lambda partition: abs(partition - current))
+        outcomes = []
+        for first in range(0, len(nearest_first), PARTITIONS_PER_STEP):
+            partitions = sorted(nearest_first[first : first + PARTITIONS_PER_STEP])
+            step = [part for partition in partitions for part in by_partition[partition]]
+            outcomes += await self._write_step(step, losses, options, deadline, start)
+        return outcomes
+
+    async def _write_step(
+        self, parts: Sequence[WritePart], losses: object, options: WriteOptions, deadline: Deadline, start: StartPolicy
+    ) -> list[tuple[WritePart, CallerError | None]]:
+        located, outcomes = await self._shards.locate(parts, deadline)
+        if self._clear_caches_after_loss() != losses:  # the call may have waited for the group that was recovered
+            error = StaleSchema("data loss was accepted during the write: try again")
+            return [(part, error) for part in parts]
+        if options.change is not None:
+            return [*outcomes, *await self._changes.write(located, options.change, deadline)]
+        if options.compared:
+            return [*outcomes, *await self._compared.write(located, deadline)]
+        by_owner: dict[int, list[tuple[WritePart, SlotLocation]]] = {}
+        for part, location in located:
+            by_owner.setdefault(location.group, []).append((part, location))
+        written = await self._entries.write(by_owner, deadline, start)
+        return [*outcomes, *(outcome for group_outcomes in written for outcome in group_outcomes)]

@@ -1,0 +1,445 @@
+"""Assembles a node from the packages of `cluster`, and starts and stops it.
+
+A node starts in this order: lock, identity and durable log, peer ports, bootstrap or join (only the first time), the
+meta group, the check with its peers, the data groups that have a replica on this node, and the client port.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from typing import Any
+
+from iotdb_cluster.cluster.config import LoadedSettings, NodeMemory, Settings, seed_addresses
+from iotdb_cluster.cluster.log import DurableLog, Identity, StartHistory, advising_on_lost_files, outdated_advice
+from iotdb_cluster.cluster.log.reserved_space import release_reserved_space, reserve_space
+from iotdb_cluster.cluster.maintenance import Maintenance
+from iotdb_cluster.cluster.membership import Membership
+from iotdb_cluster.cluster.membership.bootstrap import NodeOutdated, SettingsMismatch, check_stored_settings
+from iotdb_cluster.cluster.membership.join import JoinRecord, enter_cluster
+from iotdb_cluster.cluster.membership.known_nodes import KnownNodes
+from iotdb_cluster.cluster.membership.own_disk import OwnDisk, open_own_disk
+from iotdb_cluster.cluster.membership.reconfiguration import is_leaving
+from iotdb_cluster.cluster.membership.registration import describe_node
+from iotdb_cluster.cluster.membership.rollback_guard import RollbackGuard
+from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
+from iotdb_cluster.cluster.membership.witness import Witness
+from iotdb_cluster.cluster.multiraft import Channel, PeerOutbox, RaftDriver, RaftGroup
+from iotdb_cluster.cluster.multiraft.outbox import read_progress
+from iotdb_cluster.cluster.replicas import ClusterClock, MetaAccess, MetaMachine, NodeContext, Replicas
+from iotdb_cluster.cluster.replicas.data_replica import Machines
+from iotdb_cluster.cluster.replicas.lifecycle import TICKS_PER_HEARTBEAT
+from iotdb_cluster.cluster.slot_moves import SlotMoveServices
+from iotdb_cluster.cluster.transport import Calls, Deadline, Leaders, NodePeers, Proposals, RequestIds, messages
+from iotdb_cluster.cluster.transport.peers import PeerPorts, security_of
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.positions import LogPosition
+from iotdb_cluster.coordinator import Coordinator
+from iotdb_cluster.meta import META_GROUP, MetaState
+from iotdb_cluster.operations.admin_port import AdminPort
+from iotdb_cluster.operations.assembly import Operations
+from iotdb_cluster.operations.metrics import Metric, not_serving_metrics
+from iotdb_cluster.operations.readiness import unready_reason
+from iotdb_cluster.raft import EntriesLost
+from iotdb_cluster.rpc.clients.service import ClientService
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.peers.messages import PeerIdentity
+from iotdb_cluster.runtime.tasks import Tasks, cancel_and_wait
+from iotdb_cluster.runtime.world import World, make_durable_directories
+from iotdb_cluster.sql import warm_up
+
+
+class ClusterNode:
+    """A running member of the cluster. `run` returns after `request_stop`, or raises the failure that stopped it.
+
+    `context` and the components are available once `built` is true.
+    """
+
+    context: NodeContext
+    maintenance: Maintenance
+    slot_moves: SlotMoveServices
+    coordinator: Coordinator
+    membership: Membership
+
+    def __init__(
+        self,
+        world: World,
+        settings: Settings,
+        facts: Mapping[str, Any] | None = None,
+        read_configuration: Callable[[], LoadedSettings] | None = None,
+        usage: Callable[[], Mapping[str, float]] = dict,
+        machine: Callable[[], Mapping[str, float]] = dict,
+    ) -> None:
+        """Create a node that is not running yet. `facts` about the process are included in its health report.
+
+        `usage()` returns the resource usage of the process, and `machine()` the machine's resources, by name.
+
+        `read_configuration` reads the property files again, on a worker; without it there is nothing to reload.
+        """
+        self._facts = dict(facts or {})
+        self._resource_probes = usage, machine
+        self._clock = ClusterClock(world.clock)
+        self._world = replace(world, clock=self._clock)
+        self._settings = replace(settings)  # a copy, which LOAD CONFIGURATION changes
+        self.memory = NodeMemory(self._settings, world.usable_bytes)
+        self._read_configuration = read_configuration or (lambda: LoadedSettings(settings, ()))
+        self._stop: asyncio.Future[None] | None = None
+        self._known_nodes = KnownNodes()
+        self._history: StartHistory | None = None  # set once this start is recorded
+        self._logged_state = MetaState()  # the meta state at the end of the log, as of the start
+        self._tasks = Tasks(self._fault)
+        self._exit_stack = AsyncExitStack()  # stops what was started, in reverse order
+        self._is_stop_requested = False
+        self.built = False
+        self.serving = False
+
+    def metrics(self) -> list[Metric]:
+        """Return the node's Prometheus metrics. Must be called on the node's event loop."""
+        return self._operations.metrics.collect() if self.serving else not_serving_metrics()
+
+    @property
+    def clients(self) -> ClientService | None:
+        """The service that handles client calls, or None while the node is not serving."""
+        return self.coordinator.port.service if self.serving else None
+
+    @property
+    def settings(self) -> Settings:
+        """The current settings, which LOAD CONFIGURATION changes in place."""
+        return self._settings
+
+    def patience_ms(self, timeout_ms: float) -> float:
+        """Extend a short timeout by the time that a few round trips to other nodes take. Any thread may call this."""
+        return self.context.calls.patience_ms(timeout_ms) if self.serving else timeout_ms
+
+    async def unready_reason(self) -> str:
+        """Return why reads and writes would fail now, or an empty string."""
+        return await unready_reason(self.context) if self.serving else "the node is starting or stopping"
+
+    async def overview(self, session: Session, commands: Sequence[str]) -> dict[str, Any]:
+        """Run read-only nodetool commands for the console. Raises 602 unless the user may maintain the cluster."""
+        return await self._operations.overview.collect(session, commands)
+
+    def leading(self) -> list[tuple[int, int]]:
+        """Return the id and term of each Raft group that this node leads."""
+        return [(group.id, group.raw.term) for group in self.replicas() if group.leads]
+
+    def replicas(self) -> list[RaftGroup]:
+        """Return the Raft replicas that run on this node."""
+        return list(self.context.driver.groups.values()) if self.built else []
+
+    def start_task(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a background task until the node stops. If the task fails, the node stops."""
+        self._tasks.start(work)
+
+    def log_exposure(self) -> None:
+        """Log warnings about insecure network settings. Call this once the node is serving."""
+        self._tasks.start(self._operations.exposure.log())
+
+    # --- lifecycle ----------------------------------------------------------------------------------------------------
+
+    def request_stop(self) -> None:
+        """Make `run` shut the node down cleanly and return."""
+        if self._stop is not None and not self._stop.done():
+            self._is_stop_requested = True
+            self._stop.set_result(None)
+
+    def _fault(self, error: BaseException) -> None:
+        """Stop the node because of a disk or system failure, or a bug. `run` raises the error."""
+        if self._stop is not None and not self._stop.done():
+            self._stop.set_exception(error)
+
+    async def run(self, on_serving: Callable[[], None] = lambda: None) -> None:
+        """Start the node and serve until it stops. Raises SystemFault, CorruptData, OSError or InvariantViolation."""
+        self._stop = asyncio.get_running_loop().create_future()
+        start = asyncio.get_running_loop().create_task(self._start(on_serving))
+        try:
+            await asyncio.wait([start, self._stop], return_when=asyncio.FIRST_COMPLETED)
+            if start.done():
+                start.result()
+            await self._stop
+        except NodeOutdated as error:
+            self._record_refusal(error)
+            raise
+        except EntriesLost as error:
+            node = self._identity.identifier
+            refusal = NodeOutdated(
+                f"the directories of node {node} are out of date: its log lacks entries that it has acknowledged "
+                f"({error}). {outdated_advice(node)}"
+            )
+            self._record_refusal(refusal)
+            raise refusal from None
+        finally:
+            self.serving = False
+            start.cancel()
+            await asyncio.wait([start])
+            await self._exit_stack.aclose()
+
+    def _record_refusal(self, refusal: NodeOutdated) -> None:
+        if self._history is not None:
+            self._history.record_refusal(str(refusal))
+
+    async def _start(self, on_serving: Callable[[], None]) -> None:
+        self._lock_directories()
+        settings, world, addresses = self._settings, self._world, self._known_nodes.addresses
+        disk = open_own_disk(world, settings, self._fault)
+        self._exit_stack.callback(disk.log.abandon)
+        identity = self._identity = disk.identity
+        machine = MetaMachine(world.files, f"{settings.system_path}/meta", self._meta_applied)
+        if identity.identifier:  # before the ports open, so that no peer is told that this node has no cluster
+            with advising_on_lost_files(identity.identifier):
+                self._logged_state = await machine.state_at_end_of(disk.log.view(identity.identifier))
+        greeting, security = self._peer_identity(identity), security_of(settings)
+        peers = self._peers = NodePeers(world, greeting, addresses.get, settings.connection_timeout_ms, security)
+        self._exit_stack.push_async_callback(peers.close)
+        calls = Calls(0, peers, world.workers)
+        calls.serve(messages.NODE_INFO, self._describe)
+        self._witness = Witness(world, settings.system_path, calls)
+        self._known_nodes.incarnations.update(
+            {node: seen.incarnation for node, seen in self._witness.positions.items()}
+        )
+        ports = self._ports = PeerPorts(
+            world, calls, self.receive_raft, self._admit, self._fault, security, self._is_member
+        )
+        self._exit_stack.push_async_callback(ports.close)
+        await ports.start(settings.address.host, settings.address)
+        admin = self._admin = AdminPort(world, settings, self._facts, self._fault)
+        if (opened := await admin.open()) is not None:
+            self._exit_stack.push_async_callback(opened.close)
+        startup = await enter_cluster(world, settings, identity, peers, admin.wait_for)
+        addresses.update(startup.addresses)
+        self._known_nodes.incarnations.update(startup.incarnations)
+        identity = self._identity = startup.identity
+        peers.identify(self._peer_identity(identity))
+        calls.node = identity.identifier
+        addresses.setdefault(identity.identifier, settings.address)
+        if len(addresses) == 1:  # no peer address is known: use the seed list until the meta state is loaded
+            addresses.update({**seed_addresses(settings), identity.identifier: settings.address})
+        self._known_nodes.recall(identity.identifier, self._logged_state, startup.joined is not None)
+        self._guard_against_rollback(disk)
+        await self._build(identity, disk.log, machine, calls, startup.joined)
+        await world.workers.run(warm_up)  # otherwise the first statement would block the loop
+        self._exit_stack.push_async_callback(ports.close)
+        await self.coordinator.port.open(identity.start_number)
+        self.serving = True
+        on_serving()
+
+    def _guard_against_rollback(self, disk: OwnDisk) -> None:
+        """Record this start, and keep the node from contacting any peer that has not checked it."""
+        identity, history, log = self._identity, disk.history, disk.log
+        token = self._world.random.getrandbits(63)
+        start = history.record_start(identity, token, log.sequence, accepts_loss=self._settings.accepts_log_loss)
+        self._history = history
+        self._peers.gate = self._rollback_guard = RollbackGuard(
+            identity.identifier, start, history, log, self._peers, self._known_nodes.incarnations, self._tasks
+        )
+
+        def record_stop() -> None:
+            if self._is_stop_requested:  # after a failure, the disk may not be writable
+                self._witness.close()
+                history.record_stop(log.sequence)
+
+        self._exit_stack.callback(record_stop)
+
+    def _lock_directories(self) -> None:
+        files = self._world.files
+        release_reserved_space(files, self._settings.wal_path, self._settings.start_reserve_bytes)
+        for path in (self._settings.system_path, self._settings.wal_path, *self._settings.data_paths):
+            make_durable_directories(files, path)
+        try:
+            lock = files.lock(f"{self._settings.system_path}/lock")
+            self._exit_stack.callback(lock.close)
+        except BlockingIOError:
+            raise BlockingIOError(f"{self._settings.system_path} is in use by another process") from None
+
+    # --- assembly -----------------------------------------------------------------------------------------------------
+
+    async def _build(
+        self, identity: Identity, log: DurableLog, machine: MetaMachine, calls: Calls, joined: JoinRecord | None
+    ) -> None:
+        node = self.context = await self._open_context(identity, log, calls, machine, joined)
+        node.tasks.start(self._witness.run())
+        guard = UpgradeGuard(node, self._peers)
+        await guard.check(self._logged_state)  # before any data is opened
+        await self._rollback_guard.ask_all(node.addresses)
+        maintenance = self.maintenance = Maintenance(
+            node, machine, self._replicas, lambda group_id, replica: is_leaving(machine.state, group_id, replica)
+        )
+        slot_moves = self.slot_moves = SlotMoveServices(node, maintenance)
+        moves, peers = slot_moves.moves.cluster_progress, self._peers
+        self.coordinator = Coordinator(node, maintenance, self._read_configuration, self._reconfigured)
+        change_rows = self.coordinator.writer.change_rows
+        membership = self.membership = Membership(
+            node, identity, peers, machine, self._replicas, moves, self._known_nodes, guard, change_rows
+        )
+        self._operations = Operations(
+            node,
+            maintenance,
+            slot_moves,
+            self.coordinator,
+            membership,
+            self._facts,
+            lambda: self.serving,
+            self._admin,
+            self._peers,
+            *self._resource_probes,
+        )
+        self.built = True
+        maintenance.memory_pressure.reconfigure()
+        node.driver.start()
+        self._meta_changed()
+        for loop in (*maintenance.loops, *slot_moves.loops, *membership.loops, *self.coordinator.loops):
+            node.tasks.start(loop())
+        node.tasks.start(self._rollback_guard.run(node.addresses.keys))
+        node.tasks.start(peers.sweep_forever(node.addresses.values))
+
+    async def _open_context(
+        self, identity: Identity, log: DurableLog, calls: Calls, machine: MetaMachine, joined: JoinRecord | None
+    ) -> NodeContext:
+        """Start the log's writer, open this node's meta replica, and return the context that all components share."""
+        world, settings, known_nodes = self._world, self._settings, self._known_nodes
+        self._exit_stack.push_async_callback(self._end_tasks, log, Tasks(self._fault).start(log.run()))
+        await world.workers.run(reserve_space, world.files, settings.wal_path, settings.start_reserve_bytes)
+        outbox = self._outbox = PeerOutbox(identity.identifier, identity.incarnation, self._peers.send_raft)
+        tick_ms = settings.heartbeat_interval_ms / TICKS_PER_HEARTBEAT
+        driver = RaftDriver(world, log, outbox, identity.identifier, tick_ms, self._fault)
+        self._peers.on_node_down = driver.on_node_down
+
+        def members(group_id: int) -> list[int]:
+            if group_id == META_GROUP:
+                return sorted(known_nodes.addresses)
+            record = machine.state.group(group_id)
+            return [] if record is None else list(record.nodes)
+
+        async def probe(node: int, timeout_ms: float) -> None:
+            await calls.call(node, messages.IS_MEMBER, messages.IsMember(0), Deadline(world, timeout_ms))
+
+        calls.features_of = lambda node: machine.state.features_of(node)
+        calls.runs_older_release = lambda node: machine.state.runs_older_release(node)
+        leaders, machines = Leaders(world, driver.leader_node, members, probe), Machines()
+        self._replicas = Replicas(
+            world,
+            settings,
+            log,
+            driver,
+            machines,
+            known_nodes.incarnations,
+            self._wake_reconcilers,
+            leaders.on_leader_change,
+            self._tasks.start,
+            identity.promise_ms,
+        )
+        origin = () if joined is None else (joined.initial_members, joined.generation, joined.elected)
+        with advising_on_lost_files(identity.identifier):
+            group = await self._replicas.open_meta(identity.identifier, machine, *origin)
+        self._exit_stack.callback(driver.stop)
+        requests = RequestIds(identity.identifier, identity.start_number)
+        return NodeContext(
+            world=world,
+            clock=self._clock,
+            settings=settings,
+            memory=self.memory,
+            log=log,
+            driver=driver,
+            machines=machines,
+            meta=MetaAccess(driver, group, machine, calls, leaders, requests),
+            calls=calls,
+            leaders=leaders,
+            requests=requests,
+            proposals=Proposals(calls, leaders, requests),
+            tasks=self._tasks,
+            addresses=known_nodes.addresses,
+            fault=self._fault,
+            exit_stack=self._exit_stack,
+        )
+
+    async def _end_tasks(self, log: DurableLog, writer: asyncio.Task[None]) -> None:
+        """Cancel the background tasks, close the log that they may be waiting for, and then wait for them to end."""
+        self._tasks.cancel()
+        await log.close()
+        await cancel_and_wait(writer)
+        await self._tasks.close()  # they may wait for their workers
+
+    # --- changes of meta's state --------------------------------------------------------------------------------------
+
+    def _meta_applied(self) -> None:
+        # Not deferred: no request may see the grants of a new user while sessions of the old one are open.
+        if self.built and self.coordinator.logins.refresh_accounts():
+            self.coordinator.port.service.end_dropped_sessions()
+        asyncio.get_running_loop().call_soon(self._meta_changed)
+
+    def _meta_changed(self) -> None:
+        """Update addresses, incarnations and replicas from the meta state, and wake the reconcilers."""
+        if not self.built or not self.context.meta.state.bootstrapped:  # `_build` calls this again at its end
+            return
+        state = self.context.meta.state
+        try:
+            check_stored_settings(self._settings, state.settings)
+        except SettingsMismatch as error:
+            self._fault(error)
+            return
+        self._known_nodes.update_from(state)
+        self._witness.forget_former_members(state)
+        if state.features.log_positions:
+            self._outbox.progress = self._rollback_guard.progress
+        self._clock.since_advance_ms(state.grace)
+        self.context.meta.notify_change()
+        self._replicas.reconcile()
+        self.membership.controller.wake()
+        self.membership.reconcilers.wake()
+
+    def _wake_reconcilers(self) -> None:
+        if self.built:
+            self.membership.reconcilers.wake()
+
+    def _reconfigured(self) -> None:
+        """Apply reloaded settings to the connections between nodes and to the memory budget."""
+        self._peers.set_connect_timeout(self._settings.connection_timeout_ms)
+        self._ports.demand_security()
+        self.maintenance.memory_pressure.reconfigure()
+
+    # --- peers --------------------------------------------------------------------------------------------------------
+
+    def _peer_identity(self, identity: Identity) -> PeerIdentity:
+        incarnation = identity.incarnation.to_bytes(8, "big")
+        # A node without an id omits the cluster name, so that its connection is accepted and it gets a list of the
+        # settings that differ.
+        cluster = self._settings.cluster_name if identity.identifier else ""
+        return PeerIdentity(identity.identifier, incarnation, "", cluster, identity.start_number)
+
+    def _admit(self, identity: PeerIdentity) -> None:
+        """Refuse a peer of another cluster. If it is a member that has just come up, check this start with it."""
+        if identity.cluster and identity.cluster != self._settings.cluster_name:
+            raise CallerError(
+                Status.START_UP_ERROR,
+                f"cluster_name is {self._settings.cluster_name!r} here and {identity.cluster!r} there",
+            )
+        if self.built and identity.node in self._known_nodes.addresses.keys() - self._rollback_guard.cleared:
+            self._rollback_guard.check(identity.node, Channel.META)
+
+    def _is_member(self, identity: PeerIdentity) -> bool:
+        """Return whether a peer has this cluster's name and the incarnation recorded for its node id, if any."""
+        incarnation = self._known_nodes.incarnations.get(identity.node)
+        is_same_node = incarnation is None or incarnation == int.from_bytes(identity.incarnation, "big")
+        return is_same_node and identity.cluster == self._settings.cluster_name
+
+    def receive_raft(self, identity: PeerIdentity, batch: memoryview) -> None:
+        """Pass a batch of Raft messages to the replicas, unless the sender is not a member or is blocked."""
+        if not self.built or not self._is_member(identity) or identity.node in self._peers.blocked:
+            return
+        if (progress := read_progress(batch)) is not None:
+            incarnation = int.from_bytes(identity.incarnation, "big")
+            self._witness.record(identity.node, LogPosition(incarnation, identity.start, *progress))
+        try:
+            self._replicas.receive(identity, batch)
+        except EntriesLost as error:
+            self.context.driver.stop()
+            self._fault(error)
+
+    async def _describe(self, _: None, __: Deadline) -> messages.NodeInfo:
+        """Describe this node. Until it has applied its meta log again, the members come from the end of that log."""
+        state = self._logged_state
+        if self.built and self.context.meta.state.applied >= state.applied:
+            state = self.context.meta.state
+        return describe_node(self._settings, self._identity, state, self._witness.positions)

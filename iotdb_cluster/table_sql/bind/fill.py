@@ -1,0 +1,190 @@
+"""Translates the FILL clause into window functions over the result."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Sequence
+from itertools import takewhile
+
+from sqlglot import exp
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.table_sql.bind.constants import integer_literal, position
+from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
+from iotdb_cluster.table_sql.bind.scopes import Workspace
+from iotdb_cluster.table_sql.expressions.casts import DECIMAL_TEXT, INTEGER_TEXT, cast
+from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending, order_by
+from iotdb_cluster.table_sql.expressions.times import Calendar
+from iotdb_cluster.table_sql.expressions.tree import EMPTY, Sql, joined
+from iotdb_cluster.table_sql.expressions.types import (
+    AS_DURATION,
+    AS_NUMBER,
+    BLOB,
+    BOOLEAN,
+    DATE,
+    DURATION,
+    FLOATS,
+    INT64,
+    INTEGERS,
+    INTERVAL,
+    LOCAL_TIMESTAMP,
+    SQL_TYPES,
+    STRING,
+    STRING_TYPES,
+    TIMESTAMP,
+    client_type,
+    fits,
+)
+from iotdb_cluster.table_sql.expressions.values import SqlValue, constant
+from iotdb_cluster.table_sql.parse.parser import Fill
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+
+
+def translate_fill(
+    node: Fill, columns: Sequence[SqlValue], order: Sequence[OrderTerm], compiler: SqlCompiler
+) -> tuple[list[Sql], list[OrderTerm]]:
+    """Translate FILL. Return the SQL of each filled result column, and the order in which the rows are filled."""
+    workspace, method = compiler.workspace, node.this
+    if method == "CONSTANT":
+        if node.args.get("time") or node.args.get("groups"):
+            raise syntax_error("FILL METHOD CONSTANT takes neither TIME_COLUMN nor FILL_GROUP")
+        value = compiler.value(node.args["constant"])
+        if not value.is_constant and value.type is not None:
+            raise semantic_error("FILL METHOD CONSTANT needs a literal")
+        return [_with_constant(column, value, workspace.calendar) for column in columns], list(order)
+    groups = fill_groups(node, columns, workspace)
+    bound = compiler.value_or_months(node.args["bound"]) if node.args.get("bound") else None
+    if bound is not None and bound.type not in (*AS_DURATION, INTERVAL):
+        raise semantic_error("TIME_BOUND needs a duration, such as 90m")
+    if method == "PREVIOUS" and not groups and bound is None and not node.args.get("time"):
+        before = order_by(order) + " ROWS UNBOUNDED PRECEDING"
+        return [_previous(column.sql, before) for column in columns], list(order)
+    time = _time_column(node, columns, workspace)
+    keys = [ascending(time), *order] if groups or not order else list(order)
+    window = Sql("PARTITION BY {}", joined(groups)) if groups else EMPTY
+    window += order_by(_in_time_order(keys, time) if method == "LINEAR" else keys)
+    is_backwards = next((key.descending for key in keys if key.type is TIMESTAMP), False)
+    before = Sql("{} ROWS UNBOUNDED PRECEDING", window)
+
+    def fill(column: SqlValue) -> Sql:
+        if column in groups or (column.sql == time.sql and (bound is not None or method == "LINEAR")):
+            return column.sql
+        if method == "LINEAR":
+            return _linear(column, time.sql, window)
+        if bound is None:
+            return _previous(column.sql, before)
+        previous_time = SqlValue(Sql("({})", _previous(_time_of(column.sql, time.sql), before)), TIMESTAMP)
+        limit = workspace.rules.arithmetic("-" if is_backwards else "+", previous_time, bound).sql
+        low, high = (limit, previous_time.sql) if is_backwards else (previous_time.sql, limit)
+        previous = _previous(Sql("CASE WHEN {} IS NOT NULL THEN {} END", time, column), before)
+        return Sql(
+            "coalesce({column}, CASE WHEN {time} BETWEEN {low} AND {high} THEN {previous} END)",
+            column,
+            time,
+            low,
+            high,
+            previous,
+        )
+
+    return [fill(column) for column in columns], [*map(ascending, groups), *keys]
+
+
+def fill_groups(node: Fill, columns: Sequence[SqlValue], workspace: Workspace) -> list[SqlValue]:
+    """Return the columns of FILL_GROUP."""
+    return [_column_at(group, columns, "FILL_GROUP", workspace) for group in node.args.get("groups") or ()]
+
+
+def _in_time_order(keys: Sequence[OrderTerm], time: SqlValue) -> list[OrderTerm]:
+    """Return an order in which time ascends within each series.
+
+    The keys before the first TIMESTAMP identify a series. If there is no TIMESTAMP, the leading strings do.
+    """
+    has_time = any(key.type is TIMESTAMP for key in keys)
+    series = list(takewhile(lambda key: key.type is not TIMESTAMP if has_time else key.type in STRING_TYPES, keys))
+    return [*series, ascending(time), *keys[len(series) :]]
+
+
+def _column_at(node: exp.Expr, columns: Sequence[SqlValue], clause: str, workspace: Workspace) -> SqlValue:
+    number = integer_literal(node, workspace)
+    if number is None:
+        raise syntax_error(f"{clause} needs the position of a column")
+    return columns[position(number, len(columns), clause)]
+
+
+def _time_column(node: Fill, columns: Sequence[SqlValue], workspace: Workspace) -> SqlValue:
+    if node.args.get("time"):
+        columns = [_column_at(node.args["time"], columns, "TIME_COLUMN", workspace)]
+    time = next((column for column in columns if column.type is TIMESTAMP), None)
+    if time is None:
+        raise semantic_error("this FILL needs a TIMESTAMP column: select one, or name it with TIME_COLUMN")
+    return time
+
+
+def _previous(sql: Sql, window: Sql) -> Sql:
+    return Sql("last_value({} IGNORE NULLS) OVER ({})", sql, window)
+
+
+def _time_of(column: Sql, time: Sql) -> Sql:
+    return Sql("CASE WHEN {} IS NOT NULL THEN {} END", column, time)
+
+
+def _linear(column: SqlValue, time: Sql, window: Sql) -> Sql:
+    kind, sql = client_type(column.type), column.sql
+    if column.type not in (*AS_NUMBER, TIMESTAMP, LOCAL_TIMESTAMP, DATE):
+        return sql
+    number = Sql("CAST({} - DATE '1970-01-01' AS DOUBLE)", sql) if kind is DATE else Sql("CAST({} AS DOUBLE)", sql)
+    value_and_time = Sql("CASE WHEN {} IS NOT NULL THEN {} END", time, number), _time_of(sql, time)
+    start, start_time = (_previous(part, Sql("{} ROWS UNBOUNDED PRECEDING", window)) for part in value_and_time)
+    after = Sql("{} ROWS BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING", window)
+    end, end_time = (Sql("first_value({} IGNORE NULLS) OVER ({})", part, after) for part in value_and_time)
+    value = Sql(
+        "{start} + ({end} - {start}) * (({time} - {start_time}) / greatest({end_time} - {start_time}, 1))",
+        start,
+        end,
+        time,
+        start_time,
+        end_time,
+    )
+    if kind is DATE:
+        value = Sql("DATE '1970-01-01' + CAST(floor({}) AS INTEGER)", value)
+    else:
+        value = Sql("CAST({} AS {})", value if kind in FLOATS else Sql("trunc({})", value), SQL_TYPES[kind])
+    return Sql(
+        "coalesce({sql}, CASE WHEN {time} BETWEEN {start_time} AND {end_time} THEN {value} END)",
+        sql,
+        time,
+        start_time,
+        end_time,
+        value,
+    )
+
+
+def _with_constant(column: SqlValue, value: SqlValue, calendar: Calendar) -> Sql:
+    converted = (
+        None
+        if not {column.type, value.type} <= {*ClientType, DURATION}
+        else _convert_constant(value, client_type(column.type), calendar)
+    )
+    return column.sql if converted is None else Sql("coalesce({}, {})", column, converted)
+
+
+def _convert_constant(value: SqlValue, target: ClientType, calendar: Calendar) -> SqlValue | None:
+    """Convert a FILL constant to a column's type; return None if impossible. Unlike CAST, this truncates decimals."""
+    source, number = value.type, value.constant
+    if source is STRING and target in INTEGERS and re.fullmatch(INTEGER_TEXT, number) and len(number) <= 20:
+        number = int(number)
+    elif source is STRING and target in FLOATS and re.fullmatch(DECIMAL_TEXT, number):
+        return cast(value, target, calendar, safe=True)
+    if target in (*INTEGERS, TIMESTAMP) and isinstance(number, int | float):
+        usable = math.isfinite(number) and fits(int(number), target if target in INTEGERS else INT64)
+        return constant(int(number), target) if usable else None
+    if (target is DATE and source not in (DATE, TIMESTAMP, *STRING_TYPES)) or (
+        source is BLOB and target in (BOOLEAN, DATE)
+    ):
+        return None
+    try:
+        return cast(value, target, calendar, safe=True)
+    except CallerError:  # the types have no conversion
+        return None

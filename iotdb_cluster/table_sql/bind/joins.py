@@ -1,0 +1,115 @@
+"""Binds joins."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from sqlglot import exp
+
+from iotdb_cluster.table_sql.bind.conditions import bound_conditions
+from iotdb_cluster.table_sql.bind.expressions import COMPARISONS, SqlCompiler
+from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, only_field
+from iotdb_cluster.table_sql.errors import shorten, unsupported
+from iotdb_cluster.table_sql.expressions.operators import MIRRORED, comparable
+from iotdb_cluster.table_sql.expressions.tree import Sql
+from iotdb_cluster.table_sql.expressions.types import AS_DURATION, AS_TIME, DURATION, INTERVAL
+from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value
+from iotdb_cluster.table_sql.parse.parser import allow_only, operands
+from iotdb_cluster.table_sql.plan.conditions import Condition
+from iotdb_cluster.table_sql.plan.nodes import AsofJoin, Comparison, Filter, Join, JoinKind, PlanNode
+from iotdb_cluster.tables.errors import semantic_error, unknown_column
+
+
+def cross_join(left: Relation, right: Relation) -> Relation:
+    return Relation(Join(left.node, right.node), [*left.fields, *right.fields], [*left.order, *right.order])
+
+
+def join(left: Relation, right: Relation, node: exp.Join, outer: SqlCompiler) -> Relation:
+    """Join two relations. The scope of `outer` has the columns of enclosing queries."""
+    allow_only(node, "this", "on", "using", "side", "kind", "method", "tolerance")
+    if node.kind not in ("", "INNER", "OUTER", "CROSS") or node.method not in ("", "ASOF", "NATURAL"):
+        raise unsupported(f"{node.kind or node.method} JOIN")
+    if (node.kind == "OUTER" and not node.side) or (node.side and node.kind in ("INNER", "CROSS")):
+        raise unsupported(" ".join(filter(None, (node.side, node.kind, "JOIN"))))
+    kind = JoinKind(node.side or "INNER")
+    both = cross_join(left, right)
+    if node.kind == "CROSS":
+        if node.args.get("on") or node.args.get("using") or node.method:
+            raise semantic_error("CROSS JOIN takes no condition")
+        return both
+    compiler = replace(outer, scope=ColumnScope(both.fields, outer.scope), clause="a join condition")
+    if node.method == "ASOF":
+        return replace(both, node=_asof(left, right, node, kind, compiler))
+    fields = both.fields
+    if node.args.get("on"):
+        tests = [(test, compiler.condition(test)) for test in operands(node.args["on"], exp.And)]
+        conditions = bound_conditions(tests, fields, outer.workspace)
+    else:
+        fields, equalities = _using(left, right, node, kind.value, compiler)
+        conditions = [Condition(equality.sql, equality.facts) for equality in equalities]
+    return Relation(Join(left.node, right.node, kind, conditions), fields, both.order)
+
+
+def _using(
+    left: Relation, right: Relation, node: exp.Join, side: str, compiler: SqlCompiler
+) -> tuple[list[RelationField], list[SqlValue]]:
+    """Return the columns and the conditions of JOIN ... USING or NATURAL JOIN."""
+    names = [name.name.lower() for name in node.args.get("using") or ()]
+    if node.method == "NATURAL":
+        shared = {field.label.lower() for field in right.fields if field.label and not field.hidden}
+        names = [field.label.lower() for field in left.fields if field.label and not field.hidden]
+        names = [name for name in names if name in shared]
+    if len(set(names)) < len(names):
+        raise semantic_error("a column appears twice among the join columns")
+    merged, equalities = [], []
+    for name in names:
+        left_field, right_field = only_field(left.fields, name), only_field(right.fields, name)
+        if left_field is None or right_field is None:
+            raise unknown_column(shorten(name))
+        equalities.append(compiler.rules.compare("=", left_field.value, right_field.value))
+        first, second = compiler.rules.unify((left_field.value, right_field.value), "USING")
+        either = computed_value(Sql("coalesce({}, {})", first, second), first.type)
+        merged.append(
+            RelationField(
+                left_field.label, {"RIGHT": second, "FULL": either}.get(side, first), is_time=left_field.is_time
+            )
+        )
+    rest = [
+        replace(field, hidden=True) if field.label and field.label.lower() in names else field
+        for field in (*left.fields, *right.fields)
+    ]
+    return [*merged, *rest], equalities
+
+
+def _asof(left: Relation, right: Relation, node: exp.Join, kind: JoinKind, compiler: SqlCompiler) -> PlanNode:
+    if kind.keeps_right or not node.args.get("on"):
+        raise unsupported(f"ASOF {kind.value} JOIN" if node.args.get("on") else "ASOF JOIN with USING")
+    pairs = [_pair(test, left, right, compiler) for test in operands(node.args["on"], exp.And)]
+    nearest = [pair for pair in pairs if pair.symbol != "="]
+    if len(nearest) != 1 or nearest[0].left.type not in AS_TIME:
+        raise semantic_error("ASOF JOIN needs exactly one comparison of two times with <, <=, > or >=")
+    joined = AsofJoin(left.node, right.node, kind, pairs)
+    if not node.args.get("tolerance"):
+        return joined
+    tolerance = compiler.value(node.args["tolerance"])
+    if tolerance.type is INTERVAL:
+        tolerance = compiler.rules.cast(tolerance, DURATION)
+    if kind.keeps_left or tolerance.type not in AS_DURATION:
+        raise semantic_error("TOLERANCE needs an inner join and a duration")
+    return Filter(joined, [Condition(Sql("(abs({} - {}) <= {})", nearest[0].left, nearest[0].right, tolerance))])
+
+
+def _pair(test: exp.Expr, left: Relation, right: Relation, compiler: SqlCompiler) -> Comparison:
+    def is_of(value: SqlValue, relation: Relation) -> bool:
+        columns = {name for field in relation.fields for name in field.value.sql.columns}
+        return bool(value.sql.columns) and value.sql.reads_only(columns)
+
+    symbol = COMPARISONS.get(type(test))
+    if symbol is not None and symbol != "<>":
+        sides = compiler.value(test.this), compiler.value(test.expression)
+        first, second = comparable(*sides, compiler.workspace.calendar, "ASOF JOIN")
+        if is_of(first, left) and is_of(second, right):
+            return Comparison(first, symbol, second)
+        if is_of(second, left) and is_of(first, right):
+            return Comparison(second, MIRRORED[symbol], first)
+    raise semantic_error("each condition of an ASOF JOIN must compare the left side with the right side")

@@ -1,0 +1,405 @@
+"""Binds a query to the catalog, which yields its plan. This module has tables, CTEs, VALUES and set operations."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from itertools import zip_longest
+from typing import NamedTuple
+
+from sqlglot import exp
+
+from iotdb_cluster.table_sql.bind.dialects import SqlDialect
+from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
+from iotdb_cluster.table_sql.bind.grouping_sets import has_grouping_sets
+from iotdb_cluster.table_sql.bind.joins import cross_join, join
+from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, Workspace
+from iotdb_cluster.table_sql.bind.selects import SelectBinder
+from iotdb_cluster.table_sql.bind.shared_ctes import SharedCte, may_vary, recursive_union, share, table_references
+from iotdb_cluster.table_sql.bind.window_tables import window_table
+from iotdb_cluster.table_sql.errors import shorten, too_complex, unsupported
+from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
+from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
+from iotdb_cluster.table_sql.expressions.types import STRING
+from iotdb_cluster.table_sql.expressions.values import SqlValue, check_comparable
+from iotdb_cluster.table_sql.parse.parser import Fill, WindowTable, allow_only, unsupported_node
+from iotdb_cluster.table_sql.plan.nodes import SetOperation, SingleRow, TableRead, Values
+from iotdb_cluster.table_sql.plan.query import QueryPlan
+from iotdb_cluster.table_sql.plan.table_rows import table_rows
+from iotdb_cluster.tables.catalog import UNNAMED_PREFIX, Category, Table
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
+
+QUERIES_MAX = 1_000  # subqueries in one query, with its CTEs expanded
+
+_MODIFIERS = ("fill", "order", "limit", "offset")
+_SELECT_PARTS = ("expressions", "distinct", "from_", "joins", "where", "group", "having", "windows", "qualify")
+_SET_OPERATIONS: dict[type, str] = {exp.Union: "UNION", exp.Intersect: "INTERSECT", exp.Except: "EXCEPT"}
+
+TableName = tuple[str | None, str]
+
+
+class BoundQuery(NamedTuple):
+    """A plan before optimization, with the names of its results and the tables that it was bound to."""
+
+    plan: QueryPlan
+    labels: Sequence[str]
+    tables: Mapping[TableName, Table]
+
+
+@dataclass(slots=True)
+class _Cte:
+    """A common table expression. Each reference is translated separately, so that it has its own pushdown.
+
+    `unused` holds the initial translation until the first reference takes it.
+    """
+
+    node: exp.Expr
+    context: _Context
+    unused: Relation | None
+    may_vary: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class _Context:
+    """The columns and CTEs of enclosing queries that a subquery can refer to."""
+
+    scope: ColumnScope
+    ctes: Mapping[str, _Cte | SharedCte]
+
+
+def bind_query(workspace: Workspace, tree: exp.Expr, lookup: Callable[[str | None, str], Table]) -> BoundQuery:
+    """Resolve the names and types of a parsed query, and build its plan. Raises CallerError."""
+    binder = _Binder(workspace, lookup, tree)
+    result = binder.query(tree, _Context(ColumnScope(()), {}), derived=False)
+    values = [field.value for field in result.fields]
+    outputs = [workspace.rules.output(value) for value in values]
+    plan = QueryPlan(
+        root=result.node,
+        results=outputs,
+        converts_results=outputs != values,
+        subqueries=workspace.subqueries,
+        names=workspace.names,
+        time_keys=workspace.time_keys,
+        calendar=workspace.calendar,
+        now=workspace.now,
+    )
+    labels = [f"_col{index}" if field.label is None else field.label for index, field in enumerate(result.fields)]
+    return BoundQuery(plan, labels, binder.tables)
+
+
+class _Binder:
+    def __init__(self, workspace: Workspace, lookup: Callable[[str | None, str], Table], tree: exp.Expr) -> None:
+        self.tables: dict[TableName, Table] = {}
+        self._workspace, self._lookup = workspace, lookup
+        self._tree = tree
+        self._queries = 0
+
+    @cached_property
+    def _needs_order(self) -> bool:
+        """Whether the statement has FILL or a function that sees the row order or the devices of subqueries."""
+        functions = self._workspace.functions
+        return any(each.reads_previous_row or each.is_per_device for each in functions) or bool(self._tree.find(Fill))
+
+    def query(self, node: exp.Expr, context: _Context, *, derived: bool) -> Relation:
+        self._queries += 1
+        if self._queries > QUERIES_MAX:
+            raise too_complex()
+        context, shared = self._with_ctes(node, context)
+        has_modifiers = any(node.args.get(clause) for clause in _MODIFIERS)
+        if isinstance(node, exp.Select):
+            allow_only(node, "with_", *_SELECT_PARTS, *_MODIFIERS)
+            first = node.args.get("from_")
+            source = Relation(SingleRow(), ()) if first is None else self._table(first.this, context)
+            source = (
+                self._apply_joins(source, node, context)
+                if node.args.get("joins")
+                else _inline_projection(source, node, self._workspace.dialect)
+            )
+        elif isinstance(node, exp.Subquery):
+            allow_only(node, "this", "with_", "alias", "joins", *_MODIFIERS)
+            source = self.query(node.this, context, derived=derived or has_modifiers)
+        elif isinstance(node, exp.Values):
+            allow_only(node, "expressions", "with_", "alias", "joins", *_MODIFIERS)
+            source = self._values(node, context)
+        elif isinstance(node, exp.SetOperation):
+            allow_only(node, "this", "expression", "distinct", "with_", *_MODIFIERS)
+            source = self._set_operation(node, context, keeps_devices=derived and self._needs_order)
+        elif isinstance(node, exp.Table | exp.Column | exp.Alias):
+            raise syntax_error("expected a query")
+        else:
+            raise unsupported_node(node)
+        if isinstance(node, exp.Select) or has_modifiers:
+            keeps_order = derived and self._needs_order
+            source = SelectBinder(
+                node, source, self._compiler(context), derived=derived, keeps_order=keeps_order
+            ).bind()
+        for cte in reversed(shared):
+            source = Relation(cte.provide_to(source.node), source.fields, source.order)
+        return source
+
+    def _compiler(self, context: _Context) -> SqlCompiler:
+        def subquery(node: exp.Expr, scope: ColumnScope) -> Relation:
+            return self.query(node, _Context(scope, context.ctes), derived=False)
+
+        return SqlCompiler(self._workspace, context.scope, "VALUES", subquery)
+
+    def _with_ctes(self, node: exp.Expr, context: _Context) -> tuple[_Context, list[SharedCte]]:
+        """Translate a query's WITH. Return the new context, and the CTEs that the plan must provide."""
+        clause, dialect = node.args.get("with_"), self._workspace.dialect
+        if clause is None:
+            return context, []
+        allow_only(clause, "expressions", *(("recursive",) if dialect.clauses.has_recursion else ()))
+        names = [cte.alias.lower() for cte in clause.expressions]
+        if len(set(names)) < len(names):
+            raise semantic_error("two queries in WITH have the same name", "42712")
+        uses, shared = Counter(table_references(node)), []
+        for index, (name, cte) in enumerate(zip(names, clause.expressions, strict=True)):
+            allow_only(cte, "this", "alias", "materialized")
+            if is_recursive := bool(clause.args.get("recursive") and {*names[index:]} & {*table_references(cte)}):
+                first = self._recursive_cte(cte, names[index + 1 :], context)
+            else:
+                first = self._apply_alias(self.query(cte.this, context, derived=True), cte)
+            varying = [key for key, other in context.ctes.items() if isinstance(other, _Cte) and other.may_vary]
+            varies = cte.args.get("materialized") or may_vary(cte.this, dialect, varying)
+            entry: _Cte | SharedCte = _Cte(cte, context, first, varies)
+            if is_recursive or (varies and uses[name] > 1):
+                # A recursion with one reader is streamed, so that a LIMIT can end it.
+                entry = share(self._workspace, first)._replace(is_materialized=not is_recursive or uses[name] > 2)
+                shared.append(entry)
+            context = _Context(context.scope, {**context.ctes, name: entry})
+        return context, shared
+
+    def _recursive_cte(self, cte: exp.Expr, later_names: Sequence[str], context: _Context) -> Relation:
+        name, union, references = cte.alias.lower(), cte.this, table_references(cte)
+        if set(later_names) & set(references):
+            raise unsupported("a reference to a later query of WITH")
+        if not isinstance(union, exp.Union) or references.count(name) > 1 or name in table_references(union.this):
+            raise semantic_error(f"'{shorten(name)}' must be a UNION whose last part refers to it once", "42P19")
+        allow_only(union, "this", "expression", "distinct")
+
+        def step(previous: SharedCte) -> Relation:
+            return self.query(
+                union.expression, _Context(context.scope, {**context.ctes, name: previous}), derived=False
+            )
+
+        start = self._apply_alias(self.query(union.this, context, derived=False), cte)
+        return recursive_union(self._workspace, start, step, distinct=bool(union.args.get("distinct")))
+
+    def _apply_joins(self, first: Relation, node: exp.Expr, context: _Context) -> Relation:
+        """Apply the joins of a node. A comma binds less tightly than JOIN."""
+        relations = [_inline_columns(first) if node.args.get("joins") else first]
+        for clause in node.args.get("joins") or ():
+            right = _inline_columns(self._table(clause.this, _join_context(clause, relations, context)))
+            if any(value for part, value in clause.args.items() if part != "this"):
+                relations[-1] = join(relations[-1], right, clause, self._compiler(context))
+            else:
+                relations.append(right)
+        result = relations[0]
+        for relation in relations[1:]:
+            result = cross_join(result, relation)
+        return result
+
+    def _table(self, node: exp.Expr, context: _Context) -> Relation:
+        relation: Relation | None
+        node = node.this if isinstance(node, exp.Lateral) else node
+        is_cte = isinstance(node, exp.Table) and not node.db and node.name.lower() in context.ctes
+        for translation in () if is_cte else self._workspace.dialect.relations:
+            if (relation := translation(self._compiler(context), node)) is not None:
+                return self._apply_joins(self._apply_alias(relation, node), node, context)
+        if isinstance(node, exp.Table):
+            relation = self._resolve_table(node, context)
+        elif isinstance(node, exp.Subquery) and _is_table(node.this):
+            allow_only(node, "this", "alias", "joins")
+            relation = self._table(node.this, context)
+        elif isinstance(node, exp.Subquery | exp.Values):
+            relation = self.query(node, context, derived=True)
+            relation = self._apply_alias(relation, node.this) if isinstance(node.this, exp.Values) else relation
+        else:
+            raise unsupported_node(node)
+        return self._apply_joins(self._apply_alias(relation, node), node, context)
+
+    def _resolve_table(self, node: exp.Table, context: _Context) -> Relation:
+        if isinstance(node.this, WindowTable):
+            allow_only(node, "this", "alias", "joins")
+            return window_table(node.this, self._compiler(context), lambda table: self._table(table, context))
+        if isinstance(node.this, exp.Func):
+            raise unsupported(f"the table function {node.this.name}")
+        if node.catalog and self._workspace.dialect.clauses.schema:
+            self._workspace.check_database(node.catalog)
+        elif not isinstance(node.this, exp.Identifier) or node.args.get("catalog"):
+            raise syntax_error("write a table as name or database.name; paths of the tree model are not valid here")
+        allow_only(node, "this", "db", "catalog", "alias", "joins")
+        name = node.db.lower() or None, node.name.lower()
+        cte = None if name[0] else context.ctes.get(name[1])
+        if isinstance(cte, SharedCte):
+            return cte.read(self._workspace)
+        if cte is not None:
+            relation, cte.unused = cte.unused, None
+            return relation or self._apply_alias(self.query(cte.node.this, cte.context, derived=True), cte.node)
+        if name not in self.tables:
+            self.tables[name] = self._lookup(*name)
+        return self._scan(self.tables[name])
+
+    def _apply_alias(self, relation: Relation, node: exp.Expr) -> Relation:
+        """Apply the node's table alias, which may also name the columns."""
+        alias = node.args.get("alias")
+        if alias is None:
+            return relation
+        fields = [field for field in relation.fields if not field.hidden]
+        labels = [field.label for field in fields]
+        if alias.columns:
+            may_omit_names = self._workspace.dialect.clauses.has_partial_aliases or isinstance(node.this, exp.Anonymous)
+            if len(alias.columns) > len(fields) or (len(alias.columns) < len(fields) and not may_omit_names):
+                raise semantic_error(
+                    f"'{shorten(alias.name)}' has {len(fields)} columns, but {len(alias.columns)} names", "42P10"
+                )
+            labels[: len(alias.columns)] = [column.name for column in alias.columns]
+        qualifier = (alias.name.lower(),)
+        fields = [
+            replace(field, label=label, qualifier=qualifier, is_whole_row=field.is_whole_row and len(fields) == 1)
+            for field, label in zip(fields, labels, strict=True)
+        ]
+        fields += [replace(field, qualifier=qualifier) for field in relation.fields if field.is_system]
+        return replace(relation, fields=fields)
+
+    def _scan(self, table: Table) -> Relation:
+        workspace = self._workspace
+        schema = workspace.dialect.clauses.schema
+        qualifier = schema if schema and not table.is_system else table.database, table.name
+        fields = [
+            RelationField(
+                column.name,
+                workspace.new_column(column.type),
+                qualifier,
+                hidden=column.name.startswith(UNNAMED_PREFIX),
+                is_time=column.category is Category.TIME,
+            )
+            for column in table.columns
+        ]
+        columns = {field.value.name: column for field, column in zip(fields, table.columns, strict=True)}
+        scan = workspace.add_scan(table, columns)
+        if table.is_system:
+            return Relation(TableRead(scan), fields)
+        order = [
+            OrderTerm(ColumnRef(name), column.type)
+            for category in (Category.TAG, Category.TIME)
+            for name, column in columns.items()
+            if column.category is category
+        ]
+        workspace.device_keys.update(dict.fromkeys(columns, tuple(key.name for key in order[:-1])))
+        return Relation(TableRead(scan), fields, order)
+
+    def _values(self, node: exp.Values, context: _Context) -> Relation:
+        compiler = self._compiler(context)
+        rows = [
+            [compiler.value(cell) for cell in (row.expressions if isinstance(row, exp.Tuple) else [row])]
+            for row in node.expressions
+        ]
+        if not rows[0] or any(len(row) != len(rows[0]) for row in rows):
+            raise semantic_error("all rows of VALUES must have the same number of columns", "42601")
+        prefix = self._workspace.dialect.clauses.values_prefix
+        columns = [compiler.rules.unify(column, "VALUES") for column in zip(*rows, strict=True)]
+        fields = [
+            RelationField(
+                f"{prefix}{number}" if prefix else None,
+                self._workspace.new_column(column[0].type),
+            )
+            for number, column in enumerate(columns, 1)
+        ]
+        cells = [[cell.sql for cell in row] for row in zip(*columns, strict=True)]
+        return Relation(Values([field.value.name for field in fields], cells), fields)
+
+    def _set_operation(self, node: exp.SetOperation, context: _Context, *, keeps_devices: bool) -> Relation:
+        operation = _SET_OPERATIONS[type(node)] + ("" if node.args.get("distinct") else " ALL")
+        left, right = (self.query(side, context, derived=keeps_devices) for side in (node.this, node.expression))
+        if len(left.fields) != len(right.fields):
+            raise semantic_error(
+                f"the queries of {operation} have {len(left.fields)} and {len(right.fields)} columns", "42601"
+            )
+        fields, columns = [], {}
+        for first, second in zip(left.fields, right.fields, strict=True):
+            values = self._workspace.rules.unify(
+                (first.value.literal or first.value, second.value.literal or second.value), operation
+            )
+            fields.append(RelationField(first.label, self._workspace.new_column(values[0].type), is_time=first.is_time))
+            if operation != "UNION ALL":
+                check_comparable(values[0].type)
+            columns[fields[-1].value.name] = values[0], values[1]
+        if keeps_devices:
+            added = _merge_device_keys(self._workspace, fields, (left, right), may_add=operation == "UNION ALL")
+            for keys, name in added.items():
+                first_key, second_key = (SqlValue(Sql("(CAST({} AS VARCHAR))", key), STRING) for key in keys)
+                columns[name] = first_key, second_key
+        order = [ascending(field.value) for field in fields if field.is_time]
+        return Relation(SetOperation(left.node, right.node, operation, columns), fields, order)
+
+
+def _merge_device_keys(
+    workspace: Workspace, fields: Sequence[RelationField], sides: Sequence[Relation], *, may_add: bool
+) -> dict[tuple[Sql, ...], str]:
+    """Record the columns that identify devices after a set operation.
+
+    If `may_add`, the keys that the sides do not select are paired in order. Return the new column of each pair.
+    """
+    selected = {
+        source.value.name: field.value.name for side in sides for source, field in zip(side.fields, fields, strict=True)
+    }
+    added: dict[tuple[Sql, ...], str] = {}
+    for index, field in enumerate(fields):
+        side_keys = [workspace.device_of(side.fields[index].value.sql) for side in sides]
+        hidden = ([ColumnRef(key) for key in keys if may_add and key not in selected] for keys in side_keys)
+        workspace.device_keys[field.value.name] = (
+            *(selected[key] for keys in side_keys for key in keys if key in selected),
+            *(added.setdefault(pair, workspace.names.new()) for pair in zip_longest(*hidden, fillvalue=Sql("NULL"))),
+        )
+    return added
+
+
+def _join_context(clause: exp.Join, preceding: Sequence[Relation], context: _Context) -> _Context:
+    """Return the context of a join's right side. Functions and LATERAL subqueries see the preceding columns."""
+    is_lateral = isinstance(clause.this, exp.Lateral) or isinstance(clause.this.this, exp.Anonymous)
+    if not is_lateral or clause.side in ("RIGHT", "FULL"):
+        return context
+    return _Context(
+        ColumnScope([field for relation in preceding for field in relation.fields], context.scope), context.ctes
+    )
+
+
+def _inline_projection(source: Relation, node: exp.Select, dialect: SqlDialect) -> Relation:
+    """Replace a subquery that only computes columns with its table, so that rules see one SELECT over a table."""
+    if source.inlined is None or (has_grouping_sets(node) and not _has_distinct_columns(source.inlined)):
+        return source
+    clauses = [child for child in node.iter_expressions() if child.arg_key not in ("from_", "with_")]
+    # Gap filling needs the bounds of a column, and subqueries can refer only to the keys that are columns.
+    for part in (part for clause in clauses for part in clause.find_all(exp.Query, exp.Anonymous)):
+        if isinstance(part, exp.Query) or ((function := dialect.function_of(part)) and function.fills_gaps):
+            return source
+    return _with_names_of(source, source.inlined)
+
+
+def _inline_columns(side: Relation) -> Relation:
+    """Replace a side of a join with its table, if it only filters that and selects columns."""
+    inlined = side.inlined
+    # An outer join would not make a computed column null.
+    if inlined is None or table_rows(inlined.node) is None or not _has_distinct_columns(inlined):
+        return side
+    return _with_names_of(side, inlined)
+
+
+def _has_distinct_columns(relation: Relation) -> bool:
+    """Return whether each field is a column of its own. Otherwise grouping sets could not make just one null."""
+    return len({field.value.name for field in relation.fields if field.value.is_column}) == len(relation.fields)
+
+
+def _with_names_of(subquery: Relation, inlined: Relation) -> Relation:
+    pairs = zip(subquery.fields, inlined.fields, strict=True)
+    return replace(inlined, fields=[replace(field, value=inner.value) for field, inner in pairs])
+
+
+def _is_table(node: exp.Expr) -> bool:
+    """Return whether parentheses enclose a table or a join, rather than a query."""
+    if isinstance(node, exp.Subquery):
+        return bool(node.args.get("joins") or node.args.get("alias")) or _is_table(node.this)
+    return isinstance(node, exp.Table) or (isinstance(node, exp.Values) and bool(node.args.get("joins")))

@@ -1,0 +1,207 @@
+"""Relations, the resolution of column names in them, and the state of binding one statement."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from itertools import count
+from typing import NamedTuple
+
+from sqlglot import exp
+
+from iotdb_cluster.common.postgres.queries import PostgresSession
+from iotdb_cluster.table_sql.bind.dialects import SqlDialect
+from iotdb_cluster.table_sql.errors import shorten
+from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction
+from iotdb_cluster.table_sql.expressions.ordering import OrderTerm
+from iotdb_cluster.table_sql.expressions.rules import TypeRules
+from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
+from iotdb_cluster.table_sql.expressions.temporal.keys import TimeKeys
+from iotdb_cluster.table_sql.expressions.times import Calendar
+from iotdb_cluster.table_sql.expressions.tree import Sql
+from iotdb_cluster.table_sql.expressions.types import Type
+from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue, column_value
+from iotdb_cluster.table_sql.expressions.variables import Late
+from iotdb_cluster.table_sql.parse.literals import QueryText
+from iotdb_cluster.table_sql.parse.parser import allow_only
+from iotdb_cluster.table_sql.plan.nodes import PlanNode
+from iotdb_cluster.table_sql.plan.scans import ScanPlan
+from iotdb_cluster.table_sql.plan.subqueries import Subqueries
+from iotdb_cluster.tables.catalog import TIME_COLUMN, Table, TableColumn
+from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_column
+from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
+
+SCANS_MAX = 100  # table references in one query, with its CTEs expanded
+
+
+@dataclass(frozen=True, slots=True)
+class RelationField:
+    """A column of a relation. `label` is its name as the query spells it, None if it has none.
+
+    `qualifier` is (alias,) or (database, table). A column of JOIN ... USING is `hidden` unless it is qualified.
+    """
+
+    label: str | None
+    value: SqlValue
+    qualifier: tuple[str, ...] = ()
+    hidden: bool = False
+    is_time: bool = False
+    is_whole_row: bool = False  # the only result of a function, which the alias of the function also denotes
+    is_system: bool = False  # a hidden column that an alias keeps and `alias.*` omits
+    is_listing_key: bool = False  # it sorts the rows of a statement that has no ORDER BY
+
+    def belongs_to(self, qualifier: tuple[str, ...]) -> bool:
+        return self.qualifier[-len(qualifier) :] == qualifier if qualifier else self.is_system or not self.hidden
+
+
+@dataclass(frozen=True, slots=True)
+class Relation:
+    """A bound table, join or subquery: its plan, and the names of its columns.
+
+    `order` is the row order for diff and FILL. A subquery that only filters a table and computes columns has those rows
+    as `inlined`, with its expressions as the fields.
+    """
+
+    node: PlanNode
+    fields: Sequence[RelationField]
+    order: Sequence[OrderTerm] = ()
+    inlined: Relation | None = None
+
+
+def qualifier_of(node: exp.Column) -> tuple[str, ...]:
+    allow_only(node, "this", "table", "db")
+    return tuple(part.lower() for part in (node.db, node.table) if part)
+
+
+def only_field(fields: Sequence[RelationField], name: str, qualifier: tuple[str, ...] = ()) -> RelationField | None:
+    """Return the field with this name, ignoring case, or None. Raises CallerError if the name is ambiguous."""
+    folded = name.lower()
+    matches = [
+        column
+        for column in fields
+        if column.label is not None and column.label.lower() == folded and column.belongs_to(qualifier)
+    ]
+    if any(match.value.sql != matches[0].value.sql for match in matches):
+        raise semantic_error(f"column '{shorten(name)}' is ambiguous: qualify it with its table, or rename it", "42702")
+    return matches[0] if matches else None
+
+
+@dataclass(frozen=True, eq=False)
+class ColumnScope:
+    """The columns that an expression can name. `outer` has those of enclosing queries."""
+
+    fields: Sequence[RelationField]
+    outer: ColumnScope | None = None
+
+    @cached_property
+    def _by_name(self) -> dict[str, list[RelationField]]:
+        fields: dict[str, list[RelationField]] = {}
+        for column in self.fields:
+            if column.label is not None:
+                fields.setdefault(column.label.lower(), []).append(column)
+        return fields
+
+    def find(self, node: exp.Column) -> RelationField | None:
+        """Return the innermost column with a name, or None. Raises CallerError if the name is ambiguous."""
+        qualifier = tuple(part.lower() for part in (node.db, node.table) if part)
+        scope: ColumnScope | None = self
+        while scope is not None:
+            match = only_field(scope._by_name.get(node.name.lower(), ()), node.name, qualifier)
+            if match is not None:
+                return match
+            scope = scope.outer
+        return None
+
+    def resolve(self, node: exp.Column) -> RelationField:
+        if not isinstance(node.this, exp.Identifier):
+            raise syntax_error("* is only valid by itself in the select list, and in count(*)")
+        qualifier = qualifier_of(node)
+        if (match := self.find(node)) is not None:
+            return match
+        may_be_string = node.this.quoted and not qualifier and node.arg_key != "this"
+        advice = "put a string in single quotes" if may_be_string and isinstance(node.parent, exp.Predicate) else ""
+        raise unknown_column(shorten(".".join((*qualifier, node.name))), advice)
+
+    def time(self, function: str) -> SqlValue:
+        """Return the time column, for a function that orders by it."""
+        times = [column for column in self.fields if column.is_time and not column.hidden]
+        if len(times) != 1:
+            times = [column for column in self._by_name.get(TIME_COLUMN, ()) if column.belongs_to(())]
+        if not times:
+            raise semantic_error(f"{function} needs a time column: select one, or pass it as the last argument")
+        if any(column.value.sql != times[0].value.sql for column in times):
+            example = shorten(".".join((*times[0].qualifier[-1:], TIME_COLUMN)))
+            raise semantic_error(
+                f"the time column of {function} is ambiguous: pass one as the last argument, such as {example}", "42702"
+            )
+        return times[0].value
+
+
+class GroupedSelect(NamedTuple):
+    """The group keys and the select list of an aggregation, over its input rows. `bins` has the time windows by SQL."""
+
+    keys: Sequence[SqlValue]
+    fields: Sequence[RelationField]
+    bins: Mapping[Sql, Bins]
+
+
+@dataclass(slots=True)
+class Workspace:
+    """The mutable state shared by all parts of one statement's binding. Without `pushdown`, nothing is optimized."""
+
+    dialect: SqlDialect
+    statement: QueryText
+    calendar: Calendar
+    now: Late[int]
+    pushdown: bool = True
+    uses_now: bool = False
+    scans: list[ScanPlan] = field(default_factory=list)
+    grouped_selects: list[GroupedSelect] = field(default_factory=list)
+    time_keys: TimeKeys = field(default_factory=TimeKeys)
+    device_keys: dict[str, tuple[str, ...]] = field(default_factory=dict)  # the columns that identify a column's device
+    has_column_patterns: bool = False  # the statement may call COLUMNS
+    computing_selects: int = 0  # the number of SELECTs with an expression in their select list
+    session: PostgresSession | None = None
+    catalog: SessionCatalog | None = None
+    parameters: Sequence[tuple[int, Late[str] | None]] = ()  # the OID and text of each
+    transaction_start_ms: Late[int | None] = None
+    is_describing: bool = False  # the parameters have no values yet
+    uses_session: bool = False
+    rules: TypeRules = field(init=False)
+    functions: Sequence[TableSqlFunction] = field(init=False)  # those that the statement may call
+    call_numbers: Iterator[int] = field(default_factory=count)  # tell the calls of random() apart
+    names: ColumnNames = field(default_factory=ColumnNames)
+    subqueries: Subqueries = field(default_factory=Subqueries)
+
+    def __post_init__(self) -> None:
+        self.rules = self.dialect.rules(self.calendar)
+        self.rules.system.catalog = self.catalog
+        self.functions = self.dialect.functions_in(self.statement)
+        self.time_keys.needs_exact_ranges = any(function.fills_gaps for function in self.functions)
+        self.has_column_patterns = any(function.expands_columns for function in self.functions)
+
+    def device_of(self, sql: Sql) -> tuple[str, ...]:
+        """Return the columns that identify the device, or the devices, whose values an expression reads."""
+        return tuple(dict.fromkeys(key for name in sql.columns for key in self.device_keys.get(name, ())))
+
+    def read_session(self) -> PostgresSession:
+        """Return the session's state. The translation is then not cached."""
+        if self.session is None:
+            raise semantic_error("this function needs a session of the PostgreSQL port")
+        self.uses_session = True
+        return self.session
+
+    def check_database(self, name: str) -> None:
+        """Check the first part of a name such as plant.public.readings. Raises CallerError."""
+        if name != self.read_session().database:
+            raise semantic_error(f"cross-database references are not supported: connect to '{shorten(name)}'")
+
+    def new_column(self, kind: Type) -> SqlValue:
+        return column_value(self.names.new(), kind)
+
+    def add_scan(self, table: Table, columns: dict[str, TableColumn]) -> ScanPlan:
+        if len(self.scans) >= SCANS_MAX:
+            raise semantic_error(f"a query may mention tables at most {SCANS_MAX} times, with its CTEs expanded")
+        self.scans.append(ScanPlan(len(self.scans), table, columns))
+        return self.scans[-1]

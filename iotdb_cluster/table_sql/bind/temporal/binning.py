@@ -1,0 +1,243 @@
+"""Translates `date_trunc`, `date_bin` and `time_bucket`, and records their windows for pushdown."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from datetime import UTC
+from fractions import Fraction
+
+from sqlglot import exp
+
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
+from iotdb_cluster.table_sql.bind.scopes import Workspace
+from iotdb_cluster.table_sql.errors import shorten, unsupported
+from iotdb_cluster.table_sql.expressions.rules import TypeRules
+from iotdb_cluster.table_sql.expressions.temporal.arguments import constant_text, time_argument, zone_argument
+from iotdb_cluster.table_sql.expressions.temporal.arithmetic import truncate_interval
+from iotdb_cluster.table_sql.expressions.temporal.bins import MONDAY_US, YEAR_2000_US, Bins, bucket_bins, unit_bins
+from iotdb_cluster.table_sql.expressions.temporal.conversions import (
+    checked_time,
+    date_of,
+    instant_from,
+    micros_of,
+    to_instant,
+    to_local,
+)
+from iotdb_cluster.table_sql.expressions.temporal.row_zones import (
+    is_row_zone,
+    row_zone_label,
+)
+from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US, SECOND_US, UNITS
+from iotdb_cluster.table_sql.expressions.temporal.zones import fixed_offset
+from iotdb_cluster.table_sql.expressions.times import Calendar
+from iotdb_cluster.table_sql.expressions.types import (
+    AS_DURATION,
+    DATE,
+    DURATION,
+    INSTANTS,
+    INT64,
+    INTERVAL,
+    LOCAL_TIMESTAMP,
+    STRING_TYPES,
+    TIMESTAMP,
+    Interval,
+    type_name,
+)
+from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value, constant, evaluate_once
+from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive
+from iotdb_cluster.table_sql.parse.parser import named_arguments
+from iotdb_cluster.tables.errors import semantic_error
+
+WINDOW_YEARS_MAX = 10_000  # the widest calendar window
+_WALL_CLOCK = Calendar(UTC, "us")  # wall-clock times have no clock changes
+
+
+def window_label(workspace: Workspace, time: SqlValue, bins: Bins) -> SqlValue:
+    """Return the label of the window that contains a time."""
+    simple = bins.simplified()
+    if time.is_constant and (
+        simple.width or assume(lambda units: abs(simple.calendar.micros_of(units)) < INT64_MAX // 2, time.known)
+    ):
+        return checked_time(derive(simple.label_of, time.known), time.type)
+    label = computed_value(evaluate_once([time], lambda source: simple.label_sql(source.sql)), time.type)
+    if time.type is TIMESTAMP:
+        workspace.time_keys.bins[label.sql] = simple
+    return workspace.time_keys.record_steps(label, time, bins)
+
+
+def _calendar_for(time: SqlValue, calendar: Calendar) -> Calendar:
+    return _WALL_CLOCK if time.type is LOCAL_TIMESTAMP else calendar if time.type is TIMESTAMP else calendar.in_micros
+
+
+def date_trunc(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    rules = compiler.rules
+    name, time, *zone = compiler.arguments(node)
+    text = constant_text(name, rules, "the unit of date_trunc", "day")
+    if (unit := UNITS.get(text.lower())) is None:
+        raise semantic_error(f"date_trunc has no unit '{shorten(text)}': use one such as 'hour' or 'month'", "22023")
+    if time.type is DURATION or (time.type is INTERVAL and (unit == "week" or zone)):
+        raise unsupported(f"date_trunc of this {type_name(time.type)}")
+    if time.type is INTERVAL:
+        return truncate_interval(time, unit)
+    time = time_argument(time, rules, "date_trunc")
+    if zone or time.type is DATE:
+        time = to_instant(time, rules.calendar)
+    if zone and is_row_zone(zone[0]):
+        return row_zone_label(time, zone[0], unit_bins(unit, rules.calendar, time.sql), rules.calendar)
+    calendar = _calendar_for(time, zone_argument(zone[0], rules) if zone else rules.calendar)
+    return window_label(compiler.workspace, time, unit_bins(unit, calendar, time.sql))
+
+
+def _width(compiler: SqlCompiler, node: exp.Expr, function: str, *, may_be_zero: bool = False) -> tuple[int, Fraction]:
+    """Return the months and microseconds of a window's width, of which at most one is not 0."""
+    width, calendar = compiler.value_or_months(node), compiler.workspace.calendar
+    if isinstance(width.constant, str):
+        width = compiler.rules.cast(width, INTERVAL)
+    months, micros = -1, Fraction()
+    if isinstance(width.constant, Interval):
+        months, micros = width.constant.months, Fraction(width.constant.days * DAY_US + width.constant.micros)
+    elif width.type not in (INTERVAL, None) and (
+        width.type not in AS_DURATION or not calendar.conventions.has_durations
+    ):
+        raise semantic_error(f"the width of {function} cannot be {type_name(width.type)}: use an interval", "42883")
+    elif width.is_constant:
+        months, micros = width.months, Fraction(width.constant * SECOND_US, calendar.per_second)
+    if months < 0 or micros < 0 or (months and micros):
+        raise semantic_error(f"{function} needs a constant, positive width that does not mix months with shorter units")
+    if months > 12 * WINDOW_YEARS_MAX:
+        raise semantic_error(f"the width of {function} may be at most {WINDOW_YEARS_MAX} years")
+    if not months and not micros and not may_be_zero:
+        raise semantic_error(f"the width of {function} must not be 0", "22008")
+    return months, micros
+
+
+def _origin(value: SqlValue, time: SqlValue, rules: TypeRules, function: str) -> SqlValue:
+    if value.is_untyped and time.type is LOCAL_TIMESTAMP:
+        value = rules.cast(value, LOCAL_TIMESTAMP)
+    value = time_argument(value, rules, function)
+    if not value.is_constant:
+        raise semantic_error(f"the origin of {function} must be a constant time")
+    return value
+
+
+def _precise_enough(time: SqlValue, calendar: Calendar, *micros: Fraction | int) -> SqlValue:
+    """Convert a time to microseconds if the cluster's unit cannot express the bounds of its windows."""
+    if time.type is not TIMESTAMP or not any(length * calendar.per_second % SECOND_US for length in micros):
+        return time
+    if not calendar.conventions.computes_in_micros:
+        raise semantic_error(f"the width and origin of a time window must be whole {calendar.precision}")
+    return instant_from(micros_of(time, calendar), calendar)
+
+
+def date_bin(compiler: SqlCompiler, node: exp.Anonymous, *, fills_gaps: bool = False) -> SqlValue:
+    name, rules, calendar = node.name.lower(), compiler.rules, compiler.workspace.calendar
+    is_lenient = calendar.conventions.date_bin_takes_any_width
+    months, micros = _width(compiler, node.expressions[0], name, may_be_zero=is_lenient and not fills_gaps)
+    time, *given = map(compiler.value, node.expressions[1:])
+    if time.is_untyped and given and given[0].type is LOCAL_TIMESTAMP:
+        time = rules.cast(time, LOCAL_TIMESTAMP)
+    time = time_argument(time, rules, name)
+    default = constant(0, LOCAL_TIMESTAMP if time.type is LOCAL_TIMESTAMP else TIMESTAMP)
+    origin = _origin(given[0], time, rules, name) if given else default
+    kinds = {time.type, origin.type}
+    convert = to_local if LOCAL_TIMESTAMP in kinds and kinds.isdisjoint(INSTANTS) else to_instant
+    time, origin = convert(time, calendar), convert(origin, calendar)
+    if months and not is_lenient:
+        raise semantic_error("date_bin does not take months or years: use date_trunc or time_bucket")
+    if months:
+        bins = Bins(_calendar_for(time, calendar), time.sql, months, origin=to_local(origin, calendar).constant)
+    elif micros:
+        start = Fraction(origin.constant * SECOND_US, _calendar_for(origin, calendar).per_second)
+        time = _precise_enough(time, calendar, micros, start)
+        calendar = _calendar_for(time, calendar)
+        width, shift = (length * calendar.per_second // SECOND_US for length in (micros, start))
+        bins = Bins(calendar, time.sql, width=checked_time(width, INT64).constant, origin=shift)
+    else:
+        return time
+    return _label_or_gap_fill(compiler, name, time, bins, fills_gaps=fills_gaps)
+
+
+def _is_zone(option: SqlValue) -> bool:
+    return option.type in STRING_TYPES and assume(lambda text: not re.match("[0-9]{4}-", text or ""), option.known)
+
+
+def time_bucket(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate `time_bucket(width, time [, zone] [, origin or offset])`, whose windows follow UTC by default."""
+    return _bucket(compiler, node, [compiler.value(option) for option in node.expressions[2:]], fills_gaps=False)
+
+
+def time_bucket_gapfill(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    """Translate a call with the arguments of `time_bucket`, or with TimescaleDB's `[, timezone] [, start, finish]`."""
+    options = [compiler.value(option) for option in node.expressions[2:] if not isinstance(option, exp.Kwarg)]
+    has_zone = bool(options) and _is_zone(options[0])
+    if len(options) == 2 and options[0].placeholder and options[0].is_untyped:  # before a time, it is the start
+        has_zone = options[1].type is INTERVAL
+    if len(options) == len(node.expressions) - 2 and len(options) <= has_zone + 1:
+        return _bucket(compiler, node, options, fills_gaps=True)
+    names = ("timezone", "start", "finish") if has_zone else ("start", "finish", "timezone")
+    given = named_arguments(node, ("width", "time", *names))
+    start, finish = (_gap_bound(compiler, given.get(name)) for name in ("start", "finish"))
+    compiler.select_state.gap_bounds = start, None if finish is None else derive(lambda end: end - 1, finish)
+    return _bucket(compiler, node, [compiler.value(given["timezone"])] if "timezone" in given else [], fills_gaps=True)
+
+
+def _gap_bound(compiler: SqlCompiler, node: exp.Expr | None) -> Late[int] | None:
+    if node is None or (value := compiler.value(node)).type is None:
+        return None
+    time = compiler.rules.cast(time_argument(value, compiler.rules, "time_bucket_gapfill"), TIMESTAMP).known
+    if time is None:
+        raise semantic_error("start and finish of time_bucket_gapfill must be constant times")
+    return derive(int, time)
+
+
+def _bucket(compiler: SqlCompiler, node: exp.Anonymous, options: list[SqlValue], *, fills_gaps: bool) -> SqlValue:
+    name, rules, session = node.name.lower(), compiler.rules, compiler.workspace.calendar
+    months, micros = _width(compiler, node.expressions[0], name)
+    time = time_argument(compiler.value(node.expressions[1]), rules, name)
+    calendar = replace(session, zone=UTC)
+    row_zone = start = None
+    if options and _is_zone(options[0]):
+        zone, *options = options
+        time = to_instant(time, session)
+        if is_row_zone(zone) and not fills_gaps:
+            row_zone = zone
+        else:
+            calendar = zone_argument(zone, rules)
+    if len(options) > 1:
+        raise semantic_error(f"wrong arguments for {name}(width, time [, zone] [, origin])", "42883")
+    if micros.denominator > 1 or micros > WINDOW_YEARS_MAX * 366 * DAY_US:
+        raise semantic_error(f"the width of {name} must be whole microseconds, and at most {WINDOW_YEARS_MAX} years")
+    is_date, origin = time.type is DATE, YEAR_2000_US if months else MONDAY_US
+    time = to_local(time, session) if is_date else time
+    if options and options[0].type in (INTERVAL, DURATION):
+        offset = options[0].constant
+        if offset is None or (isinstance(offset, Interval) and offset.months):
+            raise semantic_error(f"the offset of {name} must be a constant without months")
+        origin += micros_of(options[0], session).constant
+    elif options:
+        start = _origin(options[0], time, rules, name)
+        is_local = time.type is LOCAL_TIMESTAMP
+        origin = (to_local(start, session) if is_local else to_local(to_instant(start, session), calendar)).constant
+    time = _precise_enough(time, session, micros, origin)
+    bins = Bins(_calendar_for(time, calendar), time.sql, months, origin=origin, span_us=int(micros))
+    if row_zone is not None or fixed_offset(bins.calendar.zone) is None:
+        bins = bucket_bins(bins)
+    if row_zone is not None:
+        return row_zone_label(time, row_zone, bins, session, start and to_instant(start, session))
+    label = _label_or_gap_fill(compiler, name, time, bins, fills_gaps=fills_gaps)
+    return date_of(label) if is_date else label
+
+
+def _label_or_gap_fill(
+    compiler: SqlCompiler, function: str, time: SqlValue, bins: Bins, *, fills_gaps: bool
+) -> SqlValue:
+    label = window_label(compiler.workspace, time, bins)
+    if fills_gaps:
+        if compiler.order is None:
+            raise semantic_error(f"{function} is not allowed in {compiler.clause}")
+        if label.sql not in compiler.workspace.time_keys.bins:
+            raise semantic_error(f"{function} needs a time column with constant lower and upper bounds in WHERE")
+        compiler.select_state.gap_filled.add(label.sql)
+    return label

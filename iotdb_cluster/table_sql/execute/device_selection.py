@@ -1,0 +1,85 @@
+"""Applies the conditions of a scan on tags and attributes to the list of its table's devices."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Mapping, Sequence
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.columns import Column, Int64Array
+from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.runtime.cancellation import Abandoned, interruptible, is_inline
+from iotdb_cluster.table_sql.execute.engine import VECTOR_ROWS, EngineConnection, EngineInput
+from iotdb_cluster.table_sql.expressions.types import BOOLEAN, STRING
+from iotdb_cluster.table_sql.generate.string_sizes import StringSizes
+from iotdb_cluster.table_sql.parse.literals import QueryText
+from iotdb_cluster.table_sql.plan.scans import DevicePredicate, ScanPlan
+from iotdb_cluster.tables.arrays import from_arrow, integer_array, string_lengths, to_arrow, to_int64
+from iotdb_cluster.tables.scans.interface import DeviceList
+from iotdb_cluster.tables.scans.schema_reads import DEVICES_INLINE_MAX
+
+SELECTIONS_CACHE_BYTES = 8 * MIB
+
+# Entries keep the label arrays whose ids are in their keys. The cached list of a table's devices reuses its arrays.
+_selections: Cache[Hashable, tuple[list[pa.Array], Int64Array]] = Cache(
+    "table_device_filters", bytes_max=SELECTIONS_CACHE_BYTES
+)
+
+
+def device_input(devices: DeviceList, labels: Mapping[str, str]) -> EngineInput:
+    """Return a table with each device's position as `device`, and its labels under the keys of `labels`."""
+    arrays = [integer_array(np.arange(len(devices))), *(devices.labels[label] for label in labels.values())]
+    batch = pa.RecordBatch.from_arrays(arrays, names=["device", *labels])
+    return EngineInput(batch.schema, lambda: iter((batch,)))
+
+
+def select_devices(
+    devices: DeviceList, plan: ScanPlan, connection: EngineConnection, statement: QueryText
+) -> DeviceList:
+    """Return the devices that a scan must read. Raises CallerError."""
+    tested = [label for test in plan.device_tests for label in test.labels.values()]
+    arrays = [devices.labels[label] for label in (*plan.choices, *tested)]
+    for label, strings in interruptible(plan.choices.items()):
+        wanted = to_arrow(Column.of(DataType.TEXT, [text.encode(errors="replace") for text in strings]), STRING)
+        matches = np.asarray(from_arrow(pc.is_in(devices.labels[label], value_set=wanted), BOOLEAN).values)
+        devices = devices if matches.all() else devices.take(np.flatnonzero(matches))
+    if len(devices) > DEVICES_INLINE_MAX and is_inline():
+        raise Abandoned
+    if not plan.device_tests or not len(devices):
+        return devices
+    tests = [test.sql for test in plan.device_tests]
+    key = *tests, *(test.is_optional for test in plan.device_tests), *plan.choices.values(), *map(id, arrays)
+    if (cached := _selections.get(key)) is None:
+        cached = arrays, _positions(devices, plan.device_tests, connection, statement)
+        chars = sum(map(len, tests)) + sum(
+            KIB // 8 + len(text) for strings in plan.choices.values() for text in strings
+        )
+        _selections.put(key, cached, KIB + chars + cached[1].nbytes + sum(a.get_total_buffer_size() for a in arrays))
+    return devices.take(cached[1])
+
+
+def _positions(
+    devices: DeviceList, tests: Sequence[DevicePredicate], connection: EngineConnection, statement: QueryText
+) -> Int64Array:
+    """Return the positions of the devices that satisfy the tests, or the required ones if an optional one fails."""
+    labels = {name: label for test in tests for name, label in test.labels.items()}
+    inputs = {"devices": device_input(devices, labels)}
+    required = [test for test in tests if not test.is_optional]
+    rows = None
+    if len(required) < len(tests):
+        lengths = {label: int(string_lengths(devices.labels[label]).max()) for label in labels.values()}
+        built, _ = StringSizes(statement, len(labels)).per_row(lengths)
+        with Reservation("the strings that it computes", min(len(devices), VECTOR_ROWS) * built):
+            rows = connection.try_table(_selection_sql(tests), inputs)
+    if rows is None:
+        rows = connection.table(_selection_sql(required), inputs)
+    return np.sort(to_int64(rows[0]))
+
+
+def _selection_sql(tests: Sequence[DevicePredicate]) -> str:
+    return f"SELECT device FROM devices WHERE {' AND '.join(test.sql for test in tests) or 'true'}"

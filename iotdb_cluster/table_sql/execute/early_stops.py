@@ -1,0 +1,151 @@
+"""Reads a scan in growing time ranges from one end, until it has all rows or windows that a LIMIT can return."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import numpy as np
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe, WindowGrid
+from iotdb_cluster.table_sql.plan.scans import ScanPlan, TimeLimit
+from iotdb_cluster.tables.arrays import to_int64
+from iotdb_cluster.tables.scans.fragments import DEVICE, FragmentConditions, FragmentDeclinedError
+from iotdb_cluster.tables.scans.interface import BatchCursor
+
+FIRST_ROWS = 2_048  # minimum target of the first range; so few rows cost less than another request
+GROWTH_MIN, GROWTH_MAX = 2, 16
+LONG_GROWTH_MAX = 4  # growth of a range of more than a day, whose cost is dominated by its rows
+LEAP_SECONDS = 7 * 86_400  # least width of a range whose cost is bounded otherwise
+LEAP_GROWTH_MAX = 8
+FEW_DEVICES = 8  # the end rows of so few devices cost about as much as finding their times
+RANGE_WINDOWS_MAX = 100_000
+SMALL_INPUT = FragmentConditions(cost_max=1 << 17, shards_max=16)  # is read faster at once than in several ranges
+
+
+class LimitedCursor:
+    """A `BatchCursor` that scans growing time ranges with `open_range(low, high)` until a LIMIT is satisfied.
+
+    Each range is read completely and has whole windows, so all ties of the last row are returned too.
+    A fragment is first tried on all times, on condition that it has a `small_input`. While the cost of a range is
+    bounded by that condition or by a limit for each device, the ranges *leap*: they grow from a week, not from seconds.
+    """
+
+    def __init__(
+        self,
+        plan: ScanPlan,
+        limit: TimeLimit,
+        extent: RowTimeProbe,
+        grid: WindowGrid,
+        open_range: Callable[[int, int], BatchCursor],
+        open_fragment: Callable[[FragmentConditions, int, int], BatchCursor | None],
+        small_input: FragmentConditions,
+    ) -> None:
+        self._plan, self._limit, self._extent, self._grid, self._open_range = plan, limit, extent, grid, open_range
+        self.schema = open_range(0, 0).schema
+        self._low, self._high = grid.low, grid.high  # the unread times
+        self._whole_scan = open_fragment(small_input, grid.low, grid.high)
+        self._open_leap = partial(open_fragment, FragmentConditions(small_input.cost_max))
+        end_rows = abs(plan.rows_each) * len(extent.devices)
+        is_bounded = plan.fragment is not None or 0 < end_rows <= (small_input.cost_max or 0)
+        self._may_leap = is_bounded and limit.bins is None
+        self._leaps_first = 0 < end_rows <= FIRST_ROWS and len(extent.devices) <= FEW_DEVICES
+        self._before_range = self._low, self._high  # the unread times before the current range
+        self._short_width = 0  # of the first range
+        self._edge_count = 0  # the devices that had rows near it
+        self._cursor: BatchCursor | None = None
+        self._width, self._missing = 0, limit.rows
+        self._count = 0  # rows or groups read in the current range
+        self._groups = extent.devices.groups(limit.labels)
+        self._seen: Int64Array = np.zeros((2, 0), np.int64)  # the distinct (group, window) of the current range
+
+    def next(self) -> Steps[pa.RecordBatch | None]:
+        if self._whole_scan is not None:
+            try:
+                return (yield from self._whole_scan.next())
+            except FragmentDeclinedError:
+                self._whole_scan = None
+        while True:
+            try:
+                batch = None if self._cursor is None else (yield from self._cursor.next())
+            except FragmentDeclinedError:
+                self._low, self._high = self._before_range
+                self._width = self._short_width  # the rows may be much denser from here on
+                self._may_leap = False
+                batch = None
+            if batch is not None:
+                self._tally(batch)
+                return batch
+            self._missing -= self._count
+            is_leap = self._may_leap and self._width > 0
+            self._before_range = self._low, self._high
+            span = (yield from self._next_range()) if self._missing > 0 and self._low <= self._high else None
+            self._cursor, self._count, self._seen = None, 0, self._seen[:, :0]
+            if span is None:
+                return None
+            self._cursor = (self._open_leap(*span) if is_leap else None) or self._open_range(*span)
+
+    def _tally(self, batch: pa.RecordBatch) -> None:
+        if self._limit.bins is None:
+            self._count += batch.num_rows
+        elif self._count < self._missing:  # a group may have several partial rows
+            added = self._groups[to_int64(batch[DEVICE])], to_int64(batch[self._limit.window])
+            pairs = np.hstack((self._seen, np.stack(added)))
+            pairs = pairs[:, np.lexsort(pairs)]
+            self._seen = pairs[:, np.append(True, (pairs[:, 1:] != pairs[:, :-1]).any(axis=0))]
+            self._count = self._seen.shape[1]
+
+    def _next_range(self) -> Steps[tuple[int, int] | None]:
+        """Return the next time range to scan, or None if no rows remain. Periods without rows are skipped."""
+        newest, bins = self._limit.newest, self._limit.bins
+        bound = self._high if newest else self._low
+        starts_at_bound = not self._width and INT64_MIN < bound < INT64_MAX and (bins is not None or self._leaps_first)
+        # An empty range of a filter rarely means a gap, until the ranges are long.
+        is_filtered = self._may_leap and self._plan.fragment is not None
+        is_short = 0 < self._width <= LEAP_SECONDS * self._limit.per_second
+        if self._count or starts_at_bound or (is_filtered and is_short):  # usually there are rows nearby
+            edges = np.array([bound])
+        elif not len(edges := (yield from self._extent.edges(self._low, self._high, newest=newest, any_device=True))):
+            return None
+        if len(edges) > 2 * self._edge_count:  # the first range, or the first after a few stray rows
+            self._edge_count = len(edges)
+            self._width = self._short_width = self._first_width(edges)
+        else:
+            self._width = self._next_width()
+        if bins is not None and bins.width and self._plan.partials is not None:
+            self._width = min(self._width, RANGE_WINDOWS_MAX * bins.width)
+        edge = int(edges[0])
+        if newest:
+            low = self._grid.start_of(max(self._low, edge - self._width + 1))
+            self._high = low - 1
+            return low, edge
+        high = self._grid.end_of(min(self._high, edge + self._width - 1))
+        self._low = high + 1
+        return edge, high
+
+    def _first_width(self, edges: Int64Array) -> int:
+        rows, bins, second = self._limit.rows, self._limit.bins, self._limit.per_second
+        if bins is not None:
+            windows = -(-rows // len(np.unique(self._groups)))
+            return max(second, (windows - 1) * bins.longest + 1)
+        if self._leaps_first:
+            return LEAP_SECONDS * second
+        width = second * -(-max(rows, FIRST_ROWS) // len(self._extent.devices))
+        if not self._plan.rows_each:
+            return width
+        # Only a few rows of each device are read, so a range that is too wide costs little.
+        return min(60 * width, abs(int(edges[0]) - int(edges[rows - 1])) + 1) if rows <= len(edges) else 60 * width
+
+    def _next_width(self) -> int:
+        growth = LONG_GROWTH_MAX if self._width > 86_400 * self._limit.per_second else GROWTH_MAX
+        if self._may_leap:
+            growth = LEAP_GROWTH_MAX
+        if self._count:
+            growth = min(growth, GROWTH_MIN + 2 * self._missing // self._count)
+        if self._may_leap and growth == LEAP_GROWTH_MAX:
+            return max(growth * self._width, LEAP_SECONDS * self._limit.per_second)
+        return growth * max(self._width, 0 if self._limit.bins is None else self._limit.bins.width)

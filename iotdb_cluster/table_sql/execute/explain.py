@@ -1,0 +1,112 @@
+"""Renders EXPLAIN: the coordinator's tree of operators, and the work pushed into each of its scans."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.query.explain import counter_lines
+from iotdb_cluster.query.requests import Needs
+from iotdb_cluster.table_sql.errors import shorten
+from iotdb_cluster.table_sql.execute.inputs import OpenInput
+from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
+from iotdb_cluster.table_sql.expressions.variables import pinned
+from iotdb_cluster.table_sql.parse.parser import to_sql
+from iotdb_cluster.table_sql.plan.conditions import Condition
+from iotdb_cluster.table_sql.plan.scans import ScanPlan, StateScanPlan
+from iotdb_cluster.table_sql.planner import Translation
+from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.scans.neighbors import reach
+
+_PARTS = {Needs.SUM: "sum", Needs.EXTREMES: "min, max", Needs.ENDS: "first, last"}
+
+
+def explanation(
+    query: Translation, inputs: Mapping[str, OpenInput], precision: str, rows: int | None, counters: Counter[str]
+) -> Iterator[str]:
+    """Yield the lines of the plan. `rows` is the size of the result, if the query was run."""
+    yield "Columns: " + ", ".join(f"{name} {kind.name}" for name, kind in query.columns)
+    yield "Coordinator: " + (", ".join(query.operations) or "filter and project")
+    yield from query.outline
+    for scan in (opened.plan for opened in inputs.values()):
+        yield f"Scan {scan.table.full_name}"
+        yield from (f"  {line}" for line in _scan_lines(scan, query, precision))
+        if probed := dict.fromkeys(probe.column for probe in query.probes if probe.target == scan.name):
+            yield f"  Narrowed while running: {', '.join(probed)}"
+        if scan.is_stored:
+            yield f"  Devices selected: {inputs[scan.name].devices}"
+        if rows is not None:
+            yield f"  Rows read: {inputs[scan.name].rows}"
+        if inputs[scan.name].device_batches:
+            yield f"  Batches of devices: {inputs[scan.name].device_batches}"
+    if rows is not None:
+        yield from counter_lines(counters)
+        yield f"Rows: {rows}"
+
+
+def _spelled(conditions: Iterable[Condition], query: Translation) -> list[str]:
+    return [f"({query.statement.restore(to_sql(each.node))})" for each in conditions if each.node is not None]
+
+
+def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[str]:
+    if scan.partials is None and scan.reduction is None:
+        names = dict.fromkeys(column.name for column in scan.columns.values() if column.name)
+        yield "Pushed columns: " + (", ".join(names) or "none")
+    bounds = [f"time >= {scan.low}"] * (scan.low > INT64_MIN) + [f"time <= {scan.high}"] * (scan.high < INT64_MAX)
+    if bounds:
+        yield "Pushed time range: " + " AND ".join(bounds)
+    tests = [
+        shorten(f"{label} IN ({', '.join(map(repr, sorted(strings)))})") for label, strings in scan.choices.items()
+    ]
+    tests += _spelled((test.condition for test in scan.device_tests), query)
+    if tests:
+        yield "Pushed device filter: " + " AND ".join(tests)
+    if scan.neighbors is not None:
+        if scan.neighbors.filters:
+            yield "Pushed row filter: " + " AND ".join(_spelled(scan.neighbors.filters, query))
+        before, after = reach(scan.neighbors.columns)
+        yield f"Pushed window{_by(scan.neighbors.partition)}: {before} preceding, {after} following"
+    if scan.filters:
+        yield "Pushed row filter: " + " AND ".join(_spelled(scan.filters, query))
+    if scan.fragment is not None and scan.fragment.bounds:
+        ranges = ("{} [{:g}, {:g}]".format(name, *pinned(span)) for name, span in scan.bounds.items())
+        yield "Pushed value ranges: " + ", ".join(ranges)
+    if scan.nearest is not None and scan.nearest.are_all:
+        yield f"Pushed lookups: {'last' if scan.nearest.newest else 'first'} rows at {len(scan.nearest.times)} times"
+    if scan.rows_each:
+        yield f"Pushed limit: {'first' if scan.rows_each > 0 else 'last'} {abs(scan.rows_each)} rows of each device"
+    if scan.top is not None:
+        yield f"Pushed limit: top {scan.top.rows} rows"
+    if (limit := scan.limit) is not None:
+        end, counted = "newest" if limit.newest else "oldest", "rows" if limit.bins is None else "groups"
+        yield f"Pushed early stop: after the {end} {limit.rows} {counted}"
+    labels = [column.name for column in scan.columns.values() if column.category in (Category.TAG, Category.ATTRIBUTE)]
+    if scan.partials is not None:
+        yield _aggregates(scan.partials, labels, precision)
+    if scan.reduction is not None and scan.fragment is not None:
+        inputs = scan.fragment.inputs
+        keys = [inputs[key.name].name if key.name else "an expression" for key in scan.reduction.keys]
+        columns = ", ".join(column.name for column in inputs.values()) or "rows"
+        yield f"Pushed aggregates{_by([*labels, *keys])}: expressions over {columns}"
+
+
+def _by(keys: list[str]) -> str:
+    return f" by {', '.join(keys)}" if keys else ""
+
+
+def _aggregates(partials: StateScanPlan, labels: list[str], precision: str) -> str:
+    if partials.ends:
+        ends = " and ".join("latest" if end == "last" else "earliest" for end in partials.ends)
+        return f"Pushed {ends} values: " + ", ".join(("time", *partials.fields))
+    fields = [
+        f"{name} ({', '.join(('count', *(part for need, part in _PARTS.items() if need & needs)))})"
+        for name, needs in partials.fields.items()
+    ]
+    bins = partials.bins
+    window = [] if bins is None else [f"{_width(bins, precision)} window"]
+    return f"Pushed aggregates{_by([*labels, *window])}: " + ", ".join(("rows", *fields))
+
+
+def _width(bins: Bins, precision: str) -> str:
+    return f"{bins.months}mo" if bins.months else f"{bins.longest}{precision}{' local' * (not bins.width)}"

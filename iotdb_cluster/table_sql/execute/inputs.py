@@ -1,0 +1,379 @@
+"""Turns the scans of a translated query into DuckDB's inputs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+import numpy as np
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
+from iotdb_cluster.storage.statistics.states import run_starts
+from iotdb_cluster.table_sql.execute.device_batches import RenumberedCursor, device_sizes
+from iotdb_cluster.table_sql.execute.device_selection import select_devices
+from iotdb_cluster.table_sql.execute.early_stops import SMALL_INPUT, LimitedCursor
+from iotdb_cluster.table_sql.execute.end_rows import open_scan
+from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineInput
+from iotdb_cluster.table_sql.execute.nearest_rows import NearestRowCursor, lookup_groups, within_nearest_rows
+from iotdb_cluster.table_sql.execute.neighbor_edges import NeighborCursor, plan_edge_batches
+from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe, WindowGrid
+from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
+from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US
+from iotdb_cluster.table_sql.parse.literals import QueryText
+from iotdb_cluster.table_sql.plan.scans import ScanPlan
+from iotdb_cluster.tables.arrays import LABEL_TYPE, from_arrow, integer_array, labels_at, to_int64
+from iotdb_cluster.tables.scans.fragments import DEVICE, TIME, FragmentConditions
+from iotdb_cluster.tables.scans.interface import (
+    AggregateScan,
+    BatchCursor,
+    DeviceFilter,
+    DeviceList,
+    FragmentScan,
+    LatestScan,
+    RowScan,
+    TableReader,
+    TableScan,
+)
+
+T = TypeVar("T")
+
+
+class ClusterRead(NamedTuple):
+    """A read from the cluster, as steps for the coordinator. If `inline`, the first runs on the event loop."""
+
+    steps: Steps[Any]
+    inline: bool = False
+
+
+Reads: TypeAlias = Generator[ClusterRead, Any, T]
+"""A computation that may call DuckDB. It yields each read from the cluster, and is sent its result."""
+Read: TypeAlias = Callable[[ClusterRead], Any]
+"""Blocks the calling thread until the event loop has carried out a read."""
+
+READ_AHEAD_BYTES = MIB  # per scan, before DuckDB starts; a smaller input never makes its thread wait
+WINDOWS_MAX = 1_000_000  # windows in a pushed aggregation
+UNCHECKED_CELLS_MAX = 500_000  # groups times windows; with more, the extent of the data is looked up first
+UNCHECKED_DAYS_MAX = 4_000  # likewise for calendar windows, whose clock changes must be searched
+INLINE_WINDOWS_MAX = 10_000  # groups times windows of a query on the event loop
+INLINE_DAYS_MAX = 400  # likewise the length of its calendar windows
+CELLS_PER_ROW_MAX = 2  # with sparser data, a fragment is cheaper than listing the windows
+LIMITED_WINDOW_SECONDS_MIN = 60  # under a LIMIT, where rows are not counted, narrower windows are taken to be sparse
+
+
+class SparseWindowsError(Exception):
+    """An aggregation's windows are too many for its rows, or cannot be listed, so it must run without states."""
+
+
+class DeclinedScansError(Exception):
+    """The data of the scans `names` does not suit the way in which the plan reduces their rows."""
+
+    def __init__(self, names: frozenset[str]) -> None:
+        super().__init__(names)
+        self.names = names
+
+
+@dataclass(frozen=True, slots=True)
+class DeviceParts:
+    """Reads a scan for some of its devices at a time."""
+
+    plan: ScanPlan
+    reader: TableReader
+    devices: DeviceList
+    groups: Int64Array
+    grid: WindowGrid
+
+    def rows(self) -> Steps[Int64Array]:
+        """Return about how many rows the scan has for each device."""
+        grid = self.grid
+        rows, _ = yield from device_sizes(self.reader, self.devices, grid.low, grid.high)
+        if self.plan.partials is None:
+            return rows
+        return np.minimum(rows, grid.bins.count(grid.low, grid.high) if grid.bins else 1)
+
+    def open(self, positions: Int64Array, fits: bool) -> BatchCursor:
+        """Read whole groups of devices. If they are known to be few enough that it `fits`, one request may do."""
+        grid = self.grid
+        groups = positions.searchsorted(self.groups[positions])
+        request = _request(self.plan, self.devices.take(positions), groups, grid, grid.low, grid.high)
+        fields = (column for column in self.plan.columns.values() if column.name not in self.devices.labels)
+        if isinstance(request, FragmentScan | RowScan) and all(column.type.stored_type.width for column in fields):
+            request = replace(request, is_bounded=fits)
+        cursor = self.reader.scan(request)
+        return cursor if isinstance(request, RowScan) else RenumberedCursor(cursor, positions)
+
+
+@dataclass(eq=False, slots=True)
+class OpenInput:
+    """An open scan that supplies batches to DuckDB. `devices` and `rows` count what it read, for EXPLAIN ANALYZE."""
+
+    plan: ScanPlan
+    devices: int
+    schema: pa.Schema
+    open: Callable[[], BatchCursor]
+    convert: Callable[[pa.RecordBatch], pa.RecordBatch]
+    ahead: list[pa.RecordBatch] = field(default_factory=list)
+    is_complete: bool = False  # `ahead` has all batches
+    rows: int = 0
+    conditional: BatchCursor | None = None  # used for the first read instead of `open`, and may be declined
+    parts: DeviceParts | None = None
+    device_batches: int = 0
+    _cursor: BatchCursor | None = None  # continues after `ahead`
+    _held: Reservation = field(default_factory=lambda: Reservation("the first rows of a table"))
+
+    def read_ahead(self, bytes_max: float) -> Steps[None]:
+        """Read the first batches. Raises FragmentDeclinedError."""
+        cursor = self.conditional or self.open()
+        while not self.is_complete and self._held.size < bytes_max:
+            batch = yield from self._next(cursor)
+            self.is_complete = batch is None
+            if batch is not None:
+                self.ahead.append(batch)
+                self._held.add(batch.get_total_buffer_size())
+        self._cursor = cursor
+
+    @property
+    def ahead_bytes(self) -> int:
+        return self._held.size
+
+    def discard(self) -> None:
+        """Free the batches that were read ahead. The input must not be read afterwards."""
+        self.ahead.clear()
+        self._held.release()
+
+    def restart(self) -> None:
+        """Forget the rows that were read ahead, because the scan will be read in `parts`."""
+        self.discard()
+        self._cursor = None
+        self.rows = 0
+
+    def batches_of(self, cursor: BatchCursor, read: Read) -> Iterator[pa.RecordBatch]:
+        while (batch := read(ClusterRead(self._next(cursor)))) is not None:
+            yield batch
+
+    def as_input(self, read: Read | None) -> EngineInput:
+        def batches() -> Iterator[pa.RecordBatch]:
+            cursor, self._cursor = self._cursor, None
+            if self.is_complete or cursor is not None:
+                yield from self.ahead
+            if not self.is_complete and read is not None:
+                yield from self.batches_of(cursor or self.open(), read)
+
+        return EngineInput(self.schema, batches, is_large=not self.is_complete)
+
+    def _next(self, cursor: BatchCursor) -> Steps[pa.RecordBatch | None]:
+        batch = yield from cursor.next()
+        if batch is None:
+            return None
+        self.rows += batch.num_rows
+        return self.convert(batch)
+
+
+class _MemoryCursor:
+    """A cursor over rows that are in memory."""
+
+    def __init__(self, rows: pa.Table) -> None:
+        self.schema = rows.schema
+        self._batches = iter(rows.to_batches())
+
+    def next(self) -> Steps[pa.RecordBatch | None]:
+        yield from ()
+        return next(self._batches, None)
+
+
+def open_input(
+    plan: ScanPlan, reader: TableReader, connection: EngineConnection, statement: QueryText, *, may_decline: bool
+) -> Reads[OpenInput]:
+    """Select the devices and windows of a scan, and open it as an input. Raises SparseWindowsError.
+
+    With `may_decline`, the data groups decline a GROUP BY that hardly reduces their rows.
+    """
+    table = plan.table
+    # DuckDB needs one column to count the rows.
+    columns = {name: column.name for name, column in plan.columns.items()}
+    if plan.compute_rows is not None:
+        columns = columns or {"row": table.columns[0].name}
+        return _build_input(plan, 0, partial(_MemoryCursor, plan.compute_rows(list(columns.values()))), columns, {})
+    columns = columns or {"row": (table.columns[0] if table.is_system else table.time).name}
+    if table.is_system:
+        rows = yield ClusterRead(reader.system_rows(table), inline=True)
+        return _build_input(plan, 0, lambda: _MemoryCursor(rows), columns, {})
+    tags = {tag.name: plan.choices[tag.name] for tag in table.tags if tag.name in plan.choices}
+    tested = [label for test in plan.device_tests for label in test.labels.values()]
+    tested += [column.name for column in plan.fragment.inputs.values()] if plan.fragment else ()
+    tested += plan.neighbors.partition if plan.neighbors else ()
+    wanted = DeviceFilter(tags, {*columns.values(), *plan.choices, *plan.batch_labels, *tested}, plan.low, plan.high)
+    devices = select_devices((yield ClusterRead(reader.devices(table, wanted))), plan, connection, statement)
+    if any(devices.labels[label].null_count for label in plan.required_labels):
+        raise DeclinedScansError(frozenset([plan.name]))
+    labels = {name: column for name, column in columns.items() if column in devices.labels}
+    lookups = {name: devices.labels[label] for name, label in labels.items()}
+    groups, extent = _groups(plan, devices, labels.values()), RowTimeProbe(reader, devices)
+    if (nearest := plan.nearest) is not None and len(devices) and plan.low <= plan.high:
+        if (looked_up := lookup_groups(plan, nearest, devices)) is not None:
+            rows = partial(NearestRowCursor, plan, nearest, reader, devices, looked_up)
+            stored = {name: name for name in plan.columns if name not in labels}
+            return _build_input(plan, len(devices), rows, stored, lookups)
+        plan = yield ClusterRead(within_nearest_rows(plan, nearest, extent))
+    is_empty = plan.low > plan.high or not len(devices)
+    grid = WindowGrid(0, 0) if is_empty else (yield from _grid(plan, extent, groups))
+    parts = DeviceParts(plan, reader, devices, groups, grid)
+    open_request = reader.scan if is_empty else (yield from _request_opener(parts, connection))
+
+    def open_range(low: int, high: int) -> BatchCursor:
+        return open_request(_request(plan, devices, groups, grid, low, high))
+
+    def open_fragment(conditions: FragmentConditions, low: int = grid.low, high: int = grid.high) -> BatchCursor | None:
+        if plan.fragment is None:
+            return None
+        return open_request(FragmentScan(devices, plan.fragment, groups, low, high, conditions))
+
+    def open_cursor() -> BatchCursor:
+        if plan.limit is None:
+            return open_range(grid.low, grid.high)
+        return LimitedCursor(plan, plan.limit, extent, grid, open_range, open_fragment, SMALL_INPUT)
+
+    if (partials := plan.partials) is not None:
+        columns = {**partials.columns, partials.time: f"{partials.ends[0]}_time" if partials.ends else TIME}
+    elif plan.reduction is not None:
+        columns = {name: name for name in (DEVICE, *plan.reduction.types)}
+    elif plan.fragment is not None:
+        columns = {name: name if name in plan.fragment.outputs else TIME for name in columns if name not in labels}
+    else:
+        lookups = {}
+    opened = _build_input(plan, len(devices), open_cursor, columns, lookups)
+    if partials is not None and partials.label:
+        _add_window_labels(opened, partials.label, grid)
+    opened.is_complete = is_empty
+    opened.parts = parts
+    if may_decline and plan.limit is None and plan.fragment is not None and plan.fragment.has_keys:
+        opened.conditional = open_fragment(FragmentConditions(must_reduce=True))
+    return opened
+
+
+def _request_opener(parts: DeviceParts, connection: EngineConnection) -> Reads[Callable[[Any], BatchCursor]]:
+    """Return the function that opens a cursor for a request of a scan. Raises DeclinedScansError."""
+    plan = parts.plan
+    if plan.fragment is None or not (neighbors := plan.fragment.neighbors):
+        return lambda request: open_scan(parts.reader, request, plan.end_span)
+    whole = FragmentScan(parts.devices, plan.fragment, parts.groups, parts.grid.low, parts.grid.high)
+    if (batches := (yield ClusterRead(plan_edge_batches(parts.reader, whole, neighbors)))) is None:
+        raise DeclinedScansError(frozenset([plan.name]))
+    return partial(NeighborCursor, parts.reader, neighbors, batches, connection)
+
+
+def _add_window_labels(opened: OpenInput, name: str, grid: WindowGrid) -> None:
+    convert = opened.convert
+    opened.schema = opened.schema.append(pa.field(name, pa.int64()))
+    opened.convert = lambda batch: convert(batch).append_column(
+        name, integer_array(grid.labels_of(to_int64(batch[TIME])))
+    )
+
+
+def _groups(plan: ScanPlan, devices: DeviceList, labels: Collection[str]) -> Int64Array:
+    """Return the groups into which the data groups may merge the devices, given the labels that the query reads."""
+    merges_states = plan.partials is not None and plan.partials.merges_devices
+    return devices.groups(labels) if merges_states or plan.reduction is not None else np.arange(len(devices))
+
+
+def _request(
+    plan: ScanPlan, devices: DeviceList, groups: Int64Array, grid: WindowGrid, low: int, high: int
+) -> TableScan:
+    partials = plan.partials
+    if plan.fragment is not None:
+        return FragmentScan(devices, plan.fragment, groups, low, high)
+    if partials is None:
+        columns = tuple(column.name for column in plan.columns.values() or (plan.table.time,))
+        return RowScan(devices, columns, low, high, plan.rows_each, plan.rows_max)
+    if partials.ends:
+        return LatestScan(devices, tuple(partials.fields), low, high, partials.ends)
+    row_times = not {"first_time", "last_time"}.isdisjoint(partials.columns.values())
+    return AggregateScan(devices, tuple(partials.fields.items()), *grid.windows(low, high), groups, row_times)
+
+
+def _build_input(
+    plan: ScanPlan,
+    devices: int,
+    open_cursor: Callable[[], BatchCursor],
+    columns: Mapping[str, str],
+    labels: Mapping[str, pa.Array],
+) -> OpenInput:
+    """Build an input that renames a cursor's `columns` for the SQL and adds each row's device `labels`."""
+    unused = [open_cursor()]  # serves the first read
+    source = unused[0].schema
+    is_repeated = plan.partials is None or plan.partials.bins is not None
+    fields = [(name, source.field(column).type) for name, column in columns.items()]
+    schema = pa.schema(
+        [*fields, *((name, LABEL_TYPE if is_repeated else values.type) for name, values in labels.items())]
+    )
+
+    def convert(batch: pa.RecordBatch) -> pa.RecordBatch:
+        arrays = [batch.column(column) for column in columns.values()]
+        if labels and is_repeated:
+            positions = np.asarray(from_arrow(batch[DEVICE], ClientType.INT32).values)
+            starts = run_starts(positions)
+            runs = positions[starts], np.diff(starts, append=len(positions))
+            arrays += [labels_at(values, *runs) for values in labels.values()]
+        else:
+            arrays += [values.take(batch[DEVICE]) for values in labels.values()]
+        return pa.RecordBatch.from_arrays(arrays, schema=schema)
+
+    return OpenInput(plan, devices, schema, lambda: unused.pop() if unused else open_cursor(), convert)
+
+
+def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[WindowGrid]:
+    """Return the time range to read and its windows. Raises SparseWindowsError."""
+    low, high = plan.low, plan.high
+    if plan.partials is None or (bins := plan.partials.bins) is None:
+        return WindowGrid(low, high, plan.limit.bins if plan.limit else None)
+    group_count = int(np.count_nonzero(groups == np.arange(len(groups))))
+
+    def has_many_cells() -> bool:
+        return bins.count(low, high) * group_count > UNCHECKED_CELLS_MAX
+
+    def is_long(days: int = UNCHECKED_DAYS_MAX) -> bool:
+        return not bins.width and bins.calendar.micros_of(high - low) > days * DAY_US
+
+    if plan.limit is not None and bins.width:
+        if has_many_cells() and bins.width < LIMITED_WINDOW_SECONDS_MIN * bins.calendar.per_second:
+            raise SparseWindowsError
+        if is_inline() and plan.limit.rows > INLINE_WINDOWS_MAX:
+            raise Abandoned
+        return WindowGrid(low, high, bins)
+    for newest in (True, False):
+        if (high == INT64_MAX if newest else low == INT64_MIN) or has_many_cells() or is_long():
+            edges = yield ClusterRead(extent.edges(low, high, newest=newest, any_device=True))
+            if not len(edges):
+                return WindowGrid(low, low)
+            low, high = (low, int(edges[0])) if newest else (int(edges[0]), high)
+    if (count := bins.count(low, high)) > WINDOWS_MAX:
+        raise SparseWindowsError
+    if is_inline() and (count * group_count > INLINE_WINDOWS_MAX or is_long(INLINE_DAYS_MAX)):
+        raise Abandoned
+    if has_many_cells():
+        rows = yield ClusterRead(extent.rows(low, high))
+        if count * group_count > UNCHECKED_CELLS_MAX + CELLS_PER_ROW_MAX * rows:
+            raise SparseWindowsError
+    return (
+        WindowGrid(low, high, bins) if bins.width else _calendar_grid(bins, low, high, is_key=bool(plan.partials.key))
+    )
+
+
+def _calendar_grid(bins: Bins, low: int, high: int, *, is_key: bool) -> WindowGrid:
+    """List calendar windows. If the label `is_key`, each label must have exactly one. Raises SparseWindowsError."""
+    if not bins.can_list(low, high):
+        raise SparseWindowsError
+    starts, labels = bins.windows(low, high)
+    if is_key:
+        if (labels[1:] < labels[:-1]).any():  # the clocks went back into an earlier window
+            raise SparseWindowsError
+        firsts = run_starts(labels)
+        starts, labels = starts[firsts], labels[firsts]
+    return WindowGrid(low, high, bins, starts[1:], labels)

@@ -1,0 +1,179 @@
+"""Reads only the rows that lookups can match, given their times.
+
+The times divide a scan's range into windows, and each match is the last or first row of a device in one of them.
+Aggregation states have those rows, so one request returns them for many devices and times.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.query.requests import Needs, Steps
+from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
+from iotdb_cluster.table_sql.plan.scans import NearestRows, ScanPlan
+from iotdb_cluster.tables.arrays import ARROW_TYPES, array_of, integer_array, to_int64
+from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.scans.fragments import DEVICE
+from iotdb_cluster.tables.scans.interface import (
+    AggregateScan,
+    BatchCursor,
+    DeviceList,
+    LatestScan,
+    TableReader,
+    label_groups,
+)
+
+LOOKUPS_MAX = 1_000_000  # devices times windows; with more, all rows of the range are read
+GROUPS_MAX = 128  # each costs one or two requests
+CELLS_PER_LOOKUP_MAX = 1.5  # in a group, unless that would make the groups too many
+
+
+class LookupGroup(NamedTuple):
+    """The positions of some devices, and the ascending times at which each of them is looked up."""
+
+    positions: Int64Array
+    times: Int64Array
+
+
+def within_nearest_rows(plan: ScanPlan, nearest: NearestRows, extent: RowTimeProbe) -> Steps[ScanPlan]:
+    """Close the open end of a scan's time range at the farthest row that is the nearest of some device."""
+    if nearest.field or nearest.is_equal:
+        return plan
+    if nearest.newest:
+        first = nearest.times[0]
+        if plan.low < first:
+            edges = yield from extent.edges(plan.low, min(first, plan.high), newest=True)
+            return plan.within(int(edges.min(initial=first)), INT64_MAX)
+    elif (last := nearest.times[-1]) < plan.high:
+        edges = yield from extent.edges(max(last, plan.low), plan.high, newest=False)
+        return plan.within(INT64_MIN, int(edges.max(initial=last)))
+    return plan
+
+
+def lookup_groups(plan: ScanPlan, nearest: NearestRows, devices: DeviceList) -> list[LookupGroup] | None:
+    """Divide the lookups into ascending time ranges, each with the devices that it needs. Return None if too many."""
+    if not nearest.are_all:
+        return None
+    times = np.array(nearest.times, np.int64)
+    labels = (
+        pa.concat_arrays([array_of(wanted, ClientType.STRING), devices.labels[label]])
+        for label, wanted in nearest.labels
+    )
+    keys, device_keys = np.split(label_groups(labels, len(times) + len(devices)), [len(times)])
+    can_match = np.isin(keys, device_keys) & (times >= plan.low if nearest.newest else times <= plan.high)
+    keys_by_time: dict[int, set[int]] = {}
+    for time, key in zip(times[can_match].clip(plan.low, plan.high).tolist(), keys[can_match].tolist(), strict=True):
+        keys_by_time.setdefault(time, set()).add(key)
+    groups = []
+    cells = 0
+    for group_keys, group_times in _dense_runs(keys_by_time.items(), len(times) / GROUPS_MAX):
+        positions = np.flatnonzero(np.isin(device_keys, list(group_keys)))
+        groups.append(LookupGroup(positions, np.array(group_times, np.int64)))
+        if (cells := cells + len(positions) * len(group_times)) > LOOKUPS_MAX:
+            return None
+    return groups
+
+
+def _dense_runs(lookups: Iterable[tuple[int, set[int]]], count_min: float) -> Iterator[tuple[set[int], list[int]]]:
+    """Yield the keys and times of runs in which most keys are looked up at most times, or with `count_min` lookups."""
+    keys: set[int] = set()
+    times: list[int] = []
+    count = 0
+    for time, added in lookups:
+        cells = (len(keys) + len(added - keys)) * (len(times) + 1)
+        if count >= count_min and cells > CELLS_PER_LOOKUP_MAX * (count + len(added)):
+            yield keys, times
+            keys = set()
+            times = []
+            count = 0
+        keys |= added
+        times.append(time)
+        count += len(added)
+    if times:
+        yield keys, times
+
+
+class NearestRowCursor:
+    """A `BatchCursor` over the rows that groups of lookups find, with `DEVICE`, the time and the fields.
+
+    Its columns have the names that they have in the plan. It returns no row twice.
+    """
+
+    def __init__(
+        self,
+        plan: ScanPlan,
+        nearest: NearestRows,
+        reader: TableReader,
+        devices: DeviceList,
+        groups: Sequence[LookupGroup],
+    ) -> None:
+        self._plan = plan
+        self._nearest = nearest
+        self._end = "last" if nearest.newest else "first"
+        self._times = [name for name, column in plan.columns.items() if column.category is Category.TIME]
+        self._fields = [name for name, column in plan.columns.items() if column.category is Category.FIELD]
+        # For each device, the first time in the order of reading that no earlier group has covered.
+        self._uncovered = np.full(len(devices), plan.low if nearest.newest else plan.high)
+        self._cursors = self._open(reader, devices, groups if nearest.newest else groups[::-1])
+        self._current: tuple[BatchCursor, Int64Array] | None = None
+        types = {DEVICE: pa.int32(), **dict.fromkeys(self._times, pa.int64())}
+        types |= {name: ARROW_TYPES[plan.columns[name].type] for name in self._fields}
+        self.schema = pa.schema(types.items())
+
+    def _open(
+        self, reader: TableReader, devices: DeviceList, groups: Sequence[LookupGroup]
+    ) -> Iterator[tuple[BatchCursor, Int64Array]]:
+        """Yield each cursor over states, with the positions of its devices."""
+        plan, newest = self._plan, self._nearest.newest
+        fields = tuple(plan.columns[name].name for name in self._fields)
+        needs = tuple((field, Needs.ENDS) for field in fields)
+        for positions, times in groups:
+            chosen = devices.take(positions)
+            starts = ends = times
+            if not self._nearest.is_equal:
+                low, high = (plan.low, int(times[0])) if newest else (int(times[-1]), plan.high)
+                yield reader.scan(LatestScan(chosen, fields, low, high, (self._end,))), positions
+                starts, ends = (times[:-1] + 1, times[1:]) if newest else (times[:-1], times[1:] - 1)
+            if len(starts):
+                yield reader.scan(AggregateScan(chosen, needs, starts, ends, np.arange(len(chosen)))), positions
+            self._uncovered[positions] = times[-1:] + 1 if newest else times[:1] - 1
+
+    def next(self) -> Steps[pa.RecordBatch | None]:
+        while (current := self._current or next(self._cursors, None)) is not None:
+            cursor, positions = current
+            states = yield from cursor.next()
+            self._current = None if states is None else current
+            if states is not None and len(rows := self._matches(states, positions)):
+                return rows
+        return None
+
+    def _matches(self, states: pa.RecordBatch, positions: Int64Array) -> pa.RecordBatch:
+        of_row, of_value = f"{self._end}_time", f"{self._end}_time_0"
+        if not self._nearest.field:
+            return self._rows(states, of_row, positions)
+        if self._plan.filters:  # they only require that the field is not null
+            return self._rows(states.filter(states[of_value].is_valid()), of_value, positions)
+        farther = states.filter(pc.not_equal(states[of_value], states[of_row]))
+        return pa.concat_batches([self._rows(farther, of_value, positions), self._rows(states, of_row, positions)])
+
+    def _rows(self, states: pa.RecordBatch, time_column: str, positions: Int64Array) -> pa.RecordBatch:
+        """Return the rows at one of the states' times, without those that an earlier group has found."""
+        time = states[time_column]
+        devices = positions[to_int64(states[DEVICE])]
+        columns = {DEVICE: integer_array(devices, ClientType.INT32), **dict.fromkeys(self._times, time)}
+        for index, name in enumerate(self._fields):
+            values = states[f"{self._end}_{index}"]
+            is_in_row = pc.equal(states[f"{self._end}_time_{index}"], time)
+            columns[name] = pc.if_else(is_in_row, values, pa.nulls(len(values), values.type))
+        rows = pa.RecordBatch.from_arrays(list(columns.values()), schema=self.schema)
+        compare = np.greater_equal if self._nearest.newest else np.less_equal
+        is_new = compare(to_int64(time), self._uncovered[devices])
+        return rows if is_new.all() else rows.take(integer_array(np.flatnonzero(is_new)))

@@ -1,0 +1,206 @@
+"""Opens the scans of a query and reads their first rows, in an order in which small ones can narrow large ones."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+import pyarrow as pa
+
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.table_sql.execute.concurrency import concurrently, interleave
+from iotdb_cluster.table_sql.execute.engine import EngineConnection
+from iotdb_cluster.table_sql.execute.footprint import Footprint
+from iotdb_cluster.table_sql.execute.inputs import (
+    ClusterRead,
+    DeclinedScansError,
+    OpenInput,
+    Reads,
+    SparseWindowsError,
+)
+from iotdb_cluster.table_sql.expressions.times import Calendar
+from iotdb_cluster.table_sql.expressions.types import INSTANTS, TIMESTAMP
+from iotdb_cluster.table_sql.plan.probes import PROBED_VALUES_MAX, Probe
+from iotdb_cluster.table_sql.plan.scans import NearestRows, ScanPlan
+from iotdb_cluster.table_sql.planner import Translation
+from iotdb_cluster.tables.scans.fragments import FragmentDeclinedError
+
+PROBED_LABEL_BYTES_MAX = MIB  # longer values do not narrow a scan
+LATEST_READ_AHEAD_FACTOR = 8  # for the latest values that a probe reads, which are one row for each device
+
+
+class UnknownBoundError(Exception):
+    """An exact probe has failed, or its input is too large, so the query itself must compare the times."""
+
+
+class InputOpener:
+    """Opens the inputs of one attempt to run a query. `open_scan` opens a scan, and `bytes_max` limits its read-ahead.
+
+    A probe runs only over inputs that were read ahead completely. The query later gets the same batches, so rows that
+    arrive in between cannot make the two disagree.
+    """
+
+    def __init__(
+        self,
+        query: Translation,
+        scans: Sequence[ScanPlan],
+        connection: EngineConnection,
+        open_scan: Callable[[ScanPlan], Reads[OpenInput]],
+        bytes_max: float,
+    ) -> None:
+        self._query = query
+        self._plans = {scan.name: scan for scan in scans}
+        self._connection = connection
+        self._open_scan = open_scan
+        self._bytes_max = bytes_max
+        self._inputs: dict[str, OpenInput] = {}
+        self._probes = list(query.probes)  # those that have not run
+
+    def open(self) -> Reads[dict[str, OpenInput]]:
+        """Return the input of each scan. Raises CallerError, or an error that asks for a plan with less pushdown."""
+        try:
+            while names := self._next_scans():
+                yield from self._read(names)
+        except (DeclinedScansError, SparseWindowsError, UnknownBoundError):
+            for opened in self._inputs.values():
+                opened.discard()
+            raise
+        return {name: self._inputs[name] for name in self._plans}
+
+    def _next_scans(self) -> list[str]:
+        """Run the probes that can run. Return the scans to open next: narrowed ones, and those that wait for none."""
+        complete = {name for name, opened in self._inputs.items() if opened.is_complete}
+        ready = [probe for probe in self._probes if probe.inputs <= complete and probe.target not in complete]
+        ready = [probe for probe in ready if probe.is_awaited or probe.target in self._inputs]
+        self._probes = [probe for probe in self._probes if probe not in ready]
+        narrowed = {probe.target for probe in ready if self._run(probe)}
+        unopened = [name for name in self._plans if name not in self._inputs]
+        waiting = {probe.target for probe in self._probes if probe.is_awaited and not probe.inputs.isdisjoint(unopened)}
+        reopened = [name for name in self._inputs if name in narrowed]
+        unbounded = {probe.target for probe in self._probes if probe.is_exact}
+        allowed = [name for name in unopened if name not in unbounded]
+        if unbounded and not (allowed or reopened):
+            raise UnknownBoundError
+        return [*reopened, *(name for name in allowed if name not in waiting)] or allowed
+
+    def _run(self, probe: Probe) -> bool:
+        """Narrow the plan of a probe's target, and return whether the probe had a result with which to do so."""
+        plan = self._plans[probe.target]
+        if probe.finds_nearest and plan.nearest is not None:
+            return False
+        inputs = {name: self._inputs[name] for name in sorted(probe.inputs)}
+        footprint = Footprint(self._query, inputs)
+        sources = {name: opened.as_input(None) for name, opened in inputs.items()}
+        result = self._connection.try_table(self._query.probes[probe], sources)
+        footprint.release()
+        if result is None and probe.is_exact:
+            raise UnknownBoundError
+        if result is None or len(result) > PROBED_VALUES_MAX or result.nbytes > PROBED_LABEL_BYTES_MAX:
+            return False
+        if probe.is_exact:
+            plan = _within_bound(plan, probe, result, self._query.calendar)
+        elif probe.finds_nearest:
+            plan = _with_lookups(plan, probe, result, self._query.calendar)
+        elif probe.type in INSTANTS:
+            plan = _within_times(plan, probe, result, self._query.calendar)
+        else:
+            plan = replace(plan, choices=dict(plan.choices))  # the original belongs to a cached translation
+            plan.choose(probe.column, frozenset(result[0].to_pylist()))
+        self._plans[probe.target] = plan
+        return True
+
+    def _read(self, names: Sequence[str]) -> Reads[None]:
+        """Open scans and read ahead. An earlier input of a scan stays if the new one would read the same rows."""
+        unread = []
+        stored = [name for name in names if self._plans[name].is_stored]
+        inputs = yield from interleave([self._open_scan(self._plans[name]) for name in stored], _combine_reads)
+        by_name = dict(zip(stored, inputs, strict=True))
+        for name in names:
+            opened = by_name.get(name) or (yield from self._open_scan(self._plans[name]))
+            if (earlier := self._inputs.get(name)) is not None:
+                if _extent(opened) == _extent(earlier):
+                    continue
+                opened.rows += earlier.rows
+                earlier.discard()
+            self._inputs[name] = opened
+            unread.append(opened)
+        accepted = yield ClusterRead(
+            concurrently([_read_ahead(opened, self._bytes_of(opened.plan)) for opened in unread])
+        )
+        if declined := [opened.plan.name for opened, is_read in zip(unread, accepted, strict=True) if not is_read]:
+            raise DeclinedScansError(frozenset(declined))
+
+    def _bytes_of(self, plan: ScanPlan) -> float:
+        """Return how much of a scan to read ahead."""
+        is_probed = any(plan.name in probe.inputs for probe in self._probes)
+        return self._bytes_max * (LATEST_READ_AHEAD_FACTOR if is_probed and plan.partials and plan.partials.ends else 1)
+
+
+def _combine_reads(reads: Sequence[ClusterRead]) -> ClusterRead:
+    return ClusterRead(concurrently([read.steps for read in reads]))
+
+
+def _extent(opened: OpenInput) -> tuple[int, int, int, NearestRows | None]:
+    return opened.devices, opened.plan.low, opened.plan.high, opened.plan.nearest
+
+
+def _within_times(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Calendar) -> ScanPlan:
+    """Narrow a scan by the least and the greatest value of a probe."""
+    least, greatest = (column[0].as_py() for column in result.columns)
+    if least is None:
+        return plan.within(1, 0)
+    if probe.type is not TIMESTAMP:  # microseconds
+        least = _stored_time(least, calendar)
+        greatest = _stored_time(greatest + 1, calendar)
+    return plan.within(
+        INT64_MIN if probe.symbol[0] == "<" else least, INT64_MAX if probe.symbol[0] == ">" else greatest
+    )
+
+
+def _nearest_time(probe: Probe, symbol: str, value: int, calendar: Calendar) -> int:
+    """Return the stored time nearest to a probed value for which the inequality `time symbol value` holds."""
+    # Each comparison divides the stored times after the greatest that is at most, or less than, the probed time.
+    last = value - 1 if symbol in ("<", ">=") else value
+    last = last if probe.type is TIMESTAMP else calendar.units_of(last)
+    return last if symbol[0] == "<" else last + 1
+
+
+def _within_bound(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Calendar) -> ScanPlan:
+    """Narrow a scan to exactly the times that satisfy the comparison with a probe's only value."""
+    if not len(result) or (value := result[0][0].as_py()) is None:
+        return plan.within(1, 0)
+    lower, upper = (">=", "<=") if probe.symbol == "=" else (probe.symbol, probe.symbol)
+    low = _nearest_time(probe, lower, value, calendar) if lower[0] == ">" else INT64_MIN
+    high = _nearest_time(probe, upper, value, calendar) if upper[0] == "<" else INT64_MAX
+    return plan.within(1, 0) if low > INT64_MAX or high < INT64_MIN else plan.within(low, high)
+
+
+def _with_lookups(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Calendar) -> ScanPlan:
+    """Narrow a scan to the rows that are nearest to the times of a probe."""
+    if not len(result):
+        return plan.within(1, 0)
+    is_equal = probe.symbol == "="
+    symbol = "<=" if is_equal else probe.symbol
+    newest = symbol[0] == "<"
+    values, *others = (column.to_pylist() for column in result.columns)
+    times = [max(INT64_MIN, min(_nearest_time(probe, symbol, value, calendar), INT64_MAX)) for value in values]
+    plan = plan.within(times[0] if is_equal or not newest else INT64_MIN, times[-1] if newest else INT64_MAX)
+    if plan.low >= plan.high:
+        return plan
+    are_all = bool(probe.keys) or others[0][0] == len(times)
+    labels = list(zip(probe.keys, others, strict=False))
+    return replace(plan, nearest=NearestRows(times, newest, are_all, labels, probe.field, is_equal))
+
+
+def _stored_time(micros: int, calendar: Calendar) -> int:
+    return max(INT64_MIN, min(calendar.units_of(micros), INT64_MAX))
+
+
+def _read_ahead(opened: OpenInput, bytes_max: float) -> Steps[bool]:
+    """Read the first batches of an input. Return False if it was declined."""
+    try:
+        yield from opened.read_ahead(bytes_max)
+    except FragmentDeclinedError:
+        return False
+    return True

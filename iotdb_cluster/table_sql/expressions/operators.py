@@ -1,0 +1,328 @@
+"""Comparisons and logic: their types, their SQL, and the facts that conditions imply."""
+
+from __future__ import annotations
+
+import math
+import re
+import struct
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Protocol, TypeVar
+
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.table_sql.expressions.casts import coerce_to_time
+from iotdb_cluster.table_sql.expressions.times import Calendar
+from iotdb_cluster.table_sql.expressions.tree import EMPTY, Literal, Sql, joined
+from iotdb_cluster.table_sql.expressions.types import (
+    BOOLEAN,
+    DATE,
+    DOUBLE,
+    FLOAT,
+    FLOATS,
+    INSTANTS,
+    INT64,
+    NUMBERS,
+    STRING,
+    STRING_TYPES,
+    TIMESTAMP,
+    Type,
+    client_type,
+    type_name,
+)
+from iotdb_cluster.table_sql.expressions.values import (
+    NO_FACTS,
+    ColumnComparison,
+    ConditionFacts,
+    SqlValue,
+    bind,
+    computed_value,
+    condition,
+    constant,
+    evaluate_once,
+    failure,
+    unify,
+    widen,
+)
+from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive
+from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
+from iotdb_cluster.tables.errors import semantic_error
+
+Bound = TypeVar("Bound", int, float)
+MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+BOUND_MAX = 1e30  # larger constants give no bounds, which must be finite as FLOAT
+LOOKUP_CANDIDATES_MIN = 10
+_DANGLING_ESCAPE = "a LIKE pattern must not end with its escape character"
+FLOAT_OVERFLOW = 2.0**128 - 2.0**103  # the least DOUBLE that rounds to an infinite FLOAT
+
+
+class ComparisonRules(Protocol):
+    """The part of a dialect's `TypeRules` from which BETWEEN and IN are built."""
+
+    def comparable(self, left: SqlValue, right: SqlValue, context: str) -> tuple[SqlValue, SqlValue]: ...
+
+    def compare(self, symbol: str, left: SqlValue, right: SqlValue) -> SqlValue: ...
+
+
+def comparable(left: SqlValue, right: SqlValue, calendar: Calendar, context: str) -> tuple[SqlValue, SqlValue]:
+    """Convert the sides of a comparison to one type. The conversions depend only on their types."""
+    first, second = unify(
+        (_coerce_operand(left, right.type, calendar), _coerce_operand(right, left.type, calendar)), context
+    )
+    return first, second
+
+
+def _coerce_operand(value: SqlValue, other: Type, calendar: Calendar) -> SqlValue:
+    """Apply the implicit conversions specific to comparisons: to dates and times, and from DOUBLE to FLOAT."""
+    if value.ambiguous_text and value.type is TIMESTAMP and other in NUMBERS:
+        raise ambiguous_date(value.ambiguous_text)
+    if value.type in (*STRING_TYPES, DATE) and other in (TIMESTAMP, DATE):
+        return coerce_to_time(value, client_type(other), calendar)
+    if value.type is not DOUBLE or other is not FLOAT:
+        return value
+    # The DOUBLE is rounded as INSERT would round it, so that a FLOAT equals the number that was stored in it.
+    if value.is_constant and assume(lambda number: abs(number) < FLOAT_OVERFLOW, value.known):
+        return constant(derive(lambda number: struct.unpack("f", struct.pack("f", number))[0], value.known), FLOAT)
+    rounded = bind("coalesce(CAST(TRY_CAST(v AS FLOAT) AS DOUBLE), v)", v=value.sql)
+    return SqlValue(Sql("({})", rounded), DOUBLE, is_repeatable=value.is_repeatable)
+
+
+def compare(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar) -> SqlValue:
+    if left.is_constant and not right.is_constant:
+        symbol, left, right = MIRRORED[symbol], right, left
+    larger = left if symbol[0] == ">" else right
+    may_be_nan = symbol not in ("=", "<>") and larger.type in FLOATS and not larger.is_constant
+    bounds = value_bounds(symbol, left, right)
+    sides = left, right
+    left, right = comparable(left, right, calendar, f"the comparison {symbol}")
+
+    def without_nan(first: SqlValue, second: SqlValue) -> Sql:  # DuckDB orders NaN above all numbers
+        high, low = (first, second) if symbol[0] == ">" else (second, first)
+        unknown = Sql(" OR {} IS NULL", low) if not low.is_constant else EMPTY
+        return Sql("{first} {symbol} {second} AND (NOT isnan({high}){unknown})", first, symbol, second, high, unknown)
+
+    sql = evaluate_once((left, right), without_nan) if may_be_nan else Sql("{} {} {}", left, symbol, right)
+    facts = comparison_facts(symbol, sides, (left, right))
+    return computed_value(sql, BOOLEAN, replace(facts, bounds=bounds) if bounds else facts)
+
+
+def between(value: SqlValue, low: SqlValue, high: SqlValue, rules: ComparisonRules) -> SqlValue:
+    def both(subject: SqlValue, start: SqlValue, end: SqlValue) -> SqlValue:
+        return all_of((rules.compare(">=", subject, start), rules.compare("<=", subject, end)))
+
+    if value.is_repeatable:
+        test = both(value, low, high)
+        return (
+            SqlValue(test.sql, BOOLEAN, facts=replace(test.facts, between=value.name))
+            if test.facts.comparisons
+            else test
+        )
+    if all(side.type is TIMESTAMP for side in (value, low, high)):  # DuckDB can use this form for a range join
+        return computed_value(Sql("{} BETWEEN {} AND {}", value, low, high), BOOLEAN)
+    return computed_value(evaluate_once((value, low, high), lambda *sides: both(*sides).sql), BOOLEAN)
+
+
+def quantified(
+    symbol: str, is_all: bool, value: SqlValue, column: SqlValue, relation: Sql, calendar: Calendar
+) -> SqlValue:
+    """Compare a value with ALL or ANY of the rows of a subquery."""
+    converted = comparable(value, column, calendar, "a comparison with a subquery")
+    if symbol in ("=", "<>") or converted[0].type not in FLOATS:
+        return with_each_row(symbol, is_all, value, converted, relation)
+    value, column = converted
+    # One row decides. NaN fails every comparison and sorts last, so max() finds it for ALL and min() avoids it for ANY.
+    sign = "-" * (symbol[0] == "<")
+    deciding = Sql("{sign}{}({sign}{column})", sign, "max" if is_all else "min", column)
+    summary = Sql("(SELECT row(count(*), count({}), {}) FROM {})", column, deciding, relation)
+    left, right = (SqlValue(Sql(name), value.type, is_repeatable=True) for name in ("v", "s[3]"))
+    test = Sql("{} {}", compare(symbol, left, right, calendar), "AND" if is_all else "OR")
+    body = Sql("CASE WHEN s[1] = 0 THEN {is_all} ELSE {} CASE WHEN s[1] = s[2] THEN {is_all} END END", is_all, test)
+    return computed_value(bind(body, v=value.sql, s=summary), BOOLEAN)
+
+
+def value_bounds(symbol: str, column: SqlValue, other: SqlValue) -> dict[str, Late[tuple[float, float]]]:
+    """Return the range that a comparison with a constant implies for a numeric column.
+
+    It is widened to hold in whichever numeric type the sides are compared, and for both signs of zero.
+    """
+    if not column.is_column or column.type not in NUMBERS or other.type not in NUMBERS or symbol == "<>":
+        return {}
+    if not other.is_constant or not assume(lambda number: abs(number) < BOUND_MAX, other.known):
+        return {}
+    return {column.name: derive(_number_range, symbol, other.known)}
+
+
+def _number_range(symbol: str, bound: float) -> tuple[float, float]:
+    margin = abs(bound) / 2**22 + 1 / BOUND_MAX  # exceeds the error of rounding to FLOAT
+    return -math.inf if symbol[0] == "<" else bound - margin, math.inf if symbol[0] == ">" else bound + margin
+
+
+def _integer_range(symbol: str, bound: int) -> tuple[int, int]:
+    low = INT64_MIN if symbol[0] == "<" else bound + (symbol == ">")
+    return low, INT64_MAX if symbol[0] == ">" else bound - (symbol == "<")
+
+
+def common_range(first: tuple[Any, Any], second: tuple[Any, Any]) -> tuple[Any, Any]:
+    return max(first[0], second[0]), min(first[1], second[1])
+
+
+def _enclosing_range(*ranges: tuple[Any, Any]) -> tuple[Any, Any]:
+    return min(low for low, _ in ranges), max(high for _, high in ranges)
+
+
+def _string_set(*strings: str) -> frozenset[str]:
+    return frozenset(strings)
+
+
+def narrow_bounds(bounds: dict[str, Late[tuple[Bound, Bound]]], name: str, span: Late[tuple[Bound, Bound]]) -> None:
+    bounds[name] = derive(common_range, span, bounds[name]) if name in bounds else span
+
+
+def comparison_facts(symbol: str, sides: Sequence[SqlValue], converted: Sequence[SqlValue]) -> ConditionFacts:
+    """Return the facts of a comparison whose `sides` were `converted` to one type. A constant must be on the right."""
+    column, other = converted
+    if not other.is_constant:
+        mirrored = _column_comparisons(sides[1], other, MIRRORED[symbol], column)
+        return ConditionFacts(comparisons=(*_column_comparisons(sides[0], column, symbol, other), *mirrored))
+    if not column.is_column or symbol == "<>":
+        return NO_FACTS
+    bound = other.known
+    if column.type in STRING_TYPES and symbol == "=":
+        return ConditionFacts(choices={column.name: derive(_string_set, bound)}, exact=True)
+    if column.type not in (TIMESTAMP, INT64):
+        return NO_FACTS
+    return ConditionFacts({column.name: derive(_integer_range, symbol, bound)}, exact=True)
+
+
+def _column_comparisons(
+    column: SqlValue, converted: SqlValue, symbol: str, other: SqlValue, rows: Sql = EMPTY
+) -> tuple[ColumnComparison, ...]:
+    """Return the comparison if it can bound the times or the devices of a scan."""
+    is_time = column.type is TIMESTAMP and other.type in INSTANTS and symbol != "<>"
+    is_label = column.type in STRING_TYPES and converted.sql == column.sql and symbol == "="
+    if not column.is_column or not (is_time or is_label):
+        return ()
+    return (ColumnComparison(column.name, converted, symbol, other, rows, is_whole=not rows),)
+
+
+def with_each_row(symbol: str, is_all: bool, value: SqlValue, converted: Sequence[SqlValue], relation: Sql) -> SqlValue:
+    """Return DuckDB's own ALL or ANY. `converted` are the value and the subquery's column in one type."""
+    left, right = converted
+    comparisons = () if is_all else _column_comparisons(value, left, symbol, right, relation)
+    sql = Sql(
+        "{left} {symbol} {} (SELECT {right} FROM {relation})", left, symbol, "ALL" if is_all else "ANY", right, relation
+    )
+    return computed_value(sql, BOOLEAN, ConditionFacts(comparisons=comparisons))
+
+
+def is_in(value: SqlValue, candidates: Sequence[SqlValue], rules: ComparisonRules) -> SqlValue:
+    """Translate IN with a list, converting the value and each candidate as `=` does."""
+
+    def lists(subject: SqlValue, *others: SqlValue) -> list[SqlValue]:
+        by_conversion: dict[Sql, tuple[SqlValue, list[SqlValue]]] = {}
+        for other in others:
+            converted, candidate = rules.comparable(subject, other, "IN")
+            by_conversion.setdefault(converted.sql, (converted, []))[1].append(candidate)
+        return [_in_list(*pair) for pair in by_conversion.values()]
+
+    # DuckDB copies the value for each candidate, unless it can look the value up among many constants.
+    is_lookup = len(candidates) >= LOOKUP_CANDIDATES_MIN and all(each.is_constant for each in candidates)
+    if value.is_repeatable or is_lookup:
+        tests = lists(value, *candidates)
+        if len(tests) == 1 or value.is_repeatable:
+            return tests[0] if len(tests) == 1 else any_of(tests)
+    return computed_value(evaluate_once((value, *candidates), lambda *values: any_of(lists(*values)).sql), BOOLEAN)
+
+
+def _in_list(value: SqlValue, candidates: Sequence[SqlValue]) -> SqlValue:
+    constants, facts = [candidate.known for candidate in candidates], NO_FACTS
+    if value.is_column and all(candidate.is_constant for candidate in candidates):
+        if value.type in STRING_TYPES:
+            facts = ConditionFacts(choices={value.name: derive(_string_set, *constants)}, exact=True)
+        elif value.type is TIMESTAMP:
+            facts = ConditionFacts({value.name: derive(lambda *times: (min(times), max(times)), *constants)})
+    return computed_value(Sql("{} IN ({})", value, joined(candidates)), BOOLEAN, facts)
+
+
+def all_of(conditions: Sequence[SqlValue]) -> SqlValue:
+    ranges: dict[str, Late[tuple[int, int]]] = {}
+    choices: dict[str, Late[frozenset[str]]] = {}
+    bounds: dict[str, Late[tuple[float, float]]] = {}
+    for facts in (value.facts for value in conditions):
+        for name, pair in facts.bounds.items():
+            narrow_bounds(bounds, name, pair)
+        for name, span in facts.ranges.items():
+            narrow_bounds(ranges, name, span)
+        for name, strings in facts.choices.items():
+            choices[name] = derive(frozenset.intersection, choices[name], strings) if name in choices else strings
+    sql = joined((condition(value, "AND").sql for value in conditions), " AND ")
+    exact = all(value.facts.exact for value in conditions)
+    comparisons = tuple(each._replace(is_whole=False) for value in conditions for each in value.facts.comparisons)
+    return computed_value(sql or "true", BOOLEAN, ConditionFacts(ranges, choices, exact, comparisons, bounds))
+
+
+def any_of(conditions: Sequence[SqlValue]) -> SqlValue:
+    branches = [value.facts for value in conditions]
+    ranges = {
+        name: derive(_enclosing_range, *(facts.ranges[name] for facts in branches))
+        for name in branches[0].ranges
+        if all(name in facts.ranges for facts in branches)
+    }
+    choices = {
+        name: derive(frozenset[str]().union, *(facts.choices[name] for facts in branches))
+        for name in branches[0].choices
+        if all(name in facts.choices for facts in branches)
+    }
+    bounds = {
+        name: derive(_enclosing_range, *(facts.bounds[name] for facts in branches))
+        for name in branches[0].bounds
+        if all(name in facts.bounds for facts in branches)
+    }
+    sql = joined((condition(value, "OR").sql for value in conditions), " OR ")
+    return computed_value(sql, BOOLEAN, ConditionFacts(ranges, choices, bounds=bounds))
+
+
+def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None, *, ignores_case: bool = False) -> SqlValue:
+    if not {value.type, pattern.type} <= {*STRING_TYPES, None}:
+        raise semantic_error(f"LIKE needs strings, not {type_name(value.type)} and {type_name(pattern.type)}")
+    if escape is not None and not (isinstance(escape.constant, str) and len(escape.constant) == 1):
+        raise semantic_error("ESCAPE needs a string of one character")
+    text = widen(value, STRING).sql
+    # DuckDB's LIKE backtracks and cannot be interrupted; its regular expressions run in linear time.
+    if pattern.is_constant:
+        expression: Sql = Literal(derive(_like_expression, pattern.known, escape.constant if escape else ""))
+    else:
+        expression = _like_expression_sql(widen(pattern, STRING).sql, escape.constant if escape else "")
+    if ignores_case:
+        text, expression = Sql("lower({})", text), Sql("lower({})", expression)
+    return computed_value(Sql("regexp_full_match({}, {})", text, expression), BOOLEAN)
+
+
+def regex_search(symbol: str, value: SqlValue, pattern: SqlValue) -> SqlValue:
+    """Translate ~, ~*, !~ or !~* with a pattern in RE2's syntax."""
+    if not {value.type, pattern.type} <= {*STRING_TYPES, None}:
+        raise semantic_error(f"{symbol} needs strings, not {type_name(value.type)} and {type_name(pattern.type)}")
+    arguments = Sql("{}, {}", widen(value, STRING), widen(pattern, STRING)) + ", 'i'" * ("*" in symbol)
+    return computed_value(Sql("{}regexp_matches({})", "NOT " * ("!" in symbol), arguments), BOOLEAN)
+
+
+def _like_expression_sql(pattern: Sql, escape: str) -> Sql:
+    if not escape:
+        return Sql(r"'(?s)' || replace(replace(regexp_escape({}), '\%', '.*'), '_', '.')", pattern)
+    tokens = Sql("regexp_extract_all(p, {})", Literal(f"(?s){re.escape(escape)}?."))
+    cases = Sql("WHEN {} THEN {} WHEN '%' THEN '.*' WHEN '_' THEN '.'", Literal(escape), failure(_DANGLING_ESCAPE))
+    parts = Sql("list_transform({}, lambda t: CASE t {} ELSE regexp_escape(right(t, 1)) END)", tokens, cases)
+    return bind(Sql("'(?s)' || array_to_string({}, '')", parts), p=pattern)
+
+
+def _like_expression(pattern: str, escape: str) -> str:
+    parts = ["(?s)"]
+    characters = iter(pattern)
+    for character in characters:
+        if character == escape:
+            escaped = next(characters, None)
+            if escaped is None:
+                raise semantic_error(_DANGLING_ESCAPE, "22025")
+            parts.append(re.escape(escaped))
+        else:
+            parts.append({"%": ".*", "_": "."}.get(character) or re.escape(character))
+    return "".join(parts)

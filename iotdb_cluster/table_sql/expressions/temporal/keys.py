@@ -1,0 +1,132 @@
+"""What the translator has learned about expressions that depend on a time only through its window."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.table_sql.expressions.operators import MIRRORED, any_of, narrow_bounds
+from iotdb_cluster.table_sql.expressions.rules import TypeRules
+from iotdb_cluster.table_sql.expressions.temporal.bins import Bins, unit_bins
+from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US
+from iotdb_cluster.table_sql.expressions.times import Calendar
+from iotdb_cluster.table_sql.expressions.tree import Sql
+from iotdb_cluster.table_sql.expressions.types import DATE, INSTANTS, LOCAL_TIMESTAMP, STRING_TYPES, TIMESTAMP
+from iotdb_cluster.table_sql.expressions.values import NULL, ConditionFacts, SqlValue
+from iotdb_cluster.table_sql.expressions.variables import assume, derive
+
+_DATE_UNITS = ("day", "week", "month", "quarter", "year")
+
+
+class NamedPeriod(NamedTuple):
+    """Calendar windows of one unit, each of which has its own value of some expression, such as '2025-03'."""
+
+    unit: str
+    bins: Bins
+
+    @property
+    def number(self) -> Sql:
+        """A cheap integer that tells the same windows apart."""
+        return Sql("(epoch_us(date_trunc('{}', {})))", self.unit, self.bins.calendar.local(self.bins.source))
+
+
+@dataclass(slots=True)
+class TimeKeys:
+    """The time expressions of one query that allow pushdown, each keyed by its SQL.
+
+    `bins` has the labels of windows. `steps` has all expressions that are constant within windows, such as the hour of
+    the day. `epochs` maps the label of a window in seconds to that label as a TIMESTAMP. `local_times` maps a
+    wall-clock time to its instant and zone, and `dates` a local date, or a time in each row's zone, to its instant.
+    """
+
+    bins: dict[Sql, Bins] = field(default_factory=dict)
+    steps: dict[Sql, Bins] = field(default_factory=dict)
+    epochs: dict[Sql, SqlValue] = field(default_factory=dict)
+    local_times: dict[Sql, tuple[Sql, Calendar]] = field(default_factory=dict)
+    dates: dict[Sql, Sql] = field(default_factory=dict)
+    named_periods: dict[Sql, NamedPeriod] = field(default_factory=dict)
+    needs_exact_ranges: bool = False  # gap filling adds the windows of the whole range that WHERE implies
+
+    def common_windows(self, sql: Sql, time: str) -> tuple[Bins | None, Sql]:
+        """Return windows within which all steps of the column `time` in `sql` are constant, and the remaining SQL."""
+        parts = set(sql.walk())
+        used = {step: bins for step, bins in self.steps.items() if bins.source.name == time and step in parts}
+        days = [unit_bins("day", bins.calendar, bins.source) for bins in used.values()]  # for weeks with months
+        finest = next((bins for bins in (*used.values(), *days) if all(map(bins.refines, used.values()))), None)
+        if finest is None:
+            return None, sql
+        unit = max(1, finest.calendar.micros_of(1))
+        if not finest.width and (finest.span_us % unit or finest.origin % unit):
+            return None, sql
+        return finest.simplified(), sql.replaced(dict.fromkeys(used, NULL.sql))
+
+    def record_steps(self, value: SqlValue, time: SqlValue, bins: Bins) -> SqlValue:
+        """Record that a value is constant within each of the wall-clock `bins` of a time, and return the value."""
+        if time.type is TIMESTAMP:
+            self.steps[value.sql] = bins
+        elif time.type is LOCAL_TIMESTAMP and not bins.width and time.sql in self.local_times:
+            source, calendar = self.local_times[time.sql]
+            self.steps[value.sql] = replace(bins, calendar=calendar, source=source)
+        return value
+
+    def record_name(self, value: SqlValue, time: SqlValue, unit: str, calendar: Calendar) -> SqlValue:
+        """Record that each day, month or year of a time has its own value of an expression, and return that."""
+        self.record_steps(value, time, unit_bins(unit, calendar, time.sql))
+        if value.sql in self.steps:
+            self.named_periods[value.sql] = NamedPeriod(unit, self.steps[value.sql])
+        return value
+
+    def record_cast(self, value: SqlValue, source: SqlValue, calendar: Calendar) -> SqlValue:
+        """Record a cast of a time to a date or to a wall-clock time, and return its result."""
+        if source.type is TIMESTAMP and value.type is LOCAL_TIMESTAMP:
+            self.local_times[value.sql] = source.sql, calendar
+        if source.type is TIMESTAMP and value.type is DATE:
+            self.dates[value.sql] = source.sql
+            if source.sql in self.bins and (bins := self.steps.get(source.sql)) is not None:
+                for unit in (unit for unit in _DATE_UNITS if bins == unit_bins(unit, calendar, bins.source)):
+                    self.named_periods[value.sql] = NamedPeriod(unit, bins)
+        elif source.type is LOCAL_TIMESTAMP and value.type is DATE and source.sql in self.dates:
+            self.dates[value.sql] = self.dates[source.sql]
+        return self.record_steps(value, source, unit_bins("day", calendar, source.sql)) if value.type is DATE else value
+
+    def with_range_of_list(
+        self, test: SqlValue, key: SqlValue, candidates: Sequence[SqlValue], rules: TypeRules
+    ) -> SqlValue:
+        """Add to `key IN (candidates)` the range that it implies for the time, if the key is a window or local date."""
+        if key.is_column or (key.sql not in self.bins and key.sql not in self.dates):
+            return test
+        matches = [self.with_range(NULL, "=", key, candidate, rules) for candidate in candidates]
+        return replace(test, facts=any_of(matches).facts)
+
+    def with_range(self, test: SqlValue, symbol: str, key: SqlValue, bound: SqlValue, rules: TypeRules) -> SqlValue:
+        """Add to the comparison of a window or local time with a constant the range that it implies for the time."""
+        if key.is_constant:
+            symbol, key, bound = MIRRORED[symbol], bound, key
+        if not bound.is_constant or bound.placeholder or symbol == "<>" or key.is_column or self.needs_exact_ranges:
+            return test
+        day = rules.calendar.units_of(DAY_US)
+        if key.sql in self.bins and key.type is TIMESTAMP:
+            source, length = self.bins[key.sql].source, self.bins[key.sql].longest
+        elif key.sql in self.dates:
+            source, length = self.dates[key.sql], day
+        elif key.sql in self.local_times and key.type is LOCAL_TIMESTAMP:
+            source, length = self.local_times[key.sql][0], 0
+        else:
+            return test
+        if bound.type not in (*INSTANTS, LOCAL_TIMESTAMP, DATE, *STRING_TYPES):
+            return test
+        time = rules.cast(bound, TIMESTAMP).known
+        if time is None or assume(lambda start: abs(start) + length > INT64_MAX // 2, time):
+            return test
+        margin = 2 * day  # exceeds any difference between two offsets
+
+        def span(start: int) -> tuple[int, int]:
+            low = INT64_MIN if symbol[0] == "<" else start - margin
+            return low, INT64_MAX if symbol[0] == ">" else start + length + margin
+
+        ranges = dict(test.facts.ranges)
+        if source.name:
+            narrow_bounds(ranges, source.name, derive(span, time))
+        return replace(test, facts=ConditionFacts(ranges))

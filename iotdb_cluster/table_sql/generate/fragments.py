@@ -1,0 +1,95 @@
+"""Builds the fragment of a scan from its pushed filters, limit and aggregates."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from msgspec import UNSET, UnsetType
+
+from iotdb_cluster.common.zone_rules import rules_of
+from iotdb_cluster.table_sql.expressions.ordering import order_by
+from iotdb_cluster.table_sql.expressions.tree import joined
+from iotdb_cluster.table_sql.expressions.types import TIMESTAMP
+from iotdb_cluster.table_sql.expressions.variables import Late, derive, late_dict
+from iotdb_cluster.table_sql.generate.expressions import ExpressionWriter
+from iotdb_cluster.table_sql.generate.string_sizes import StringSizes
+from iotdb_cluster.table_sql.parse.literals import QueryText
+from iotdb_cluster.table_sql.plan.nodes import expressions_of
+from iotdb_cluster.table_sql.plan.scans import NeighborPlan, ScanPlan
+from iotdb_cluster.tables.catalog import Category, TableColumn
+from iotdb_cluster.tables.scans.fragments import DEVICE, INPUT, ROW, TIME, Fragment, Neighbors, column_fields
+
+SAMPLED_LENGTHS = (0, *(4**power for power in range(2, 16)))
+
+
+def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: QueryText) -> Late[Fragment] | None:
+    """Return the scan's fragment, if it needs one. `used` are the columns that the coordinator reads."""
+    reduction = scan.reduction
+    if reduction is None and scan.top is None and not scan.filters and not scan.is_unordered:
+        return None
+    writer = ExpressionWriter(defers=True)
+    test = joined(scan.filters, " AND ")
+    body = f"FROM {INPUT}" + (f" WHERE {writer.expression(test)}" if test else "")
+    if reduction is None:
+        fields = {name: column.type for name, column in used.items() if column.category is Category.FIELD}
+        time = [] if scan.is_unordered and fields and scan.time not in used else [scan.time]
+        sql = f"SELECT {', '.join((DEVICE, *time, *fields))} {body}"
+        outputs = {TIME: TIMESTAMP, **fields} if time else fields
+        read = [*time, *fields, *test.columns]
+        if scan.top is not None:
+            order = order_by(scan.top.order)
+            sql += f"{writer.expression(order)} LIMIT {scan.top.rows}"
+            read += order.columns
+    else:
+        keys = [DEVICE, *(f"{writer.expression(key)} AS {name}" for key, name in reduction.keys.items())]
+        body += f" GROUP BY {', '.join(str(index + 1) for index in range(len(keys)))}"
+        groups = writer.select_with_picks(keys, {name: sql for sql, name in reduction.aggregates.items()}, body)
+        columns = [f"CAST({name} AS VARCHAR)" if name in reduction.sent_as_text else name for name in reduction.types]
+        sql, outputs = f"SELECT {', '.join((DEVICE, *columns))} FROM ({groups})", reduction.types
+        read = [
+            name for each in (*reduction.keys, *expressions_of(reduction.aggregates), test) for name in each.columns
+        ]
+    neighbors: Late[Neighbors] | UnsetType = UNSET
+    if scan.neighbors is not None:
+        neighbors, read = _neighbors(scan, scan.neighbors, read, writer)
+    inputs = {name: scan.columns[name] for name in read}
+    bounds = {name: scan.bounds[column.name] for name, column in inputs.items() if column.name in scan.bounds}
+    strings, sizes = (
+        [column.name for column in inputs.values() if not column.type.stored_type.width],
+        StringSizes(statement, len(inputs)),
+    )
+    built = {
+        length: sizes.per_row(dict.fromkeys(strings, length))[0] for length in (SAMPLED_LENGTHS if strings else (0,))
+    }
+    has_keys = reduction is not None and bool(reduction.keys)
+    return derive(
+        Fragment,
+        writer.finish(sql),
+        {name: column_fields(column) for name, column in inputs.items()},
+        outputs,
+        reduction is not None,
+        late_dict(bounds),
+        built if any(built.values()) else {},
+        has_keys,
+        UNSET if scan.row_filter is None else scan.row_filter,
+        neighbors,
+        {name: rules_of(name) for name in sorted(writer.regions)} or UNSET,
+    )
+
+
+def _neighbors(
+    scan: ScanPlan, plan: NeighborPlan, read: Sequence[str], writer: ExpressionWriter
+) -> tuple[Late[Neighbors], list[str]]:
+    """Return the neighbor columns that a fragment reads, and all columns of the table that it then needs."""
+    columns = [column for column in plan.columns if column.name in read]
+    test = joined(plan.filters, " AND ")
+    sql = ""
+    if test or plan.operands:
+        operands = "".join(f", {writer.expression(value)} AS {name}" for value, name in plan.operands.items())
+        sql = f"SELECT {ROW}{operands} FROM {INPUT}" + (f" WHERE {writer.expression(test)}" if test else "")
+    types = {name: scan.columns[name].type for name in plan.operands.values()}
+    sources = (name for column in columns for name in (column.operand, column.among) if name)
+    needed = *read, scan.time, *sources, *test.columns, *joined(plan.operands).columns
+    computed = {*types, *(column.name for column in columns)}
+    neighbors = derive(Neighbors, columns, plan.partition, scan.time, writer.finish(sql), types)
+    return neighbors, [name for name in needed if name not in computed]

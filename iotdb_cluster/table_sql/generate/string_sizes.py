@@ -1,0 +1,122 @@
+"""Estimates the strings that a query's expressions build for one vector of rows, from the lengths of its input."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from sqlglot import exp
+
+from iotdb_cluster.sql.times import integer_of
+from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction
+from iotdb_cluster.table_sql.expressions.result_sizes import (
+    FORMATTED_BYTES,
+    STRING_GROWTH_BYTES_MAX,
+    ArgumentSizes,
+    ResultSize,
+    chosen_size,
+    concatenated_size,
+)
+from iotdb_cluster.table_sql.expressions.variables import Variable, assume, derive
+from iotdb_cluster.table_sql.functions.aggregates.strings import is_result_column
+from iotdb_cluster.table_sql.parse.literals import LiteralToken, QueryText, rounded_size
+from iotdb_cluster.table_sql.parse.parser import Conversion, parse
+
+_SOURCES = ("with_", "from_", "joins")
+
+
+class StringSizes:
+    """Estimates the size of the strings that a statement's expressions build.
+
+    `constant_rows` is the factor by which VALUES and unions can multiply rows. `columns` is the most columns for
+    which COLUMNS can repeat an expression.
+    """
+
+    def __init__(self, statement: QueryText, columns: int) -> None:
+        self._copies = 1
+        self._functions = statement.functions
+        self._literals = statement.literals
+        self._literal_bytes = [_literal_bytes(literal, statement) for literal in statement.literals]
+        self._nodes: list[exp.Expr] = []  # operands come before their users, and subqueries before their readers
+        self._has_positional_names = False
+        self.constant_rows = 1
+        self.has_subquery = False
+        pending = [parse(statement)]
+        while pending:
+            node = pending.pop()
+            self.has_subquery |= bool(self._nodes) and isinstance(node, exp.Query)
+            self._nodes.append(node)
+            if not isinstance(node, exp.Column | exp.Literal):
+                pending += sorted(node.iter_expressions(), key=lambda child: child.arg_key not in _SOURCES)
+            if isinstance(node, exp.Values | exp.SetOperation):
+                self.constant_rows *= len(node.expressions) or 2
+            if isinstance(node, exp.SetOperation) or (isinstance(node, exp.TableAlias) and node.columns):
+                self._has_positional_names = True
+            if self._expands_columns(node):
+                self._copies, self._has_positional_names = columns, True
+        self._nodes.reverse()
+
+    def per_row(self, column_bytes: Mapping[str, int]) -> tuple[int, int]:
+        """Return the bytes built for one row, and its longest string, given the lengths of the columns by name."""
+        named, lengths = dict(column_bytes), dict[int, int]()
+        built, longest = 0, max(named.values(), default=0)
+        for node in self._nodes:
+            if isinstance(node, exp.Column):
+                length = longest if self._has_positional_names else named.get(node.name.lower(), 0)
+            elif isinstance(node, exp.Literal):
+                length = self._literal_bytes[int(node.this)]
+            elif isinstance(node, exp.Star) or self._expands_columns(node):
+                length = longest
+            elif isinstance(node, exp.Predicate | exp.StrPosition | exp.From | exp.Join | exp.With) or (
+                isinstance(node, exp.Order) and not node.this
+            ):
+                length = 0
+            else:
+                length, is_built = self._result_size(node, [lengths[id(child)] for child in node.iter_expressions()])
+                built += length if is_built else 0
+            if _is_sort_key(node):
+                built += longest if isinstance(node, exp.Literal) and not node.is_string else length  # ORDER BY 1
+            if isinstance(node, exp.Alias):
+                named[node.alias.lower()] = max(length, named.get(node.alias.lower(), 0))
+            lengths[id(node)], longest = length, max(longest, length)
+        return built * self._copies, longest
+
+    def _function(self, node: exp.Expr) -> TableSqlFunction | None:
+        return self._functions.get(node.name.lower()) if isinstance(node, exp.Anonymous) else None
+
+    def _expands_columns(self, node: exp.Expr) -> bool:
+        return (function := self._function(node)) is not None and function.expands_columns
+
+    def _result_size(self, node: exp.Expr, operands: Sequence[int]) -> ResultSize:
+        if isinstance(node, Conversion):
+            return ResultSize(max(FORMATTED_BYTES, *operands))
+        if isinstance(node, exp.Window):
+            return ResultSize(operands[0])
+        if (function := self._function(node)) is None:
+            return (concatenated_size if isinstance(node, exp.DPipe) else chosen_size)(ArgumentSizes(operands))
+        if not operands:
+            return ResultSize(0, is_built=False)
+        if function.joins_strings and not is_result_column(node):
+            return ResultSize(STRING_GROWTH_BYTES_MAX, is_built=False)
+        return function.result_size(ArgumentSizes(operands, self._repetitions(node)))
+
+    def _repetitions(self, call: exp.Expr) -> int:
+        """Return an upper bound for the second argument of a call, taken as a count."""
+        count = call.expressions[1] if len(call.expressions) > 1 else None
+        count = count.this if isinstance(count, exp.Neg) else count
+        number = integer_of(self._literals[int(count.this)].text) if isinstance(count, exp.Literal) else None
+        return STRING_GROWTH_BYTES_MAX if number is None else number
+
+
+def _literal_bytes(literal: LiteralToken, statement: QueryText) -> int:
+    if literal.kind not in ("string", "blob"):
+        return statement.parameter_bytes if literal.kind == "parameter" else 0
+    size = derive(lambda text: len(text.encode(errors="replace")) - 2, literal.source)
+    return assume(rounded_size, literal.source) if isinstance(size, Variable) else size
+
+
+def _is_sort_key(node: exp.Expr) -> bool:
+    """Return whether DuckDB may copy the values in order to sort them, as it also does for a join on an inequality."""
+    parent = node.parent
+    if isinstance(parent, exp.LT | exp.LTE | exp.GT | exp.GTE | exp.Between):
+        return not any(isinstance(operand, exp.Literal) for operand in parent.iter_expressions())
+    return isinstance(parent, exp.Ordered) or node.arg_key == "partition_by"

@@ -1,0 +1,225 @@
+"""The rules that choose physical operators where a query needs no engine."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.table_sql.expressions.calls import Ranks
+from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
+from iotdb_cluster.table_sql.expressions.picks import RowPick
+from iotdb_cluster.table_sql.expressions.tree import HOLE, LITERAL_SIZE, ColumnRef, Sql
+from iotdb_cluster.table_sql.expressions.types import BOOLEAN, DOUBLE, INT32, INT64, STRING, TEXT, DecimalType, Type
+from iotdb_cluster.table_sql.expressions.values import SqlValue
+from iotdb_cluster.table_sql.expressions.variables import Late, derive, late_dict, late_record, late_tuple
+from iotdb_cluster.table_sql.optimize.states import unmerged_aggregates
+from iotdb_cluster.table_sql.plan.nodes import (
+    Aggregate,
+    AggregateStep,
+    Compute,
+    Filter,
+    PlanNode,
+    Select,
+    SingleRow,
+    TableRead,
+    UnaryNode,
+    Window,
+)
+from iotdb_cluster.table_sql.plan.operators import (
+    ColumnSource,
+    DirectPlan,
+    EndValue,
+    FilterRows,
+    LimitRows,
+    NumberRows,
+    PhysicalOperator,
+    ProjectRows,
+    RepeatedConstant,
+    RequireWholeGroups,
+    SortColumn,
+    SortRows,
+    StateMean,
+    WindowSeconds,
+    WindowStart,
+)
+from iotdb_cluster.table_sql.plan.query import QueryPlan
+from iotdb_cluster.table_sql.plan.row_filters import plain_constant, row_filter, unwrapped
+from iotdb_cluster.table_sql.plan.scans import ScanPlan
+from iotdb_cluster.tables.scans.value_tests import ALL_ROWS, ValueTest
+
+NODES_MAX = 12
+SORT_KEYS_MAX = 8
+_SECONDS = DecimalType(0)  # the only decimals that the operators produce are windows in seconds, as integers
+_CONSTANT_TYPES = (BOOLEAN, INT32, INT64, DOUBLE, STRING, TEXT)
+
+
+class _NoOperatorError(Exception):
+    """Only the engine can compute some part of the plan."""
+
+
+def filter_without_engine(plan: QueryPlan) -> None:
+    """Let the data groups apply a filter without DuckDB, if it only compares columns with constants."""
+    for scan in plan.scans():
+        if scan.reduction is None and scan.top is None and scan.neighbors is None:
+            scan.row_filter = row_filter([condition.sql for condition in scan.filters])
+            if scan.is_unordered and not scan.filters:
+                scan.row_filter = ALL_ROWS
+
+
+def bypass_engine(plan: QueryPlan) -> None:
+    """Choose physical operators if the query only filters, projects, sorts or limits the rows or states of a scan."""
+    chain = [plan.root]
+    while isinstance(chain[-1], UnaryNode) and len(chain) < NODES_MAX:
+        chain.append(chain[-1].input)
+    source = chain.pop()
+    scan = source.scan if isinstance(source, TableRead) else None
+    if not (isinstance(source, SingleRow) if scan is None else scan.is_stored and scan.reduction is None):
+        return
+    if scan is not None and scan.neighbors is not None:  # the engine computes the edges
+        return
+    builder = _Builder(plan, scan)
+    try:
+        for node in reversed(chain):
+            builder.add(node)
+        plan.direct = derive(DirectPlan, late_tuple(builder.operators), tuple(map(builder.result, plan.results)))
+    except _NoOperatorError:
+        plan.direct = None
+
+
+class _Builder:
+    """Collects the operators for a chain of nodes, from the bottom up. Its methods raise `_NoOperatorError`."""
+
+    def __init__(self, plan: QueryPlan, scan: ScanPlan | None) -> None:
+        self.operators: list[Late[PhysicalOperator]] = []
+        self._plan = plan
+        self._scan = scan
+        self._states = {} if scan is None or scan.partials is None else scan.partials.columns
+        self._seconds: dict[Sql, WindowSeconds] = {}  # by their expressions over a grouping key
+
+    def add(self, node: PlanNode) -> None:
+        match node:
+            case Filter() if alternatives := row_filter([condition.sql for condition in node.conditions]):
+                self.operators.append(derive(FilterRows, alternatives))
+            case Compute():
+                self.operators.append(ProjectRows(self._sources(node.columns), keeps_input=True))
+            case Aggregate():
+                self._aggregate(node)
+            case Window() if not node.sorted_by:
+                for name, column in node.columns.items():
+                    if column.ranks is not Ranks.DISTINCT:
+                        raise _NoOperatorError
+                    self._number(name, column.partition, column.order)
+            case Select():
+                self._select(node)
+            case _:
+                raise _NoOperatorError
+
+    def result(self, value: SqlValue) -> str:
+        """Return the column of a result. Arrow formats whole seconds as their conversion for the client does."""
+        if value.name:
+            return value.name
+        root, columns = self._plan.root, value.sql.columns
+        if isinstance(root, Select) and len(columns) == 1 and root.outputs[columns[0]].type == _SECONDS:
+            return columns[0]
+        raise _NoOperatorError
+
+    def _aggregate(self, node: Aggregate) -> None:
+        scan = self._scan
+        if scan is None or node.step is AggregateStep.ALL or node.has_subtotals or node.masks or node.windows:
+            raise _NoOperatorError
+        columns = node.columns if node.step is AggregateStep.NONE else unmerged_aggregates(self._plan, scan, node)
+        if columns is None or not isinstance(node.input, TableRead):
+            raise _NoOperatorError
+        sources = self._sources({**node.key_sql, **columns})
+        self.operators.append(ProjectRows(sources))
+        if node.step is AggregateStep.MERGE:
+            if len(node.keys) > SORT_KEYS_MAX or not all(_is_sortable(key.type) for key in node.keys.values()):
+                raise _NoOperatorError
+            self.operators.append(RequireWholeGroups(tuple(node.keys)))
+        per_second = self._plan.calendar.per_second
+        names = {sql: name for name, sql in node.key_sql.items()}
+        for seconds, label in self._plan.time_keys.epochs.items():
+            window = sources.get(name := names.get(label.sql, ""))
+            if isinstance(window, WindowStart) and not (window.width % per_second or window.origin % per_second):
+                self._seconds[seconds.replaced({label.sql: ColumnRef(name)})] = WindowSeconds(name, per_second)
+
+    def _select(self, node: Select) -> None:
+        outputs = {name: self._typed_source(value.sql, value.type) for name, value in node.outputs.items()}
+        if node.is_distinct:
+            self._number(number := self._plan.names.new(), list(node.outputs.values()), ())
+            self.operators.append(FilterRows(((ValueTest(number, "=", 1),),)))
+        if node.order:
+            order = self._sort_columns(node.order)
+            self.operators.append(SortRows(order, self._is_device_order(order[0])))
+        if node.skips_rows:
+            self.operators.append(LimitRows(node.offset, node.limit))
+        self.operators.append(derive(ProjectRows, late_dict(outputs)))
+
+    def _number(self, name: str, partition: Sequence[SqlValue], order: Sequence[OrderTerm]) -> None:
+        keys = self._sort_columns(list(map(ascending, partition)))
+        self.operators.append(NumberRows(name, tuple(key.name for key in keys), self._sort_columns(order)))
+
+    def _sort_columns(self, order: Sequence[OrderTerm]) -> tuple[SortColumn, ...]:
+        """Return the columns of sort keys, after adding those that are computed."""
+        if len(order) > SORT_KEYS_MAX or not all(_is_sortable(key.type) for key in order):
+            raise _NoOperatorError
+        columns = []
+        for key in order:
+            name = key.name or self._plan.names.new()
+            if not key.name:
+                added = late_dict({name: self._typed_source(key.sql, key.type)})
+                self.operators.append(late_record(ProjectRows, columns=added, keeps_input=True))
+            columns.append(SortColumn(name, key.descending, key.nulls_first))
+        return tuple(columns)
+
+    def _is_device_order(self, key: SortColumn) -> bool:
+        """Return whether the next operator gets the rows of each device in the order of this key."""
+        scan = self._scan
+        if scan is None or self.operators or scan.filters or scan.top or scan.limit or scan.partials:
+            return False
+        return scan.is_time(key.name) and not key.descending
+
+    def _typed_source(self, sql: Sql, kind: Type) -> Late[ColumnSource]:
+        if sql in self._seconds and kind in (DOUBLE, _SECONDS):
+            return self._seconds[sql]
+        if (
+            isinstance(kind, ClientType)
+            and kind in _CONSTANT_TYPES
+            and sql.size <= 2 * LITERAL_SIZE
+            and (constant := plain_constant(sql)) is not None
+        ):
+            return derive(RepeatedConstant, constant, kind)
+        return self._source(sql)
+
+    def _sources(self, columns: Mapping[str, Sql | RowPick]) -> dict[str, ColumnSource]:
+        return {name: self._source(sql) for name, sql in columns.items()}
+
+    def _source(self, expression: Sql | RowPick) -> ColumnSource:
+        if isinstance(expression, RowPick):
+            raise _NoOperatorError
+        form, sql = unwrapped(expression)
+        if sql.name:
+            return sql.name
+        bins = self._plan.time_keys.bins.get(expression)
+        if bins is not None and bins.width and self._scan is not None and self._scan.is_time(bins.source.name):
+            return WindowStart(bins.source.name, bins.width, bins.origin)
+        # What remains are the forms in which `States` reads its own columns.
+        names = [operand.name for operand in sql.operands]
+        parts = [self._states.get(name, "").partition("_")[0] for name in names]
+        if form == f"{HOLE} / {HOLE}" and parts == ["sum", "count"]:
+            return StateMean(*names)
+        if form == f"CASE WHEN {HOLE} = {HOLE} THEN {HOLE} END" and all(names) and parts[0]:
+            return EndValue(*names)
+        if form == f"CASE WHEN {HOLE} IS NOT NULL THEN {HOLE} END" and all(names) and parts[0]:
+            return EndValue(names[0], *names)
+        if (
+            form == f"CASE WHEN {HOLE} IS NOT NULL THEN CASE WHEN {HOLE} = {HOLE} THEN {HOLE} END END"
+            and all(parts)
+            and names[0] in names[1:3]
+        ):
+            return EndValue(*names[1:])
+        raise _NoOperatorError
+
+
+def _is_sortable(kind: Type) -> bool:
+    return isinstance(kind, ClientType) or kind == _SECONDS

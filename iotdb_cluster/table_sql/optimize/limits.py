@@ -1,0 +1,76 @@
+"""The rule that moves LIMIT into scans."""
+
+from __future__ import annotations
+
+from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, order_by
+from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
+from iotdb_cluster.table_sql.optimize.states import read_end_row
+from iotdb_cluster.table_sql.plan.nodes import Aggregate, Compute, Join, JoinKind, PlanNode, Select
+from iotdb_cluster.table_sql.plan.query import QueryPlan
+from iotdb_cluster.table_sql.plan.scans import END_SPAN_S, FRAGMENT_CHARS_MAX, ROWS_EACH_MAX, TimeLimit, TopRows
+from iotdb_cluster.table_sql.plan.table_rows import TableRows, table_rows
+from iotdb_cluster.tables.scans.fragments import TIME
+
+TOP_ROWS_MAX = 10_000  # a larger LIMIT is not applied by fragments, which cannot spill
+
+
+def push_limits(plan: QueryPlan) -> None:
+    """Read only the rows or windows of a table that can be among those that a LIMIT returns."""
+    for node in plan.top_down():
+        if not isinstance(node, Select) or node.limit is None or node.is_distinct:
+            continue
+        source = _repeated_rows(node.input)
+        count = max(node.limit + node.offset, 1)
+        if (rows := table_rows(source)) is not None:
+            _limit_rows(plan, node, rows, count)
+        elif isinstance(source, Aggregate) and node.order:
+            _limit_groups(plan, source, node.order[0], count)
+
+
+def _repeated_rows(node: PlanNode) -> PlanNode:
+    """Return the lowest node of which each row gives at least one row of `node`."""
+    while True:
+        if isinstance(node, Compute):
+            node = node.input
+        elif isinstance(node, Join) and node.kind in (JoinKind.LEFT, JoinKind.RIGHT):
+            node = node.left if node.kind.keeps_left else node.right
+        else:
+            return node
+
+
+def _limit_rows(plan: QueryPlan, node: Select, rows: TableRows, count: int) -> None:
+    scan, order = rows.scan, node.order
+    key = next((key for key in order if not scan.is_per_device(key.sql)), None)
+    if key is not None and not scan.is_time(key.name):
+        is_portable = all(scan.is_local(term.sql) and not term.sql.is_volatile for term in order)
+        terms = [term for term in order if not term.sql.is_fixed]  # a constant would be read as a position
+        is_small = count <= TOP_ROWS_MAX and order_by(terms).size <= FRAGMENT_CHARS_MAX
+        if is_portable and is_small and not rows.remaining:
+            scan.top = TopRows(terms, count)
+        return
+    newest = key is not None and key.descending
+    is_correlated = not all(scan.is_local(test.sql) for test in rows.remaining)
+    if count == 1 and key is not None and is_correlated:  # as in LATERAL
+        node.input = read_end_row(plan, node.input, rows, newest=newest)
+    elif count <= ROWS_EACH_MAX and rows.keeps_whole_devices:
+        scan.rows_each = -count if newest else count
+        scan.rows_max = 0 if order or rows.remaining else count
+    if order and key is order[0] and not rows.remaining:
+        scan.limit = TimeLimit(count, newest, plan.calendar.per_second)
+    elif scan.rows_each and not scan.rows_max:
+        scan.end_span = END_SPAN_S * plan.calendar.per_second
+
+
+def _limit_groups(plan: QueryPlan, node: Aggregate, order: OrderTerm, count: int) -> None:
+    """Stop a scan that aggregates after `count` groups, if they are sorted by their window."""
+    rows = table_rows(node.input)
+    if rows is None or rows.remaining or node.has_subtotals or order.name not in node.keys:
+        return
+    scan, key = rows.scan, node.keys[order.name].sql
+    bins = plan.time_keys.bins.get(key, Bins(plan.calendar, key, width=1))
+    if not scan.is_time(bins.source.name):
+        return
+    if (scan.partials is not None and scan.partials.key == key) or (scan.reduction is not None and bins.width):
+        window = TIME if scan.reduction is None else scan.reduction.keys[key]
+        labels = tuple(scan.columns[each.name].name for each in node.keys.values() if scan.is_label(each.name))
+        scan.limit = TimeLimit(count, order.descending, plan.calendar.per_second, bins, window, labels)

@@ -1,0 +1,231 @@
+"""The rule that computes aggregates of plain columns from aggregation states and latest values."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from iotdb_cluster.query.requests import Needs
+from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlCall
+from iotdb_cluster.table_sql.expressions.picks import RowPick
+from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
+from iotdb_cluster.table_sql.expressions.types import DATE, NUMBERS, TIMESTAMP
+from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue, column_value
+from iotdb_cluster.table_sql.plan.conditions import Condition
+from iotdb_cluster.table_sql.plan.nodes import Aggregate, AggregateStep, Compute, Filter, PlanNode, TableRead
+from iotdb_cluster.table_sql.plan.query import QueryPlan
+from iotdb_cluster.table_sql.plan.scans import ScanPlan, StateScanPlan
+from iotdb_cluster.table_sql.plan.table_rows import TableRows, table_rows
+from iotdb_cluster.tables.catalog import Category
+
+
+def aggregate_from_states(plan: QueryPlan) -> None:
+    """Make a scan return aggregation states or latest values, which need few or no rows, if they suffice."""
+    for node in plan.top_down():
+        if isinstance(node, Aggregate) and (rows := table_rows(node.input)) is not None:
+            push_states(plan, node, rows)
+
+
+def push_states(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
+    """Rewrite an aggregation over rows to one over states, if possible. Labels and the time keep their names."""
+    scan = rows.scan
+    if not plan.fallbacks.uses_states or node.windows or not rows.keeps_whole_devices:
+        return
+    windows = [key.sql for key in node.keys.values() if not rows.is_per_device(key.sql)]
+    if (partials := _windowed_plan(plan, rows, windows)) is None:
+        return
+    states = _States(plan.names, rows, partials, are_merged=True)
+    merged = states.aggregates(node.calls)
+    # The counts of a view's series do not show which points share a row.
+    counts_view_rows = (
+        "rows" in partials.columns.values() and scan.table.view is not None and len(scan.table.fields) > 1
+    )
+    if merged is None or counts_view_rows:
+        return
+    ends = {column.partition("_")[0] for column in partials.columns.values()} or {"last"}
+    if ends <= {"first", "last"} and not windows:
+        partials.ends = tuple(sorted(ends))
+    node.step = AggregateStep.MERGE
+    if (partials.key or not windows) and _scan_forms_groups(node, rows, partials):
+        node.step = AggregateStep.NONE
+        partials = replace(partials, fields={}, columns={})
+        merged = _States(plan.names, rows, partials, are_merged=False).aggregates(node.calls) or {}
+    scan.partials = partials
+    node.columns = merged
+    if partials.label:
+        label = ColumnRef(partials.label)
+        node.key_sql = {name: label if sql == partials.key else sql for name, sql in node.key_sql.items()}
+
+
+def ends_read(plan: QueryPlan, node: Aggregate, rows: TableRows) -> set[str]:
+    """Return "first", "last" or both if an aggregation depends only on those values of a table, or else nothing."""
+    partials = StateScanPlan(rows.scan.time, None)
+    if node.windows or _States(plan.names, rows, partials, are_merged=True).aggregates(node.calls) is None:
+        return set()
+    ends = {column.partition("_")[0] for column in partials.columns.values()}
+    return ends if ends <= {"first", "last"} else set()
+
+
+def _windowed_plan(plan: QueryPlan, rows: TableRows, keys: Sequence[Sql]) -> StateScanPlan | None:
+    """Return a plan with windows within which the keys are constant for each device, or None if there are none."""
+    time = rows.scan.time
+    bins = plan.time_keys.bins.get(keys[0]) if len(keys) == 1 else None
+    if bins is not None and bins.source.name == time:
+        return StateScanPlan(time, bins, key=keys[0], label="" if bins.width else plan.names.new())
+    bins, rest = plan.time_keys.common_windows(joined(keys, " "), time)
+    return StateScanPlan(time, bins) if rows.is_per_device(rest) else None
+
+
+def _scan_forms_groups(node: Aggregate, rows: TableRows, partials: StateScanPlan) -> bool:
+    """Return whether the scan has one row for each window of each of the query's groups of devices."""
+    scan, keys = rows.scan, {key.sql for key in node.keys.values()}
+    if not keys or node.has_subtotals or rows.joined or any(ignores_repeats(call, rows) for call in node.calls):
+        return False
+    if all(ColumnRef(name) in keys for name, column in scan.columns.items() if column.category is Category.TAG):
+        return True
+    # The scan merges the devices that agree in all labels that the query reads, so those must be exactly the keys.
+    reads_labels = any(scan.is_label(name) for call in node.calls for name in call.sql.columns)
+    has_plain_keys = all(key.name in scan.columns for key in keys if rows.is_per_device(key))
+    return partials.merges_devices and has_plain_keys and not reads_labels and not rows.remaining
+
+
+def read_end_row(plan: QueryPlan, node: PlanNode, rows: TableRows, *, newest: bool) -> PlanNode:
+    """Make a scan at or anywhere below `node` read only each device's last or first row. Return the node's replacement.
+
+    This is possible without a row filter, or with IS NOT NULL on the only field that is read.
+    """
+    scan = rows.scan
+    if not isinstance(node, TableRead) or node.scan is not scan:
+        node.replace_inputs(lambda source: read_end_row(plan, source, rows, newest=newest))
+        return node
+    used = plan.used_columns()
+    fields = {
+        name: column_value(name, column.type)
+        for name, column in scan.columns.items()
+        if name in used and column.category is Category.FIELD
+    }
+    required = required_field(scan)
+    if scan.filters and (required is None or fields.keys() - {required}):
+        return node
+    if any(rows.varies_within_devices(test.sql) for test in rows.remaining):
+        return node
+    end = "last" if newest else "first"
+    scan.partials = StateScanPlan(scan.time if required is None else plan.names.new(), None, ends=(end,))
+    states = _States(plan.names, rows, scan.partials, are_merged=False)
+    if required is not None:
+        field = column_value(required, scan.columns[required].type)
+        time, value = (states.column(part, field, Needs.ENDS) for part in (f"{end}_time", end))
+        scan.filters = []
+        present = Filter(node, [Condition(Sql("({} IS NOT NULL)", time))])
+        return Compute(present, {scan.time: time, required: value})
+    values = {name: states.in_end_row(end, field, ColumnRef(scan.time)) for name, field in fields.items()}
+    return Compute(node, values) if values else node
+
+
+def required_field(scan: ScanPlan) -> str | None:
+    """Return a field if the scan's only row filter is that it is not null."""
+    test = scan.filters[0].facts.null_test if len(scan.filters) == 1 else None
+    return test[0] if test is not None and not test[1] and scan.category_of(test[0]) is Category.FIELD else None
+
+
+def unmerged_aggregates(plan: QueryPlan, scan: ScanPlan, node: Aggregate) -> dict[str, Sql | RowPick] | None:
+    """Return the columns of a merge of states for groups that have a single row, if the scan has what they read."""
+    if scan.partials is None:
+        return None
+    partials = replace(scan.partials, fields=dict(scan.partials.fields), columns=dict(scan.partials.columns))
+    columns = _States(plan.names, TableRows(scan, ()), partials, are_merged=False).aggregates(node.calls)
+    return columns if partials == scan.partials else None
+
+
+def ignores_repeats(aggregate: SqlAggregate, rows: TableRows) -> bool:
+    """Return whether an aggregate has the same result over one row per device as over all rows."""
+    return (aggregate.call.distinct or aggregate.function.ignores_repeats) and rows.is_per_device(aggregate.sql)
+
+
+class _States:
+    """The `States` of one scan. Each column that an aggregate requests is added to `partials`."""
+
+    def __init__(self, names: ColumnNames, rows: TableRows, partials: StateScanPlan, *, are_merged: bool) -> None:
+        self.are_merged = are_merged
+        self._names = names
+        self._rows = rows
+        self._partials = partials
+        self._requested = {part: name for name, part in partials.columns.items()}
+
+    def aggregates(self, calls: Sequence[SqlAggregate]) -> dict[str, Sql | RowPick] | None:
+        """Return the expression over states for the column of each call, or None if one has none."""
+        columns = {}
+        for call in calls:
+            sql = (call.pick or call.sql) if ignores_repeats(call, self._rows) else self.aggregate(call)
+            if sql is None:
+                return None
+            columns[call.column.name] = sql
+        return columns
+
+    def aggregate(self, aggregate: SqlAggregate) -> Sql | RowPick | None:
+        call, from_states = aggregate.call, aggregate.function.from_states
+        return None if from_states is None or call.distinct or call.filter else from_states(call, self)
+
+    def is_time(self, value: SqlValue) -> bool:
+        return self._rows.scan.is_time(value.name)
+
+    def is_number_field(self, value: SqlValue) -> bool:
+        return self._is_field(value) and value.type in (*NUMBERS, TIMESTAMP, DATE)
+
+    def column(self, part: str, of: SqlValue | None = None, needs: Needs = Needs.COUNT) -> Sql:
+        if of is not None:
+            fields, field = self._partials.fields, self._rows.scan.columns[of.name].name
+            fields[field] = fields.get(field, needs) | needs
+            part = f"{part}_{list(fields).index(field)}"
+        if part not in self._requested:
+            self._requested[part] = self._names.new()
+            self._partials.columns[self._requested[part]] = part
+        return ColumnRef(self._requested[part])
+
+    def merge(self, function: str, sql: Sql) -> Sql:
+        return Sql("{}({})", function, sql) if self.are_merged else sql
+
+    def count(self, value: SqlValue) -> Sql | None:
+        if self._is_field(value):
+            count = self.column("count", value)
+        elif self.is_time(value) or value.is_constant:
+            count = self.column("rows")
+        elif self._rows.is_per_device(value.sql):
+            count = Sql("CASE WHEN {} IS NULL THEN 0 ELSE {} END", value, self.column("rows"))
+        else:
+            return None
+        return Sql("CAST(coalesce(sum({}), 0) AS BIGINT)", count) if self.are_merged else count
+
+    def quotient(self, total: Sql, count: Sql) -> Sql:
+        return Sql("{} / {}", total, count)
+
+    def end(self, end: str, value: SqlValue, by: SqlValue, call: SqlCall) -> Sql | RowPick | None:
+        if self._is_field(by):
+            time = self.column(f"{end}_time", by, Needs.ENDS)
+            key = self.column(end, by, Needs.ENDS)
+        elif self.is_time(by) or self._rows.is_per_device(by.sql):
+            time = self.column(f"{end}_time")
+            key = time if self.is_time(by) else by.sql
+        else:
+            return None
+        if value.sql == by.sql:
+            result = key
+        elif self.is_time(value):
+            result = time
+        elif self._rows.is_per_device(value.sql):
+            result = value.sql
+        elif self._is_field(value) and not self._is_field(by):
+            result = self.in_end_row(end, value, time)
+        else:
+            return None
+        if self.are_merged:
+            return call.pick("min" if end == "first" else "max", result, time, key)
+        return result if result == key else Sql("CASE WHEN {} IS NOT NULL THEN {} END", key, result)
+
+    def in_end_row(self, end: str, field: SqlValue, row_time: Sql) -> Sql:
+        """Return a field's value in the first or last row: null unless its own first or last value is there."""
+        field_time = self.column(f"{end}_time", field, Needs.ENDS)
+        return Sql("CASE WHEN {} = {} THEN {} END", field_time, row_time, self.column(end, field, Needs.ENDS))
+
+    def _is_field(self, value: SqlValue) -> bool:
+        return self._rows.scan.category_of(value.name) is Category.FIELD

@@ -1,0 +1,63 @@
+"""The conditions of filters and joins."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import TypeAlias, TypeVar
+
+from sqlglot import exp
+
+from iotdb_cluster.table_sql.expressions.tree import Sql
+from iotdb_cluster.table_sql.expressions.values import NO_FACTS, ConditionFacts
+
+T = TypeVar("T")
+Renaming: TypeAlias = Callable[[str], Sql | None]
+"""Returns the expression over an input that has the values of an output column, or None if there is none."""
+RENAMED_CHARS_MAX = 65_536  # length of a condition in which columns were replaced with their expressions
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """One of the conditions that a row must all satisfy. `node` is its syntax for EXPLAIN, if the query spells it.
+
+    A condition that `can_fail` must not decide the result for rows that the query would never test. Unless it
+    `is_whole`, only its `facts` are valid.
+    """
+
+    sql: Sql
+    facts: ConditionFacts = NO_FACTS
+    node: exp.Expr | None = None
+    can_fail: bool = True
+    is_whole: bool = True
+
+    def renamed(self, renaming: Renaming) -> Condition:
+        """Return what the condition says about the rows of an input. It stays whole if all its columns are there."""
+        mentioned, facts = self.sql.columns, self.facts
+        replaced = {name: sql for name in {*mentioned, *facts.present_columns} if (sql := renaming(name)) is not None}
+        columns = {name: sql.name for name, sql in replaced.items() if sql.name}
+        computes = any(name in replaced and name not in columns for name in mentioned)
+        is_whole = self.is_whole and self.sql.reads_only(replaced)
+        renamed = self.sql.with_columns(replaced) if is_whole else self.sql
+        is_whole &= not computes or renamed.size <= RENAMED_CHARS_MAX
+
+        def kept(by_column: Mapping[str, T]) -> dict[str, T]:
+            return {columns[name]: fact for name, fact in by_column.items() if name in columns}
+
+        ranges, choices = kept(facts.ranges), kept(facts.choices)
+        # Two outputs can be the same input column, of whose facts only one is then kept.
+        is_exact = facts.exact and len(ranges) + len(choices) == len(facts.ranges) + len(facts.choices)
+        comparisons = tuple(
+            each._replace(column=columns[each.column], is_whole=False)
+            for each in facts.comparisons
+            if each.column in columns
+        )
+        test = facts.null_test
+        null_test = (columns[test[0]], test[1]) if test is not None and test[0] in columns else None
+        return Condition(
+            renamed if is_whole else self.sql,
+            ConditionFacts(ranges, choices, is_exact, comparisons, kept(facts.bounds), null_test),
+            self.node,
+            self.can_fail or computes,
+            is_whole,
+        )

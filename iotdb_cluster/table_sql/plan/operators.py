@@ -1,0 +1,120 @@
+"""The physical operators that produce a result from the rows of one scan without the engine.
+
+They move, drop and order rows, and finish aggregation states. None evaluates an expression of the user, and none can
+fail, so a query's errors always come from the engine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import NamedTuple, TypeAlias
+
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.tables.scans.value_tests import RowFilter
+
+
+class WindowStart(NamedTuple):
+    """The start of the window of a fixed width that contains the scan's `time`."""
+
+    time: str
+    width: int
+    origin: int
+
+
+class WindowSeconds(NamedTuple):
+    """The `start` of a window in whole seconds."""
+
+    start: str
+    per_second: int
+
+
+class StateMean(NamedTuple):
+    """The mean of an aggregation state."""
+
+    total: str
+    points: str
+
+
+class EndValue(NamedTuple):
+    """A device's first or last `value` where the columns `left` and `right` are equal, and null elsewhere."""
+
+    left: str
+    right: str
+    value: str
+
+
+class RepeatedConstant(NamedTuple):
+    """The same value in each row."""
+
+    value: int | float | str
+    type: ClientType
+
+
+ColumnSource: TypeAlias = str | WindowStart | WindowSeconds | StateMean | EndValue | RepeatedConstant
+
+
+class SortColumn(NamedTuple):
+    """A sort key that is a column."""
+
+    name: str
+    descending: bool = False
+    nulls_first: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ProjectRows:
+    """Defines columns, in addition to those of its input if it `keeps_input`."""
+
+    columns: Mapping[str, ColumnSource]
+    keeps_input: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class FilterRows:
+    """Keeps the rows that pass a filter."""
+
+    alternatives: RowFilter
+
+
+@dataclass(frozen=True, slots=True)
+class RequireWholeGroups:
+    """Leaves the query to the engine unless the scan has merged each group of these keys into one row."""
+
+    keys: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class NumberRows:
+    """Adds a column that numbers the rows of each partition from 1."""
+
+    column: str
+    partition: tuple[str, ...]
+    order: tuple[SortColumn, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class SortRows:
+    """Sorts the rows. If it `is_device_order`, those of a single device are already sorted."""
+
+    order: tuple[SortColumn, ...]
+    is_device_order: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class LimitRows:
+    """Applies OFFSET and LIMIT."""
+
+    offset: int
+    limit: int | None
+
+
+PhysicalOperator: TypeAlias = ProjectRows | FilterRows | RequireWholeGroups | NumberRows | SortRows | LimitRows
+
+
+@dataclass(frozen=True, slots=True)
+class DirectPlan:
+    """Operators that run in turn over the only scan of a query, or over one empty row, and the result's columns."""
+
+    operators: tuple[PhysicalOperator, ...]
+    results: tuple[str, ...]

@@ -1,0 +1,112 @@
+"""The plan of a whole statement."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from iotdb_cluster.table_sql.expressions.temporal.keys import TimeKeys
+from iotdb_cluster.table_sql.expressions.times import Calendar
+from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue
+from iotdb_cluster.table_sql.expressions.variables import Late
+from iotdb_cluster.table_sql.plan.nodes import PlanNode, SharedRead, TableRead, subtree
+from iotdb_cluster.table_sql.plan.operators import DirectPlan
+from iotdb_cluster.table_sql.plan.probes import Probe
+from iotdb_cluster.table_sql.plan.scans import ScanPlan
+from iotdb_cluster.table_sql.plan.stages import Stage
+from iotdb_cluster.table_sql.plan.subqueries import Subqueries
+
+
+class Fallbacks(NamedTuple):
+    """What an earlier attempt to run a query found unsuitable for the data."""
+
+    uses_states: bool = True
+    unreduced: frozenset[str] = frozenset()  # the scans that were declined, and must return their rows
+    resolves_bounds: bool = True  # whether probes may be exact
+
+
+NO_FALLBACKS = Fallbacks()
+
+
+@dataclass(slots=True)
+class QueryPlan:
+    """A tree of relations, and what binding has learned about its expressions.
+
+    `results` are the columns of `root`, converted for the client if `converts_results`. With `direct`, the query
+    may not need DuckDB. `probes` have the queries for their values. `lookups` has the scans of which only the newest
+    (True) or oldest row that passes a comparison of times matters, each with the `field` of its probe.
+    """
+
+    root: PlanNode
+    results: Sequence[SqlValue]
+    converts_results: bool
+    subqueries: Subqueries
+    names: ColumnNames
+    time_keys: TimeKeys
+    calendar: Calendar
+    now: Late[int]
+    fallbacks: Fallbacks = NO_FALLBACKS
+    direct: Late[DirectPlan] | None = None
+    probes: dict[Probe, PlanNode] = field(default_factory=dict)
+    lookups: dict[tuple[ScanPlan, bool], str] = field(default_factory=dict)
+    stages: dict[PlanNode, Stage] = field(default_factory=dict)  # by their roots
+
+    def top_down(self) -> Iterator[PlanNode]:
+        """Yield all nodes, each before those whose columns it reads. The caller may change the current node."""
+        return self.subqueries.walk(self.root)
+
+    def bottom_up(self) -> list[PlanNode]:
+        return list(self.top_down())[::-1]
+
+    def replace_nodes(self, replacement: Callable[[PlanNode], PlanNode]) -> None:
+        """Replace each node that is the input of another with the result of a function of it, from the bottom up."""
+        for node in self.bottom_up():
+            node.replace_inputs(replacement)
+
+    def scans(self) -> list[ScanPlan]:
+        """Return the scans in the order in which the query mentions their tables."""
+        return sorted(
+            (node.scan for node in self.top_down() if isinstance(node, TableRead)), key=lambda scan: scan.number
+        )
+
+    def used_columns(self) -> set[str]:
+        """Return the names of the columns that the coordinator's expressions read."""
+        return {name for node in self.top_down() for sql in node.expressions() for name in sql.columns}
+
+    def columns_read_above(self, root: PlanNode) -> set[str]:
+        """Return the columns that the other nodes of the same query or subquery read."""
+        for top in (self.root, *(each.root for node in self.top_down() for each in self.subqueries.of(node))):
+            if root in (nodes := set(subtree(top))):
+                break
+        nodes.difference_update(subtree(root))
+        # A subquery that has become a join reads more columns than its reference lists.
+        roots = [each.root for node in nodes for each in self.subqueries.of(node) if not each.renamings]
+        nodes.update(node for each in roots for node in self.subqueries.walk(each))
+        return {name for node in nodes for sql in node.expressions() for name in sql.columns}
+
+    def is_correlated(self, root: PlanNode) -> bool:
+        """Return whether a part of the plan reads columns of an enclosing query, or of the left side of a join."""
+        inside = list(self.subqueries.walk(root))
+        outer = {name for node in self.top_down() for name in node.new_columns()}
+        outer.difference_update(name for node in inside for name in node.new_columns())
+        reads = (sql for node in inside if not isinstance(node, SharedRead) for sql in node.expressions())
+        return any(name in outer for sql in reads for name in sql.columns)
+
+    def subquery_holders(self) -> dict[PlanNode, PlanNode]:
+        """Map the root of each subquery to the node that evaluates it, if only one does and renames nothing."""
+        holders: dict[PlanNode, PlanNode] = {}
+        excluded = set()
+        for node in self.top_down():
+            for subquery in self.subqueries.of(node):
+                if holders.setdefault(subquery.root, node) is not node or subquery.renamings:
+                    excluded.add(subquery.root)
+        return {root: holder for root, holder in holders.items() if root not in excluded}
+
+    def operations(self) -> list[str]:
+        """Return the distinct names of what the coordinator does, from the bottom up."""
+        names = []
+        for node in self.bottom_up():
+            names += ["subquery"] if self.subqueries.of(node) else []
+            names += node.operations()
+        return list(dict.fromkeys(names))

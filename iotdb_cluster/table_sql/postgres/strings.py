@@ -1,0 +1,151 @@
+"""PostgreSQL's string functions and the operator ||."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+
+from sqlglot import exp
+
+from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, call_function
+from iotdb_cluster.table_sql.errors import unsupported
+from iotdb_cluster.table_sql.expressions.arrays import output_text
+from iotdb_cluster.table_sql.expressions.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.table_sql.expressions.result_sizes import (
+    STRING_GROWTH_BYTES_MAX,
+    concatenated_size,
+    expanded_size,
+)
+from iotdb_cluster.table_sql.expressions.tree import Sql
+from iotdb_cluster.table_sql.expressions.types import BLOB, INT32, INTEGERS, JSONB, STRING, STRING_TYPES
+from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, computed_value, constant, failure
+from iotdb_cluster.table_sql.functions.records import postgres_functions
+from iotdb_cluster.table_sql.functions.registry import FUNCTIONS
+from iotdb_cluster.table_sql.functions.strings import (
+    limit_growth,
+    string_parameter,
+)
+from iotdb_cluster.table_sql.postgres.patterns import matching_substring
+from iotdb_cluster.table_sql.postgres.rules import converts_implicitly, no_operator
+
+_BYTES_OR_TEXT = (Parameter("s", (*STRING_TYPES, BLOB)),)
+
+
+def _join(compiler: SqlCompiler, strings: Sequence[SqlValue]) -> SqlValue:
+    """Concatenate the strings that are not null."""
+    if all(text.is_constant for text in strings):
+        joined = constant("".join(text.constant for text in strings), STRING)
+        return replace(joined, placeholder=max((text.placeholder for text in strings), default=0))
+    return call_function(compiler, FUNCTIONS["concat"], [*strings, constant("", STRING)])
+
+
+def concatenate(compiler: SqlCompiler, left: SqlValue, right: SqlValue) -> SqlValue:
+    """Translate || for operands that are not arrays."""
+    if {BLOB, JSONB} & {left.type, right.type}:
+        raise unsupported("|| with bytea or jsonb")
+    if not (converts_implicitly(left, STRING) or converts_implicitly(right, STRING)):
+        raise no_operator("||", left, right)
+    strings = [compiler.rules.cast(value, STRING) for value in (left, right)]
+    known = [len(text.constant) for text in strings if text.is_constant]
+    if len(known) == 2:
+        return _join(compiler, strings)
+    if known and 4 * known[0] <= STRING_GROWTH_BYTES_MAX:
+        return computed_value(Sql("{} || {}", strings[0], strings[1]), STRING)
+    body = limit_growth("||", "strlen(a) + strlen(b) - greatest(strlen(a), strlen(b))", "a || b")
+    return computed_value(bind(body, a=strings[0].sql, b=strings[1].sql), STRING)
+
+
+def _concat(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    return _join(compiler, [output_text(value, compiler.rules.cast) for value in compiler.arguments(node)])
+
+
+def _concat_ws(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+    strings = [output_text(value, compiler.rules.cast) for value in compiler.arguments(node)]
+    return call_function(compiler, FUNCTIONS["concat_ws"], strings)
+
+
+def _substring(compiler: SqlCompiler, node: exp.Anonymous, *, takes_pattern: bool) -> SqlValue:
+    values = compiler.arguments(node)
+    if values[0].type is BLOB:
+        raise unsupported("substring of bytea")
+    if not takes_pattern or not all(converts_implicitly(value, STRING) for value in values):
+        return call_function(compiler, FUNCTIONS["substring"], values)
+    if len(values) == 3:
+        raise unsupported("substring with an escape character")
+    return matching_substring(compiler.rules, *values)
+
+
+def _overlay(call: SqlCall) -> Sql:
+    text, inserted, start, length = (*call.sql, Sql("length({})", call.sql[1]))[:4]
+    result = Sql(
+        "left({text}, {start} - 1) || {inserted} || substr({text}, if({start} + {length} < 1, 1, {start} + {length}))",
+        text,
+        start,
+        inserted,
+        length,
+    )
+    invalid = failure("the start of overlay must be positive", sqlstate="22011")
+    checked = Sql("if({start} < 1 AND {result} IS NOT NULL, {invalid}, {result})", start, result, invalid)
+    return limit_growth("overlay", Sql("least(strlen({}), strlen({}) - least({}, 0))", text, inserted, length), checked)
+
+
+def _upper(call: SqlCall) -> Sql:
+    """Return SQL for upper that leaves ß unchanged."""
+    text, sharp_s = call.sql[0], "chr(223)"
+    around = Sql(
+        "array_to_string(list_transform(string_split({}, {sharp_s}), lambda w: upper(w)), {sharp_s})", text, sharp_s
+    )
+    return Sql("if(contains({text}, {sharp_s}), {around}, upper({text}))", text, sharp_s, around)
+
+
+def _trim(name: str, call: SqlCall) -> Sql:
+    """Return SQL that by default removes only plain spaces. DuckDB would also remove no-break spaces."""
+    return call.apply(name, *(*call.sql, Sql("' '"))[:2])
+
+
+def _size(factor: int, call: SqlCall) -> Sql:
+    return Sql(
+        "CAST({} * {}({}) AS INTEGER)", factor, "octet_length" if call.values[0].type is BLOB else "strlen", call.sql[0]
+    )
+
+
+def _chr(call: SqlCall) -> Sql:
+    code, invalid = call.sql[0], failure("chr needs a valid code point other than 0", sqlstate="54000")
+    return Sql("if({code} NOT BETWEEN 1 AND {maxunicode}, {invalid}, chr({code}))", code, sys.maxunicode, invalid)
+
+
+def _to_hex(call: SqlCall) -> Sql:
+    return Sql("lower(right(hex(CAST({} AS BIGINT)), {}))", call.sql[0], 8 if call.values[0].type is INT32 else 16)
+
+
+_function = partial(TableSqlFunction, description="", example="")
+POSTGRES_STRING_FUNCTIONS = postgres_functions(
+    "Strings",
+    replace(FUNCTIONS["upper"], build=_upper, repeats=True),
+    _function("octet_length", _BYTES_OR_TEXT, INT32, partial(_size, 1)),
+    _function("bit_length", _BYTES_OR_TEXT, INT32, partial(_size, 8)),
+    _function("chr", (Parameter("code", (INT32,)),), STRING, _chr, fallible=True, repeats=True),
+    _function(
+        "overlay",
+        (
+            string_parameter("s"),
+            string_parameter("new"),
+            Parameter("start", (INT32,)),
+            Parameter("length", (INT32,), optional=True),
+        ),
+        STRING,
+        _overlay,
+        result_size=concatenated_size,
+        fallible=True,
+        repeats=True,
+    ),
+    _function("to_hex", (Parameter("n", INTEGERS),), STRING, _to_hex, result_size=expanded_size(2)),
+    *(replace(FUNCTIONS[name], build=partial(_trim, name)) for name in ("ltrim", "rtrim")),
+    replace(FUNCTIONS["trim"], name="btrim", build=partial(_trim, "trim")),
+    replace(FUNCTIONS["concat"], binder=_concat),
+    replace(FUNCTIONS["concat_ws"], binder=_concat_ws),
+    replace(FUNCTIONS["substring"], aliases=(), binder=partial(_substring, takes_pattern=True)),
+    replace(FUNCTIONS["substring"], name="substr", aliases=(), binder=partial(_substring, takes_pattern=False)),
+)

@@ -1,0 +1,123 @@
+"""Checks that a query can be maintained window by window, and derives the columns of its materialized view."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from sqlglot import exp
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.zone_rules import rules_digest
+from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.table_sql.bind.scopes import GroupedSelect, Workspace
+from iotdb_cluster.table_sql.execute.options import TableQueryOptions
+from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
+from iotdb_cluster.table_sql.parse.parser import parse
+from iotdb_cluster.table_sql.planner import translate
+from iotdb_cluster.table_sql.views.counters import ViewCounters, view_counters, with_previous_readings
+from iotdb_cluster.table_sql.views.windows import RollupWindows
+from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColumn
+from iotdb_cluster.tables.errors import semantic_error
+
+_OPERATIONS_WITHIN_WINDOWS = ("aggregate", "sort", "counter_diff")
+_OPERATION_NAMES = {
+    "window": "a window function",
+    "gap fill": "gap filling",
+    "diff": "diff",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class RollupPlan:
+    """The analyzed query of a materialized view.
+
+    `source_columns` has the name and id of each column that it reads. `tag_columns` maps the position of each source
+    tag that is a group key to the index of its column in the view. `counters` is set if it has `counter_diff`.
+    `zone_rules` identifies the rules of the time zones in which it converts times, and is empty if there are none.
+    """
+
+    source: Table
+    source_columns: tuple[tuple[str, int], ...]
+    columns: tuple[TableColumn, ...]
+    windows: RollupWindows
+    tag_columns: Mapping[int, int]
+    counters: ViewCounters | None
+    zone_rules: str
+
+
+def _refusal(construct: str, advice: str = "use it in queries of the view instead") -> CallerError:
+    return semantic_error(f"a materialized view is computed window by window, so it cannot have {construct}: {advice}")
+
+
+def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, str], Table]) -> RollupPlan:
+    """Analyze the query of a materialized view. Raises CallerError if it is invalid or cannot be maintained."""
+    options = TableQueryOptions(times, pushdown=False)
+    workspace = options.workspace(options.dialect.split(query))
+    translation = translate(workspace, lookup)
+    _check_clauses(workspace, translation.operations)
+    (scan,) = translation.scans
+    if scan.table.is_system:
+        raise semantic_error(f"'{scan.table.full_name}' is built in and cannot be the source of a materialized view")
+    times_sql = [ColumnRef(name) for name, column in scan.columns.items() if column.category is Category.TIME]
+    windows = [
+        (select, key.sql)
+        for select in workspace.grouped_selects
+        for key in select.keys
+        if key.type is ClientType.TIMESTAMP and key.sql in select.bins and select.bins[key.sql].source in times_sql
+    ]
+    if len(windows) != 1:
+        time = scan.table.time.name
+        raise semantic_error(
+            f"a materialized view must GROUP BY exactly one time window, such as date_bin(1h, {time}) or "
+            f"date_trunc('day', {time})"
+        )
+    select, window = windows[0]
+    source_columns = tuple((column.name, column.id) for column in scan.columns.values())
+    columns = tuple(_columns(select, window, [kind for _, kind in translation.columns]))
+    selected = {scan.columns.get(field.value.name): index for index, field in enumerate(select.fields)}
+    tag_columns = {position: selected[tag] for position, tag in enumerate(scan.table.tags) if tag in selected}
+    counters = None
+    if "counter_diff" in translation.operations:
+        counters = view_counters(parse(workspace.statement), scan.table)
+        # A query that cannot be extended, for example at a size limit, must be refused now.
+        translate(options.workspace(workspace.statement), lookup, extension=with_previous_readings)
+    zone_rules = rules_digest(translation.regions) if translation.regions else ""
+    return RollupPlan(
+        scan.table, source_columns, columns, RollupWindows(select.bins[window]), tag_columns, counters, zone_rules
+    )
+
+
+def _check_clauses(workspace: Workspace, operations: Sequence[str]) -> None:
+    """Refuse a query in which a window's rows depend on more than its source rows and the previous readings."""
+    tree = parse(workspace.statement)
+    if tree.find(exp.Join):
+        raise _refusal("a join")
+    if not isinstance(tree, exp.Select) or len(list(tree.find_all(exp.Query))) > 1:
+        raise _refusal("a subquery, WITH or a set operation", "write one SELECT on one table or view")
+    source = tree.args.get("from_")
+    if source is None or not isinstance(source.this.this, exp.Identifier):
+        raise semantic_error("a materialized view must select FROM one table or view")
+    if workspace.uses_now:
+        raise _refusal("now()", "give the view a TTL to limit its age")
+    for operation in operations:
+        if operation not in _OPERATIONS_WITHIN_WINDOWS:
+            raise _refusal(_OPERATION_NAMES.get(operation, operation.upper()))
+
+
+def _columns(select: GroupedSelect, window: Sql, types: Sequence[ClientType]) -> Iterator[TableColumn]:
+    """Yield the view's columns: the window is its time, the other keys are tags, and the rest are fields."""
+    unselected = {key.sql for key in select.keys if not key.sql.is_fixed}
+    for position, (field, kind) in enumerate(zip(select.fields, types, strict=True), 1):
+        sql = field.value.sql
+        category = Category.FIELD if sql not in unselected else Category.TIME if sql == window else Category.TAG
+        unselected.discard(sql)
+        if field.label is None and category is not Category.TIME:
+            raise semantic_error(f"column {position} of the materialized view has no name: add one with AS")
+        name = (field.label or TIME_COLUMN).lower()
+        if category is Category.TAG and kind not in (ClientType.STRING, ClientType.TEXT):
+            raise semantic_error(f"the group key '{name}' becomes a tag of the view: use CAST(... AS STRING)")
+        yield TableColumn(name, ClientType.STRING if category is Category.TAG else kind, category)
+    if unselected:
+        raise semantic_error("the keys of GROUP BY identify the rows of a materialized view: select all of them")

@@ -1,0 +1,184 @@
+"""Extends the plan of a view's query with `counter_diff`, so that a time range also sees the readings before it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from msgspec import structs
+from sqlglot import exp
+
+from iotdb_cluster.common.errors import InvariantViolation
+from iotdb_cluster.table_sql.bind.queries import BoundQuery
+from iotdb_cluster.table_sql.bind.scopes import Workspace
+from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlCall
+from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
+from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
+from iotdb_cluster.table_sql.expressions.types import BOOLEAN, INT64
+from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue, column_value, computed_value, constant, widen
+from iotdb_cluster.table_sql.functions.registry import FUNCTIONS
+from iotdb_cluster.table_sql.plan.conditions import Condition
+from iotdb_cluster.table_sql.plan.nodes import (
+    Aggregate,
+    Filter,
+    PlanNode,
+    Select,
+    SetOperation,
+    TableRead,
+    Window,
+    WindowColumn,
+)
+from iotdb_cluster.table_sql.plan.scans import ScanPlan
+from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.layout import EARLIEST_READING, HAS_FIRST_READING
+
+FUNCTION = "counter_diff"
+# They follow the view's own columns. Those have names in lower case, so these cannot conflict.
+HIDDEN_COLUMNS = (
+    TableColumn("Earliest reading", INT64, Category.FIELD, -1, source=EARLIEST_READING),
+    TableColumn("Has first reading", BOOLEAN, Category.FIELD, -2, source=HAS_FIRST_READING),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ViewCounters:
+    """The `fields` of which a view takes `counter_diff`. The columns of `source` are named by their ids."""
+
+    source: Table
+    fields: Sequence[str]
+    has_having: bool
+
+    def first_reading_times(self) -> str:
+        """Return a query for the distinct times at which a counter of some device has its first reading."""
+        tags = ", ".join(tag.name for tag in self.source.tags)
+        grouping = f" GROUP BY {tags}" if tags else ""
+        firsts = (
+            f"SELECT first_by({self.source.time.name}, {name}) AS t FROM source{grouping}" for name in self.fields
+        )
+        return f"SELECT DISTINCT t FROM ({' UNION ALL '.join(firsts)}) WHERE t IS NOT NULL"
+
+
+def view_counters(tree: exp.Expr, table: Table) -> ViewCounters:
+    """Return the counters of a view's query. Raises CallerError if only the whole history has their last readings."""
+    columns = {column.name: structs.replace(column, name=f"column_{column.id}") for column in table.columns}
+    fields = set()
+    for call in (call for call in tree.find_all(exp.Anonymous) if call.name.lower() == FUNCTION):
+        argument, *others = call.expressions
+        column = columns.get(argument.name.lower()) if isinstance(argument, exp.Column) else None
+        if others or column is None or column.category is not Category.FIELD:
+            raise semantic_error(
+                "in a materialized view, the only argument of counter_diff must be a field: compute with its result "
+                "instead, as in sum(counter_diff(wh)) / 1000"
+            )
+        fields.add(column.name)
+    source = structs.replace(table, columns=tuple(columns.values()))
+    return ViewCounters(source, sorted(fields), bool(tree.args.get("having")))
+
+
+def with_previous_readings(workspace: Workspace, query: BoundQuery) -> BoundQuery:
+    """Let the counters of a view's query see each device's last readings before the time range of an execution.
+
+    Its results gain `HIDDEN_COLUMNS`. Raises CallerError if WHERE could exclude those readings.
+    """
+    plan = query.plan
+    (scan,) = plan.scans()
+    nodes = plan.bottom_up()
+    select = plan.root
+    groups = next(node for node in nodes if isinstance(node, Aggregate))
+    if not isinstance(select, Select):
+        raise InvariantViolation("the query of a materialized view is not a SELECT")
+    if isinstance(where := nodes[1], Filter) and not all(map(scan.is_label, joined(where.conditions).columns)):
+        raise semantic_error(
+            "the WHERE of a materialized view with counter_diff can only test tags and attributes: to leave out "
+            "steps, use FILTER (WHERE ...) on the aggregate"
+        )
+    windows = [node for node in nodes if isinstance(node, Window)]
+    steps = {name: column for window in windows for name, column in window.columns.items()}
+    read = joined(sql for window in windows for sql in window.expressions()).columns
+    counters = [name for name in read if scan.category_of(name) is Category.FIELD]
+    used = plan.used_columns()
+    columns = {name: column for name, column in scan.columns.items() if name in used}
+    is_in_range = workspace.new_column(BOOLEAN)
+    previous_times = {counter: workspace.names.new() for counter in counters}
+    steps |= {name: _previous_time(workspace, scan, counter) for counter, name in previous_times.items()}
+    readings = _readings(workspace, scan.table, columns, counters, is_in_range.name)
+    # The steps come first, so that the query's other expressions are evaluated only for the rows in the range.
+    rows = Filter(Window(readings, steps, FUNCTION), [Condition(is_in_range.sql)])
+
+    def replacement(node: PlanNode) -> PlanNode:
+        return rows if isinstance(node, TableRead) else node.input if isinstance(node, Window) else node
+
+    plan.replace_nodes(replacement)
+    for call in _hidden_aggregates(workspace, scan, previous_times):
+        groups.calls = [*groups.calls, call]
+        groups.columns[call.column.name] = call.sql
+        result = column_value(workspace.names.new_result(), call.column.type)
+        select.outputs[result.name] = call.column
+        plan.results = [*plan.results, result]
+    return query._replace(labels=[*query.labels, *(column.name for column in HIDDEN_COLUMNS)])
+
+
+def _previous_time(workspace: Workspace, scan: ScanPlan, counter: str) -> WindowColumn:
+    """Return the time of the reading before the current row."""
+    time = ColumnRef(scan.time)
+    tags = [column_value(name, scan.columns[name].type) for name in workspace.device_of(time)]
+    call = Sql("lag(CASE WHEN {} IS NOT NULL THEN {} END IGNORE NULLS)", ColumnRef(counter), time)
+    return WindowColumn(GroupWindow(call, Sql(" ORDER BY {}", time)).sql([tag.sql for tag in tags]), tags)
+
+
+def _hidden_aggregates(workspace: Workspace, scan: ScanPlan, previous_times: Mapping[str, str]) -> list[SqlAggregate]:
+    """Return the aggregates of `HIDDEN_COLUMNS`, given the column with the previous time of each counter."""
+    pairs = [(ColumnRef(counter), ColumnRef(time)) for counter, time in previous_times.items()]
+    used_times = joined(Sql("CASE WHEN {} IS NOT NULL THEN {} END", *pair) for pair in pairs)
+    earliest = computed_value(Sql("least({}, {})", ColumnRef(scan.time), used_times), INT64)
+    is_first = computed_value(joined((Sql("{} IS NOT NULL AND {} IS NULL", *pair) for pair in pairs), " OR "), BOOLEAN)
+    return [_aggregate(workspace, "min", earliest), _aggregate(workspace, "bool_or", is_first)]
+
+
+def _readings(
+    workspace: Workspace, table: Table, columns: Mapping[str, TableColumn], counters: Sequence[str], is_in_range: str
+) -> PlanNode:
+    """Return the rows in the range and each counter's last readings before it, with the names of `columns`."""
+    scan, values = _new_scan(workspace, table, columns)
+    rows: PlanNode = TableRead(scan)
+    values[is_in_range] = constant(True, BOOLEAN)
+    for counter in counters:
+        earlier, earlier_values = _last_readings(workspace, table, columns, counter)
+        earlier_values[is_in_range] = constant(False, BOOLEAN)
+        names = {name: name if counter == counters[-1] else workspace.names.new() for name in values}
+        sides = {names[name]: (value, earlier_values[name]) for name, value in values.items()}
+        rows = SetOperation(rows, earlier, "UNION ALL", sides)
+        values = {name: column_value(names[name], value.type) for name, value in values.items()}
+    return rows
+
+
+def _last_readings(
+    workspace: Workspace, table: Table, columns: Mapping[str, TableColumn], counter: str
+) -> tuple[PlanNode, dict[str, SqlValue]]:
+    """Return each device's last reading of a counter before the range, and its value for each of `columns`."""
+    scan, stored = _new_scan(workspace, table, columns)
+    scan.precedes_range = True
+    time = column_value(scan.time, table.time.type)
+    last_time = _aggregate(workspace, "last_by", time, stored[counter], time)
+    last_value = _aggregate(workspace, "last", stored[counter], time)
+    labels = {value.name: value for value in stored.values() if scan.is_label(value.name)}
+    known = {**labels, time.name: last_time.column, stored[counter].name: last_value.column}
+    values = {name: known.get(value.name) or widen(NULL, value.type) for name, value in stored.items()}
+    return Aggregate(TableRead(scan), labels, [labels.keys()], [last_time, last_value]), values
+
+
+def _new_scan(
+    workspace: Workspace, table: Table, columns: Mapping[str, TableColumn]
+) -> tuple[ScanPlan, dict[str, SqlValue]]:
+    """Return another scan of a table, and its own column for each of `columns`."""
+    values = {name: workspace.new_column(column.type) for name, column in columns.items()}
+    return workspace.add_scan(table, {values[name].name: column for name, column in columns.items()}), values
+
+
+def _aggregate(workspace: Workspace, name: str, *values: SqlValue) -> SqlAggregate:
+    function = FUNCTIONS[name]
+    call = SqlCall(values, workspace.calendar)
+    value = function.translate(call)
+    pick = function.pick(call) if function.pick else None
+    return SqlAggregate(call, value.sql, workspace.new_column(value.type), pick, function)

@@ -1,0 +1,208 @@
+"""Lists the devices of tables and views, with their tags and attributes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
+from functools import cache
+
+import numpy as np
+import pyarrow as pa
+from msgspec import structs
+
+from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.devices.sets import DEVICE_BYTES, Fleet, MatchedMeasurementSet
+from iotdb_cluster.query.metadata.table_listing import TableListing
+from iotdb_cluster.query.requests import ListLiveDevices, ListTableDevices, MatchSets, MeasurementInfo, Steps
+from iotdb_cluster.runtime.cancellation import Abandoned, interruptible, is_inline
+from iotdb_cluster.schema import split_path
+from iotdb_cluster.tables.arrays import array_of, integer_array, to_arrow
+from iotdb_cluster.tables.catalog import Category, Table, TableColumn, TreeSource
+from iotdb_cluster.tables.layout import (
+    DEVICE_CHARS_MAX,
+    ROW_MARKER,
+    SplitPaths,
+    attribute_key,
+    field_series,
+    tag_node,
+)
+from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList
+from iotdb_cluster.tables.scans.schema_reads import DEVICES_INLINE_MAX
+from iotdb_cluster.tables.views import device_patterns, node_value, source_types
+
+PREFIXES_MAX = 1_000  # combinations of leading tag values that may narrow a table's device listing
+VIEW_PREFIXES_MAX = 32  # the same for a view
+SEARCHED_DEVICES_MIN = 10_000  # from this many devices on, a query requests only those that have rows
+IDLE_DEVICES_MAX = 75_000  # devices without rows that a query accepts in order to use the cached list
+INLINE_LISTED_MAX = 120_000  # cached devices that a query on the event loop searches
+NAMED_DEVICES_MAX = 5_000  # devices whose attributes are requested at once
+UNSHARED_DEVICE_BYTES = 32  # query memory for a device whose name is in the node's cache
+_LABELS = (Category.TAG, Category.ATTRIBUTE)
+_PLAIN_VALUE = re.compile(r"[\w\- ]+", re.ASCII)  # a node of the tree has this value only if it is spelled the same
+
+
+def _prefixes(
+    path: str, table: Table, tags: Mapping[str, Collection[str]], node_of: Callable[[str], str | None], limit: int
+) -> tuple[list[str], int]:
+    """Return the paths at or below which all wanted devices are, and the number of tags in them."""
+    prefixes, depth = [path], 0
+    for tag in table.tags:
+        if tag.name not in tags or len(prefixes) * len(tags[tag.name]) > limit:
+            break
+        nodes = [node_of(value) for value in sorted(set(tags[tag.name]))]
+        if None in nodes:
+            break
+        paths = (f"{prefix}.{node}" for prefix in prefixes for node in nodes)
+        prefixes, depth = [path for path in paths if len(path) <= DEVICE_CHARS_MAX], depth + 1
+    return prefixes, depth
+
+
+def table_devices(table: Table, wanted: DeviceFilter, visible_from: int) -> Steps[DeviceList]:
+    """List the devices of a table for a scan, and charge the list to the query until it ends."""
+    paths, depth = _prefixes(table.storage_path, table, wanted.tags, tag_node, PREFIXES_MAX)
+    prefixes = tuple(paths)
+    is_narrowed = len(wanted.tags) > depth  # searching the list for the other tags costs less than finding live devices
+    pages = DevicePages(table, wanted.columns)
+    page: TableListing = yield ListTableDevices(
+        table.storage_path, prefixes, counted_from=SEARCHED_DEVICES_MIN, prefers_cached=is_narrowed
+    )
+    pages.add(page)
+    request = page.next_request
+    if count := page.unlisted_count:
+        enough = count - max(count // 10, min(count * 3 // 4, IDLE_DEVICES_MAX))
+        live = ListLiveDevices(page.database_id, prefixes, max(wanted.low, visible_from), wanted.high, "", enough)
+        if not (yield from pages.add_live(live)):
+            request = ListTableDevices(table.storage_path, prefixes)
+    while request is not None:
+        pages.add(page := (yield request))
+        request = page.next_request
+    return pages.build(page.database_id, visible_from)
+
+
+def device_page(table: Table, request: ListTableDevices | None) -> Steps[tuple[DeviceList, ListTableDevices | None]]:
+    """Return a page of all devices, with or without rows, and the request for the next. None requests the first."""
+    if table.view is not None:
+        return (yield from view_devices(table, table.view, {}, INT64_MIN)), None
+    page: TableListing = yield request or ListTableDevices(table.storage_path, (table.storage_path,))
+    pages = DevicePages(table, table.by_name)
+    pages.add(page)
+    return pages.build(page.database_id, INT64_MIN), page.next_request
+
+
+def device_count(table: Table) -> Steps[int]:
+    """Count all devices of a table that is not a view."""
+    page: TableListing = yield ListTableDevices(table.storage_path, (table.storage_path,), counted_from=1)
+    return page.unlisted_count or len(page.devices)
+
+
+class DevicePages:
+    """Collects pages of a table's devices, with selected tags and attributes, within the query's memory budget."""
+
+    def __init__(self, table: Table, columns: Collection[str]) -> None:
+        self._table = table
+        self._labels: dict[TableColumn, list[pa.Array]] = {
+            column: [] for column in table.columns if column.category in _LABELS and column.name in columns
+        }
+        self._devices: list[str] = []
+        self._reservation = Reservation("the devices of a table")
+        self._shared_bytes = 0
+
+    def add(self, page: TableListing) -> None:
+        if not page.devices:
+            return
+        is_decoded = all(column.id in page.decoded for column in self._labels)
+        if (
+            len(self._devices) + len(page.devices) > (INLINE_LISTED_MAX if is_decoded else DEVICES_INLINE_MAX)
+            and is_inline()
+        ):
+            raise Abandoned
+        self._reservation.add(page.size)
+        self._devices += page.devices
+        if page.is_shared:
+            self._shared_bytes += page.size - UNSHARED_DEVICE_BYTES * len(page.devices)
+        paths = cache(lambda: SplitPaths(page.devices))
+        for column, arrays in interruptible(self._labels.items()):
+            if column.id not in page.decoded and column.category is Category.TAG:
+                page.decoded[column.id] = to_arrow(paths().tag(self._table.tags.index(column)), ClientType.STRING)
+            elif column.id not in page.decoded:
+                key = attribute_key(column)
+                distinct = array_of([values.get(key) for values in page.attributes], ClientType.STRING)
+                page.decoded[column.id] = distinct.take(integer_array(page.attribute_numbers))
+            arrays.append(page.decoded[column.id])
+            self._reservation.add(arrays[-1].get_total_buffer_size())
+
+    def add_live(self, request: ListLiveDevices) -> Steps[bool]:
+        """Add the devices that have rows. Return False, with nothing added, if there are `request.enough` of them."""
+        while (response := (yield request)) is not None:
+            devices, more = response
+            if any(column.category is Category.ATTRIBUTE for column in self._labels):
+                yield from self._add_with_attributes(devices)
+            else:
+                self.add(TableListing.of_paths(request.database_id, devices))
+            if not more:
+                return True
+            request = replace(request, after=devices[-1], enough=None)
+        return False
+
+    def _add_with_attributes(self, devices: list[str]) -> Steps[None]:
+        start = 0
+        while names := tuple(devices[start : start + NAMED_DEVICES_MAX]):
+            self.add(page := (yield ListTableDevices(self._table.storage_path, names, named=True)))
+            start += len(page.devices)
+
+    def build(self, database_id: int, visible_from: int) -> DeviceList:
+        """Return the collected devices. They share one measurement set, and a missing series is read as nulls."""
+        table, labels = self._table, {}
+        for column, arrays in self._labels.items():
+            labels[column.name] = (
+                arrays[0] if len(arrays) == 1 else pa.concat_arrays(arrays or [array_of([], ClientType.STRING)])
+            )
+            arrays.clear()
+        self._reservation.add(-self._shared_bytes)  # otherwise concurrent queries would each pay for the same names
+        series = field_series(*table.fields)
+        fields = [MeasurementInfo(name, kind.stored_type, kind.name) for name, kind in series.items()]
+        measurements = (MeasurementInfo(ROW_MARKER, DataType.BOOLEAN, "BOOLEAN"), *fields)
+        members = MatchedMeasurementSet(measurements, (), table.storage_path, database_id, visible_from)
+        zeros = np.zeros(len(self._devices), np.int64)
+        return DeviceList(table, labels, Fleet(self._devices, zeros, zeros, [members], frozenset()))
+
+
+def view_devices(
+    view: Table, source: TreeSource, tags: Mapping[str, Collection[str]], visible_from: int
+) -> Steps[DeviceList]:
+    """List the devices that have a field of the view. Matching leaves out the series that the user may not read."""
+    prefixes, depth = _prefixes(
+        source.prefix, view, tags, lambda value: value if _PLAIN_VALUE.fullmatch(value) else None, VIEW_PREFIXES_MAX
+    )
+    patterns = device_patterns(prefixes, len(view.tags) - depth, source.restrict)
+    fleet: Fleet = yield MatchSets((patterns,))
+    Reservation("the devices of a view", DEVICE_BYTES * len(fleet) + 2 * sum(map(len, fleet.devices)))
+    wanted = {(field.source, kind.name) for field in view.fields for kind in source_types(field)}
+    numbers: dict[MatchedMeasurementSet, int] = {}
+    renumbered = np.full(len(fleet.sets), -1)
+    for index, members in enumerate(interruptible(fleet.sets)):
+        measurements = tuple(item for item in members.measurements if (item.name, item.declared_type) in wanted)
+        if measurements:
+            oldest = max(visible_from, members.visible_from)
+            view_set = structs.replace(members, measurements=measurements, matches=(), visible_from=oldest)
+            renumbered[index] = numbers.setdefault(view_set, len(numbers))
+    fleet = replace(fleet, set_of=renumbered[fleet.set_of], sets=list(numbers))
+    if (renumbered < 0).any():
+        fleet = fleet.take(np.flatnonzero(fleet.set_of >= 0))
+    first = len(split_path(source.prefix))
+    levels = _levels(fleet.devices, range(first, first + len(view.tags)))
+    return DeviceList(view, {tag.name: values for tag, values in zip(view.tags, levels, strict=True)}, fleet)
+
+
+def _levels(devices: Sequence[str], levels: range) -> list[pa.Array]:
+    if devices and '"' not in "".join(devices):
+        paths = SplitPaths(devices)
+        return [to_arrow(paths.nodes(level), ClientType.STRING) for level in interruptible(levels)]
+    split = [split_path(device) for device in interruptible(devices)]
+    return [
+        array_of([node_value(nodes[level]) if level < len(nodes) else None for nodes in split], ClientType.STRING)
+        for level in interruptible(levels)
+    ]

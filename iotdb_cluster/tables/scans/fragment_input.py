@@ -1,0 +1,185 @@
+"""Reads the input of a fragment from the shards of a data group, as Arrow batches."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import numpy as np
+import pyarrow as pa
+from msgspec import structs
+
+from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.query.requests import DevicePart
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
+from iotdb_cluster.query.shard_reads.rows import part_rows
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds, scan_cost
+from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, integer_array, labels_at, to_int64
+from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.scans.fragments import DEVICE, FragmentRequest, Spans, deserialize_table
+from iotdb_cluster.tables.scans.row_scans import column_array, key_of, source_keys
+
+SPANNING_DEVICES_MAX = 16  # more devices are read shard by shard, so that each page is decoded once
+
+
+class InputRegion(NamedTuple):
+    """A portion of a fragment's input: a range of the devices of one `DevicePart`, and an inclusive time range."""
+
+    part: int
+    devices: range
+    low: int
+    high: int
+
+
+class InputSlice(NamedTuple):
+    """A batch of rows from one input region, both in storage's form and as an Arrow batch for DuckDB.
+
+    `indexes` are the positions of its devices in the request.
+    """
+
+    region: int
+    rows: DeviceRows
+    indexes: Int64Array
+    batch: pa.RecordBatch
+
+    def regions_after(self, regions: Sequence[InputRegion], row: int) -> list[InputRegion]:
+        """Return the regions that remain unread if an ordered scan stops after this row of the slice."""
+        region, time = regions[self.region], int(self.rows.times[row])
+        device = int(self.rows.devices[self.rows.starts.searchsorted(row, "right") - 1])
+        rest = (
+            region._replace(devices=region.devices[device : device + 1], low=time + 1),
+            region._replace(devices=region.devices[device + 1 :]),
+        )
+        return [
+            *(remaining for remaining in rest if remaining.devices and remaining.low <= remaining.high),
+            *regions[self.region + 1 :],
+        ]
+
+
+class _GroupColumn:
+    """The group of each device, in the type by which DuckDB groups fastest.
+
+    It hashes neither single bytes nor the rows of a small dictionary that is the only key.
+    """
+
+    def __init__(self, groups: Int64Array, is_only_key: bool) -> None:
+        is_byte = groups.max() <= np.iinfo(np.uint8).max
+        self._groups = groups.astype(np.uint8 if is_byte else np.int32)
+        self._is_encoded = is_only_key and not is_byte
+        plain = pa.from_numpy_dtype(self._groups.dtype)
+        self.type = pa.dictionary(pa.int32(), plain) if self._is_encoded else plain
+
+    def of_runs(self, devices: Int64Array, counts: Int64Array) -> pa.Array:
+        """Return the group of `devices[i]` `counts[i]` times."""
+        groups = self._groups[devices]
+        if self._is_encoded:
+            runs = integer_array(np.arange(len(devices), dtype=np.int32).repeat(counts), ClientType.INT32)
+            return pa.DictionaryArray.from_arrays(runs, integer_array(groups, ClientType.INT32), safe=False)
+        repeated = groups.repeat(counts)
+        return pa.Array.from_buffers(self.type, len(repeated), [None, pa.py_buffer(repeated)])
+
+
+class FragmentInput:
+    """Reads the rows that a fragment request selects from a data group's shards."""
+
+    def __init__(
+        self,
+        shards: Sequence[ReadableShard],
+        parts: Sequence[DevicePart],
+        request: FragmentRequest,
+        counters: ScanCounters,
+    ) -> None:
+        self._shards, self._parts, self._counters = shards, parts, counters
+        fragment = self._fragment = request.fragment
+        (devices,) = deserialize_table(request.devices).to_batches()
+        numbers = [np.divmod(np.array(part.groups), devices.num_rows) for part in parts]
+        self._spans = [request.spans[span[0]] for span, _ in numbers]
+        self._indexes = [indexes for _, indexes in numbers]
+        self._labels = {name: devices[name] for name in devices.schema.names[1:]}
+        self._groups = _GroupColumn(to_int64(devices[DEVICE]), fragment.is_grouped and not fragment.has_keys)
+        columns = [
+            (name, LABEL_TYPE if name in self._labels else ARROW_TYPES[column.type])
+            for name, column in fragment.inputs.items()
+        ]
+        self.schema = pa.schema([(DEVICE, self._groups.type), *columns])
+        self._keys = {
+            name: source_keys(column) for name, column in fragment.inputs.items() if column.category is Category.FIELD
+        }
+
+    def regions(self) -> list[InputRegion]:
+        """Return the whole input as regions, which also cover the shards of other data groups."""
+        return [
+            InputRegion(number, range(len(part.devices)), max(low, part.visible_from), high)
+            for number, part in enumerate(self._parts)
+            for low, high in self._spans[number]
+        ]
+
+    def regions_by_shard(self) -> list[InputRegion]:
+        """Return the whole input as regions that no other data group has a row of: one shard, or adjacent ones."""
+        regions = []
+        for region in interruptible(self.regions()):
+            spans: Spans = []
+            for shard in self._shards:
+                if (low := max(region.low, shard.low)) <= (high := min(region.high, shard.high)):
+                    continues = spans and spans[-1][1] == low - 1 and len(region.devices) <= SPANNING_DEVICES_MAX
+                    spans.append((spans.pop()[0] if continues else low, high))
+            regions += [region._replace(low=low, high=high) for low, high in spans]
+        return regions
+
+    def exceeds_cost(self, rows: int) -> bool:
+        """Return whether reading the whole input may visit more than this many rows."""
+        for part, _, low, high in self.regions():
+            rows -= scan_cost(readers_within(self._shards, low, high), self._parts[part].devices, low, high, rows)
+        return rows < 0
+
+    def encode_regions(self, regions: Sequence[InputRegion]) -> list[tuple[list[int], Spans]]:
+        """Convert regions to the (device indexes, time ranges) pairs of `FragmentResponse.unread`."""
+        spans: dict[tuple[int, range], Spans] = {}
+        for part, devices, low, high in regions:
+            times = spans.setdefault((part, devices), [])
+            times.append((times.pop()[0] if times and times[-1][1] == low - 1 else low, high))
+        return [
+            (self._indexes[part][devices.start : devices.stop].tolist(), times)
+            for (part, devices), times in spans.items()
+        ]
+
+    def slices(self, regions: Sequence[InputRegion], *, ordered: bool) -> Iterator[InputSlice]:
+        """Yield the rows region by region; if `ordered`, by device and time within each, which is slower."""
+        for number, region in interruptible(enumerate(regions)):
+            for rows in self._scan(region, ordered):
+                indexes = self._indexes[region.part][rows.devices + region.devices.start]
+                yield InputSlice(number, rows, indexes, self._batch(region, rows, indexes))
+
+    def _scan(self, region: InputRegion, ordered: bool) -> Iterator[DeviceRows]:
+        part = self._parts[region.part]
+        decoded = {key for keys in self._keys.values() for key in keys}
+        bounds = [
+            ValueBounds(number, *pair, item.decimals)
+            for name, pair in self._fragment.bounds.items()
+            for number, item in enumerate(part.measurements)
+            if key_of(item) in self._keys[name]
+        ]
+        return part_rows(
+            self._shards,
+            structs.replace(part, devices=part.devices[region.devices.start : region.devices.stop]),
+            ((region.low, region.high),),
+            ordered=ordered,
+            with_times=any(column.category is Category.TIME for column in self._fragment.inputs.values()),
+            presence_only=[number for number, item in enumerate(part.measurements) if key_of(item) not in decoded],
+            bounds=bounds,
+            counters=self._counters,
+        )
+
+    def _batch(self, region: InputRegion, rows: DeviceRows, indexes: Int64Array) -> pa.RecordBatch:
+        counts = np.diff(rows.starts)
+        columns = dict(zip(map(key_of, self._parts[region.part].measurements), rows.columns, strict=True))
+        arrays = [self._groups.of_runs(indexes, counts)]
+        arrays += [
+            labels_at(self._labels[name], indexes, counts)
+            if name in self._labels
+            else column_array(column, rows.times, columns)
+            for name, column in self._fragment.inputs.items()
+        ]
+        return pa.RecordBatch.from_arrays(arrays, schema=self.schema)

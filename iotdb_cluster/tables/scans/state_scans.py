@@ -1,0 +1,289 @@
+"""Reads partial aggregates and latest values of a table or view, computed at the data groups."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+
+import numpy as np
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, Values, spread
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.query.aggregation.device_states import StatesByKind, merge_responses
+from iotdb_cluster.query.budget import scale_to_budget
+from iotdb_cluster.query.operators.states import STATES_MAX
+from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
+from iotdb_cluster.query.requests import Aggregate, AggregateOutput, DevicePart, Latest, MeasurementInfo, Needs, Steps
+from iotdb_cluster.storage.statistics.states import (
+    Partials,
+    StateKind,
+    States,
+    concat_states,
+    empty,
+    merge_states,
+    run_starts,
+    state_kind,
+    take,
+)
+from iotdb_cluster.tables.arrays import ARROW_TYPES, integer_array, to_arrow
+from iotdb_cluster.tables.scans.interface import AggregateScan, DeviceList, LatestScan
+from iotdb_cluster.tables.scans.row_scans import (
+    FieldKey,
+    key_of,
+    makes_rows,
+    order_by_set,
+    runs_by_set,
+    source_keys,
+)
+from iotdb_cluster.tables.views import source_types
+
+Outputs = Callable[[MeasurementInfo], Sequence[tuple[int, Needs]]]  # the numbers and needs of a measurement's outputs
+
+
+def _parts(
+    devices: DeviceList,
+    chunk: Int64Array,
+    outputs_of: Outputs,
+    groups: Int64Array,
+    count: int,
+    layers: Sequence[Sequence[FieldKey]] = (),
+) -> tuple[DevicePart, ...]:
+    """Build the request parts for a chunk of devices. Output i of device j gets the index `i * count + groups[j]`."""
+    parts = []
+    is_listed, stride = count > 1 and bool((groups != np.arange(len(chunk))).any()), int(count > 1)
+    for members, first, positions in runs_by_set(devices.fleet, chunk):
+        read = tuple(filter(outputs_of, members.measurements))
+        outputs = tuple(
+            AggregateOutput(position, needs, number * count + (0 if is_listed else first * stride))
+            for position, measurement in enumerate(read)
+            for number, needs in outputs_of(measurement)
+        )
+        names = devices.fleet.names(positions)
+        part = partial(DevicePart, members.database_id, members.visible_from, names, read, outputs=outputs)
+        if layers:
+            keys = list(map(key_of, read))
+            part = partial(part, layers=tuple(tuple(map(keys.index, series)) for series in layers))
+        parts.append(part(groups=groups[first : first + len(names)].tolist()) if is_listed else part(stride=stride))
+    return tuple(parts)
+
+
+def _number_groups(groups: Int64Array) -> tuple[Int64Array, Int64Array]:
+    """Return the distinct groups of some devices, and the index of each device's group among them."""
+    if (groups == groups[:1]).all():
+        return groups[:1], np.zeros(len(groups), np.int64)
+    return np.unique(groups, return_inverse=True)
+
+
+def _output(response: StatesByKind, kind: StateKind, number: int, cells: int) -> States:
+    """Extract one output's aggregation states from a response, with keys renumbered from 0 to `cells` - 1."""
+    states = response.get(kind)
+    if states is None:
+        return States(np.zeros(0, np.int64), empty(*kind, 0))
+    selected = states.take(slice(*np.searchsorted(states.keys, (number * cells, (number + 1) * cells)).tolist()))
+    return States(selected.keys - number * cells, selected.partials)
+
+
+def _merge_types(pieces: Sequence[States], kind: DataType) -> States:
+    """Merge the states that a field has for each type of series, converting their values to `kind`.
+
+    Of points with the same time, the earlier piece's is chosen.
+    """
+    if len(pieces) == 1:
+        return pieces[0]
+    widened = [States(piece.keys, _widen(piece.partials, kind)) for piece in pieces if len(piece)]
+    return merge_states(concat_states(widened)) if widened else pieces[0]
+
+
+def _widen(states: Partials, kind: DataType) -> Partials:
+    if states.type is kind:
+        return states
+    low, high, first, last = (
+        None if values is None else np.asarray(values, kind.dtype)
+        for values in (states.low, states.high, states.first, states.last)
+    )
+    return replace(states, type=kind, low=low, high=high, first=first, last=last)
+
+
+class _AlignedStates:
+    """A field's partial aggregates, aligned with the result rows whose ascending keys are `cells`."""
+
+    def __init__(self, states: States, cells: Int64Array) -> None:
+        self.partials = states.partials
+        self.rows: Int64Array = np.arange(len(cells))
+        self._count = len(cells)
+        self._valid: BoolArray | None = None
+        if np.array_equal(cells, states.keys):
+            return
+        rows = np.minimum(np.searchsorted(cells, states.keys), len(cells) - 1)
+        matched = np.flatnonzero(cells[rows] == states.keys)  # all, except while a restore writes column by column
+        self.partials = states.partials if len(matched) == len(rows) else take(states.partials, matched)
+        self.rows = rows[matched]
+        self._valid = spread(np.ones(len(matched), np.bool_), self.rows, len(cells))
+
+    def array(self, values: Values | None, kind: ClientType) -> pa.Array:
+        if values is None or not len(self.rows):
+            return pa.nulls(self._count, ARROW_TYPES[kind])
+        if len(self.rows) == self._count:
+            return to_arrow(Column(kind.stored_type, values), kind)
+        return to_arrow(Column(kind.stored_type, spread(values, self.rows, self._count), self._valid), kind)
+
+
+def _state_columns(needs: Needs, kind: ClientType) -> Iterator[tuple[str, ClientType]]:
+    """Yield the name and type of each partial aggregate column that a field needs, except the count."""
+    if Needs.SUM in needs:
+        yield "sum", ClientType.DOUBLE
+        if kind in (ClientType.INT32, ClientType.INT64):
+            yield "remainder", ClientType.DOUBLE
+    if Needs.EXTREMES in needs:
+        yield from (("min", kind), ("max", kind))
+    if Needs.ENDS in needs:
+        yield from (("first", kind), ("last", kind), ("first_time", ClientType.INT64), ("last_time", ClientType.INT64))
+
+
+def _state_values(states: Partials, name: str) -> Values | None:
+    if name == "sum":
+        return None if states.sum_hi is None or states.sum_lo is None else states.sum_hi + states.sum_lo
+    values: Values | None = getattr(states, {"min": "low", "max": "high", "remainder": "sum_lo"}.get(name, name))
+    return values
+
+
+class AggregateCursor:
+    """Returns the partial aggregates of an `AggregateScan`. Output 0 describes the rows, and output i + 1 field i."""
+
+    def __init__(self, scan: AggregateScan) -> None:
+        self._scan = scan
+        self._fields = [(scan.devices.table.by_name[name], needs) for name, needs in scan.fields]
+        self._outputs: dict[FieldKey, list[tuple[int, Needs]]] = {}
+        columns = [("device", pa.int32()), ("time", pa.int64())]
+        columns += [(name, pa.int64()) for name in ("rows", "first_time", "last_time")]
+        for index, (field, needs) in enumerate(self._fields):
+            for key in source_keys(field):
+                self._outputs.setdefault(key, []).append((index + 1, needs))
+            columns.append((f"count_{index}", pa.int64()))
+            columns += [(f"{name}_{index}", ARROW_TYPES[kind]) for name, kind in _state_columns(needs, field.type)]
+        self.schema = pa.schema(columns)
+        self._has_ends = any(Needs.ENDS in needs for _, needs in self._fields)
+        self._layers = [source_keys(field) for field, _ in self._fields if field.earlier_types]
+        self._requests = self._chunks()
+
+    def _chunks(self) -> Iterator[tuple[Int64Array, int, int]]:
+        """Yield (devices, first window, end of the windows) of each batch, which has as many whole groups as fit."""
+        scan, windows = self._scan, len(self._scan.starts)
+        order = order_by_set(scan.devices.fleet)
+        cells = max(1, scale_to_budget(STATES_MAX) // (len(self._fields) + 1))
+        size = max(1, min(CHUNK_DEVICES_MAX, cells // windows))
+        if len(order) <= size and windows <= cells:
+            yield order, 0, windows
+            return
+        batches = np.unique(scan.groups, return_inverse=True)[1][order] // size
+        by_batch = np.argsort(batches, kind="stable")
+        for devices in np.split(order[by_batch], run_starts(batches[by_batch])[1:]):
+            for window in range(0, windows, cells):
+                yield devices, window, min(windows, window + cells)
+
+    def _outputs_of(self, measurement: MeasurementInfo) -> list[tuple[int, Needs]]:
+        rows = [(0, Needs.COUNT)] if makes_rows(self._scan.devices, measurement) else []
+        return rows + self._outputs.get(key_of(measurement), [])
+
+    def next(self) -> Steps[pa.RecordBatch | None]:
+        scan = self._scan
+        with_times = scan.row_times or self._has_ends
+        for chunk, first, stop in self._requests:
+            leaders, groups = _number_groups(scan.groups[chunk])
+            starts, ends, windows = scan.starts[first:stop], scan.ends[first:stop], stop - first
+            response: StatesByKind = {}
+            for begin in range(0, len(chunk), CHUNK_DEVICES_MAX):
+                portion = slice(begin, begin + CHUNK_DEVICES_MAX)
+                parts = _parts(
+                    scan.devices, chunk[portion], self._outputs_of, groups[portion], len(leaders), self._layers
+                )
+                added = yield Aggregate(parts, with_times, starts, ends)
+                response = merge_responses([response, added]) if response else added
+            cells = len(leaders) * windows
+            rows = _output(response, state_kind(DataType.INT64, Needs.COUNT), 0, cells)
+            if not len(rows):
+                continue
+            group, window = np.divmod(rows.keys, windows)
+            arrays = [integer_array(leaders[group], ClientType.INT32), integer_array(starts[window])]
+            arrays += map(integer_array, (rows.partials.count, rows.partials.first_time, rows.partials.last_time))
+            for index, (field, needs) in enumerate(self._fields):
+                state_kinds = dict.fromkeys(state_kind(source.stored_type, needs) for source in source_types(field))
+                pieces = [_output(response, source, index + 1, cells) for source in state_kinds]
+                states = _AlignedStates(_merge_types(pieces, field.type.stored_type), rows.keys)
+                arrays.append(integer_array(spread(states.partials.count, states.rows, len(rows))))
+                for name, kind in _state_columns(needs, field.type):
+                    arrays.append(states.array(_state_values(states.partials, name), kind))
+            return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
+        return None
+
+
+class LatestCursor:
+    """Returns each device's first or last values for a `LatestScan`. Each measurement that it reads is one output."""
+
+    def __init__(self, scan: LatestScan) -> None:
+        devices = self._devices = scan.devices
+        self._scan = scan
+        self._fields = [devices.table.by_name[name] for name in scan.fields]
+        row_measurements = [
+            item for members in devices.fleet.sets for item in members.measurements if makes_rows(devices, item)
+        ]
+        keys = dict.fromkeys(
+            [*(key for field in self._fields for key in source_keys(field)), *map(key_of, row_measurements)]
+        )
+        self._numbers = {key: number for number, key in enumerate(keys)}
+        self._row_keys = list(dict.fromkeys(map(key_of, row_measurements)))
+        self._unread = order_by_set(devices.fleet)
+        columns = [("device", pa.int32())]
+        for end in scan.ends:
+            columns.append((f"{end}_time", pa.int64()))
+            for index, field in enumerate(self._fields):
+                columns += [(f"{end}_{index}", ARROW_TYPES[field.type]), (f"{end}_time_{index}", pa.int64())]
+        self.schema = pa.schema(columns)
+
+    def _outputs_of(self, measurement: MeasurementInfo) -> list[tuple[int, Needs]]:
+        number = self._numbers.get(key_of(measurement))
+        return [] if number is None else [(number, Needs.ENDS)]
+
+    def _states(self, response: StatesByKind, key: FieldKey, devices: int) -> States:
+        return _output(response, (ClientType[key[1]].stored_type, Needs.ENDS), self._numbers[key], devices)
+
+    def next(self) -> Steps[pa.RecordBatch | None]:
+        while len(self._unread):
+            size = max(1, min(CHUNK_DEVICES_MAX, scale_to_budget(STATES_MAX) // len(self._numbers)))
+            chunk, self._unread = self._unread[:size], self._unread[size:]
+            parts = _parts(self._devices, chunk, self._outputs_of, np.arange(len(chunk)), len(chunk))
+            results, has_rows = [], np.ones(len(chunk), np.bool_)
+            for end in self._scan.ends:
+                response: StatesByKind = yield Latest(
+                    parts, self._scan.low, self._scan.high, end == "first", self._scan.any_device
+                )
+                times, has_end = self._row_times(response, end, len(chunk))
+                results.append((end, response, times))
+                has_rows &= has_end
+            if not len(cells := np.flatnonzero(has_rows)):
+                continue
+            arrays = [integer_array(chunk[cells], ClientType.INT32)]
+            for end, response, times in results:
+                arrays.append(integer_array(times[cells]))
+                for field in self._fields:
+                    pieces = [self._states(response, key, len(chunk)) for key in source_keys(field)]
+                    points = _AlignedStates(_merge_types(pieces, field.type.stored_type), cells)
+                    arrays.append(points.array(_state_values(points.partials, end), field.type))
+                    arrays.append(points.array(_state_values(points.partials, f"{end}_time"), ClientType.INT64))
+            return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
+        return None
+
+    def _row_times(self, response: StatesByKind, end: str, devices: int) -> tuple[Int64Array, BoolArray]:
+        """Return the time of each device's first or last row, and whether it has one."""
+        times, has_rows = np.full(devices, INT64_MAX if end == "first" else INT64_MIN), np.zeros(devices, np.bool_)
+        for key in self._row_keys:
+            states = self._states(response, key, devices)
+            if end == "first":
+                times[states.keys] = np.minimum(times[states.keys], states.partials.first_time)
+            else:
+                times[states.keys] = np.maximum(times[states.keys], states.partials.last_time)
+            has_rows[states.keys] = True
+        return times, has_rows

@@ -1,0 +1,89 @@
+"""A simulated cluster with a table and a repository, and a model of the table's rows."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any
+from unittest.mock import patch
+
+from iotdb_cluster.backup.repository.stores import DirectoryStore
+from iotdb_cluster.runtime.world import replace_file
+from tests.support.simulated_backups import files_below, run_job
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
+
+WEEK_MS = 604_800_000
+REPOSITORY = "/repository"
+
+
+class Plant(Trial):
+    def __init__(self, nodes: int = 1, replication: int = 1, seed: int = 1, **settings: Any) -> None:
+        super().__init__(seed, nodes, replication=replication, partition_interval_ms=WEEK_MS, **settings)
+        self.sql, self.tree = SqlSession(self), SqlSession(self, tables=False)
+        self.model: dict[tuple[int, str], float] = {}
+        self.sql("CREATE DATABASE plant")
+        self.sql("CREATE TABLE m (site TAG, v DOUBLE)")
+
+    def write(self, weeks: Iterable[int], rows: int = 10) -> None:
+        new = {(week * WEEK_MS + row, f"s{row % 3}"): self.random.random() for week in weeks for row in range(rows)}
+        self.sql("INSERT INTO m VALUES " + ", ".join(str((*key, value)) for key, value in new.items()))
+        self.model = self.model | new
+
+    def rows(self, table: str = "m") -> dict[tuple[int, str], float]:
+        return {(time, site): value for time, site, value in self.sql(f"SELECT time, site, v FROM {table}")}
+
+    def start(self, command: str, node: int = 1, **arguments: Any) -> None:
+        self.send_command(node, command, repository=REPOSITORY, **arguments)
+
+    def job(self, command: str, node: int = 1, **arguments: Any) -> dict[str, Any]:
+        job = run_job(self, command, node, repository=REPOSITORY, **arguments)
+        assert not job["failure"], job["failure"]
+        return job["result"]
+
+    def failure(self, command: str, node: int = 1, **arguments: Any) -> str:
+        return run_job(self, command, node, repository=REPOSITORY, **arguments)["failure"]
+
+    def restored_rows(self, snapshot: str = "") -> dict[tuple[int, str], float]:
+        self.sql("DROP DATABASE IF EXISTS copy")
+        self.job("restore", snapshot=snapshot, database="plant", new_database="copy")
+        return self.rows("copy.m")
+
+    def snapshots(self) -> list[str]:
+        return [item["id"] for item in self.send_command(1, "backups", repository=REPOSITORY)["snapshots"]]
+
+    def files(self, folder: str) -> dict[str, bytes]:
+        return dict(files_below(self.disk(1), f"{REPOSITORY}/{folder}"))
+
+    def put_files(self, files: dict[str, bytes]) -> None:
+        for path, data in files.items():
+            self.disk(1).make_directories(path.rpartition("/")[0])
+            replace_file(self.disk(1), path, data)
+
+    def chunk_objects(self) -> dict[str, bytes]:
+        return {path: data for path, data in self.files("objects").items() if data.startswith(b"ITSCHUNK")}
+
+    def shared_mount(self) -> Any:
+        """Return a context in which all nodes see the repository on the disk of node 1."""
+        store = DirectoryStore(self.nodes[1].context.world, REPOSITORY)
+        return patch("iotdb_cluster.backup.repository.layout.open_store", lambda *_: store)
+
+    @contextmanager
+    def stalled(
+        self, method: tuple[type, str], command: str, node: int = 1, calls: int = 0, **arguments: Any
+    ) -> Iterator[None]:
+        """Start a job, and suspend it in a coroutine method, after that many calls, until the block ends."""
+        original, entered, resumed = getattr(*method), [], asyncio.Event()
+
+        async def wait_first(*values: Any, **keywords: Any) -> Any:
+            entered.append(True)
+            if len(entered) > calls:
+                await resumed.wait()
+            return await original(*values, **keywords)
+
+        with patch.object(*method, wait_first):
+            self.start(command, node, **arguments)
+            self.until(lambda: len(entered) > calls)
+        yield
+        resumed.set()

@@ -1,0 +1,99 @@
+"""Backups and restores say plainly when data is not where a user expects it."""
+
+from __future__ import annotations
+
+from iotdb_cluster.cli.nodetool.backup import restore_report
+from tests.backup.scenario import REPOSITORY, Plant
+from tests.support.simulated_backups import files_below
+
+DAY_MS = 86_400_000
+
+
+def drop_all(plant: Plant) -> None:
+    for database in plant.state().tables.databases():
+        plant.sql(f"DROP DATABASE {database.name}")
+    for tree in plant.state().databases():
+        plant.tree(f"DELETE DATABASE {tree.path}")
+    plant.until(lambda: not plant.state().databases(hidden=True, dropping=True))
+
+
+def test_a_replacement_cluster_that_was_backed_up_first_must_choose_a_snapshot() -> None:
+    with Plant() as lost:
+        lost.write([0])
+        wanted = lost.job("backup")["snapshot"]
+        files = dict(files_below(lost.disk(1), REPOSITORY))
+    with Plant(seed=2) as replacement:
+        replacement.put_files(files)
+        own = replacement.job("backup")["snapshot"]
+        result = replacement.job("restore", database="plant", new_database="copy")
+        assert result["snapshot"] == own
+        assert "several clusters" in "\n".join(restore_report(result, {}))
+        assert "warning: no data was restored" in restore_report(result, {})
+        drop_all(replacement)
+        failure = replacement.failure("restore")
+        assert ("--snapshot" in failure, wanted in failure, own in failure) == (True, True, True)
+        assert replacement.job("restore", snapshot=wanted)["warnings"] == []
+        assert replacement.rows() == lost.model
+
+
+def test_a_full_restore_does_not_choose_an_empty_snapshot_over_one_with_data() -> None:
+    with Plant() as plant:
+        wanted = plant.job("backup")["snapshot"]
+        drop_all(plant)
+        empty = plant.job("backup")["snapshot"]
+        assert f"--snapshot {wanted}" in plant.failure("restore")
+        assert plant.job("restore", snapshot=empty)["databases"] == 0
+
+
+def test_restores_count_visible_and_expired_data_and_can_leave_out_all_ttls() -> None:
+    def counts() -> list[int]:
+        tree = plant.tree("SELECT count(x) FROM root.t.aged, root.t.kept")
+        return [plant.sql("SELECT count(*) FROM m")[0][0], *tree[0]]
+
+    with Plant() as plant:
+        clock = plant.simulation.nodes["node1"].clock
+        now, later = clock.wall_ms(), clock.wall_ms() + 9 * DAY_MS
+        plant.sql("CREATE TABLE empty (site TAG)")
+        plant.sql("ALTER TABLE m ADD COLUMN w INT32")
+        plant.sql(f"INSERT INTO m VALUES ({now}, 'a', 1, 1), ({now + 1}, 'a', NULL, NULL), ({later}, 'a', 2, NULL)")
+        plant.sql(f"ALTER TABLE m SET PROPERTIES TTL = {DAY_MS}")
+        plant.sql(f"ALTER DATABASE plant SET PROPERTIES TTL = {DAY_MS}")
+        for device in ("aged", "kept"):
+            plant.tree(f"INSERT INTO root.t.{device}(time, x) VALUES ({now}, 1), ({later}, 2)")
+        plant.tree("SET TTL TO root.t.kept INF")
+        plant.tree(f"SET TTL TO root.t {DAY_MS}")
+        plant.job("backup")
+        drop_all(plant)
+        clock.jump(2 * DAY_MS)
+
+        result = plant.job("restore", without_ttl=True)
+        assert [result[key] for key in ("databases", "series", "rows", "points", "expired")] == [2, 4, 3, 7, []]
+        plant.simulation.run_until(6_000)
+        assert (counts(), len(plant.state().ttl_rules), plant.state().tables.database("plant").ttl_ms) == (
+            [3, 2, 2],
+            0,
+            None,
+        )
+        drop_all(plant)
+
+        lines = restore_report(plant.job("restore"), {})
+        assert lines[-3:-1] == ["expired: plant.m: 2 of 3 rows", "expired: root.t: 1 of 4 points"]
+        assert "--without-ttl" in lines[-1]
+        assert counts() == [1, 1, 2]
+        assert plant.job("restore", database="plant", new_database="copy")["expired"][0]["count"] == 2
+
+
+def test_a_backup_says_that_it_created_the_repository_and_warns_if_there_was_one_before() -> None:
+    with Plant() as plant:
+        results = [plant.job("backup") for _ in range(2)]
+        plant.disk(1).remove(f"{REPOSITORY}/format")
+        results.append(plant.job("backup"))
+        plant.disk(1).remove_tree(REPOSITORY)
+        results.append(plant.job("backup"))
+        assert [(result["created"], len(result["warnings"])) for result in results] == [
+            (True, 0),
+            (False, 0),
+            (False, 0),
+            (True, 1),
+        ]
+        assert "volume is mounted" in results[-1]["warnings"][0]

@@ -1,0 +1,187 @@
+"""Query admission and the memory watch, in virtual time and with a fake resident size."""
+
+import asyncio
+from functools import wraps
+from types import SimpleNamespace
+
+import pytest
+
+from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
+from iotdb_cluster.common.errors import Status
+from iotdb_cluster.common.limits import GIB, MIB
+from iotdb_cluster.coordinator.read.active_query import ActiveQuery, Requeue
+from iotdb_cluster.coordinator.read.memory_watch import MemoryWatch
+from iotdb_cluster.coordinator.read.query_queue import QueryQueue
+from iotdb_cluster.query.budget import MemoryAccount, NodeBudget, shortage_key
+from iotdb_cluster.query.requests import RunningQuery
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.simulation.world import Simulation
+
+
+class Node:
+    """A node with the default budgets and 1 GiB."""
+
+    def __init__(self, usable_bytes=GIB):
+        self.resident_mb, self.queries, self.requests = 200, [], {}
+        clock = SimpleNamespace(monotonic_ms=lambda: asyncio.get_running_loop().time() * 1000)
+        self.world = SimpleNamespace(clock=clock, resident_bytes=lambda: self.resident_mb * MIB)
+        self.settings = Settings(NodeAddress("n", 1, 2, 3), (), "")
+        self.query_budget = NodeBudget()
+        self.memory = NodeMemory(self.settings, usable_bytes)
+        self.memory.queries.measure = lambda: self.query_budget.reserved_bytes
+        self.queue = QueryQueue(self)
+        self.watch = MemoryWatch(self, self.queue, self.queries)
+
+    async def start(self, user="anna", minimum_mb=0, used_mb=0):
+        number = len(self.queries)
+        query = ActiveQuery(RunningQuery(0, number, ""), Session(number, user, "Z", f"host:{number}"))
+        query.account = MemoryAccount(self.query_budget, self.settings)
+        self.queries.append(query)
+        self.watch.start()
+        self.requests[query] = asyncio.create_task(self.queue.acquire(query, minimum_mb * MIB, 192 * MIB))
+        await asyncio.sleep(0.03)
+        query.account.set_engine_bytes(used_mb * MIB)
+        return query
+
+    async def granted_mb(self):
+        await asyncio.sleep(0.03)
+        return [request.result().size // MIB if request.done() else None for request in self.requests.values()]
+
+    async def grow_to(self, resident_mb):
+        self.resident_mb = resident_mb
+        await asyncio.sleep(0.1)
+        return [query for query in self.queries if query.failure]
+
+
+def simulated(test):
+    @wraps(test)
+    def run(**fixtures):
+        with Simulation(1) as simulation:
+            simulation.run(test(**fixtures), 60_000)
+
+    return run
+
+
+@simulated
+async def test_query_queue_reserves_memory_for_a_second_client():
+    node = Node()
+    for user in ("anna", "anna", "anna", "ben"):
+        await node.start(user, minimum_mb=48)
+    assert await node.granted_mb() == [192, 48, None, 48]
+
+
+@simulated
+async def test_new_query_preempts_a_long_query_that_runs_in_reserve_memory():
+    node = Node()
+    queries = [await node.start() for _ in range(7)]
+    await asyncio.sleep(1)
+    (preempted,) = (query for query in queries if query.failure)
+    assert preempted is queries[2]
+    assert isinstance(preempted.failure, Requeue)
+    node.queue.release(preempted)
+    assert await node.granted_mb() == [192, 48, 24, 24, None, None, 24]
+
+
+@simulated
+async def test_small_memory_requests_do_not_overtake_a_queued_large_one():
+    node = Node()
+    first = await node.start("anna")
+    await node.start("ben", minimum_mb=240)
+    await node.start("carl", minimum_mb=48)
+    assert await node.granted_mb() == [192, None, None]
+    node.queue.release(first)
+    assert await node.granted_mb() == [192, 240, 48]
+
+
+@simulated
+async def test_a_long_query_gives_up_memory_that_it_does_not_use():
+    node = Node()
+    first = await node.start(used_mb=10)
+    await node.start(minimum_mb=192)
+    assert node.queue.shrink(first) is None
+    await asyncio.sleep(3)
+    node.queue.shrink(first)
+    assert await node.granted_mb() == [48, 192]
+
+
+@simulated
+async def test_a_full_queue_rejects_the_client_with_the_most_queries(monkeypatch):
+    monkeypatch.setattr("iotdb_cluster.coordinator.read.query_queue.QUEUED_MAX", 2)
+    node = Node()
+    queries = [await node.start(user, minimum_mb=192) for user in ("anna", "anna", "anna", "ben")]
+    assert list(node.queue.waiting) == [queries[1], queries[3]]
+    assert queries[2].failure.code is Status.WRITE_PROCESS_REJECT
+
+
+@simulated
+async def test_largest_query_is_cancelled_when_the_node_nears_its_memory_limit():
+    node = Node()
+    node.resident_mb = 700
+    queries = [await node.start(used_mb=size) for size in (10, 40, 20)]
+    assert await node.grow_to(800) == []
+    assert await node.grow_to(850) == [queries[1]]
+    assert shortage_key(queries[1].failure) == "node_memory_mb"
+
+
+@simulated
+async def test_small_queries_run_on_a_node_that_is_full_for_other_reasons():
+    node = Node()
+    node.resident_mb = 900
+    await node.start(used_mb=5)
+    assert await node.grow_to(901) == []
+
+
+@simulated
+async def test_a_query_waits_while_other_accounts_hold_the_budget():
+    node = Node()
+    node.memory.memtables.measure = lambda: 500 * MIB
+    await node.start(minimum_mb=150)
+    assert await node.granted_mb() == [None]
+    node.memory.memtables.measure = lambda: 0
+    assert await node.granted_mb() == [150]
+
+
+@simulated
+async def test_a_large_query_is_not_starved_by_later_ones_of_its_client():
+    node = Node()
+    first = await node.start()
+    large = await node.start(minimum_mb=256)
+    await asyncio.sleep(3)
+    await node.start(minimum_mb=40)
+    assert await node.granted_mb() == [192, None, None]
+    node.queue.release(first)
+    assert await node.granted_mb() == [192, 256, None]
+    node.queue.release(large)
+    assert await node.granted_mb() == [192, 256, 192]
+
+
+@simulated
+async def test_caches_give_way_before_a_query_is_cancelled():
+    node = Node()
+    node.resident_mb = 700
+    node.memory.reclaimable_bytes = 300 * MIB
+    query = await node.start(used_mb=100)
+    assert await node.grow_to(900) == []
+    assert await node.grow_to(930) == [query]
+
+
+@simulated
+@pytest.mark.parametrize("node_query_mb", [384, 16_384])
+async def test_memory_watch_limits_unreserved_growth_excluding_memtables(node_query_mb):
+    node = Node(64 * GIB)
+    node.settings.node_query_memory_bytes = node_query_mb * MIB
+    query = await node.start()
+    node.memory.memtables.measure = lambda: 1_000 * MIB
+    assert await node.grow_to(1_500) == []
+    assert await node.grow_to(1_700) == [query]
+    assert query.failure.code is Status.QUERY_PROCESS_ERROR
+    assert query.failure.message.endswith("raise node_query_memory_mb")
+
+
+@simulated
+async def test_a_long_query_is_not_cancelled_for_memory_that_it_has_freed():
+    node = Node()
+    node.query_budget.on_pressure = lambda: setattr(node, "resident_mb", 200)
+    await node.start(used_mb=20)
+    for _ in range(20):
+        assert await node.grow_to(node.resident_mb + 50) == []

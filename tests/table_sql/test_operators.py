@@ -1,0 +1,169 @@
+"""The physical operators give the same rows, types and errors as the engine, and common panels need no engine."""
+
+import math
+import random
+from datetime import UTC, date
+from unittest.mock import patch
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.table_sql.execute.engine import EngineConnection
+from iotdb_cluster.table_sql.optimize.conditions import push_conditions
+from iotdb_cluster.table_sql.optimize.direct_reads import bypass_engine
+from iotdb_cluster.table_sql.optimize.rules import RULES
+from tests.support.memory_tables import MemoryTables
+
+HOUR = 3_600_000
+VALUES = {
+    "d DOUBLE": (math.nan, -math.nan, math.inf, -math.inf, 0.0, -0.0, 0.1, 2.0, -2.5, -1e300, 5e-324),
+    "f FLOAT": (math.nan, 0.0, -0.0, 0.10000000149011612, 2.0, -2.5, 16_777_216.0),
+    "i INT32": (0, 2, -3, 2**31 - 1, -(2**31)),
+    "n INT64": (0, 2, 2**53, 2**53 + 1, INT64_MAX, INT64_MIN),
+    "b BOOLEAN": (True, False),
+    "s STRING": ("", "a", "B", "ab", "\N{LATIN SMALL LETTER E WITH ACUTE}"),
+    "y DATE": (date(1969, 12, 31), date(2024, 2, 29), date(2024, 3, 1)),
+    "x BLOB": (b"", b"\0", b"a", b"\xff"),
+}
+FIELDS = [definition[0] for definition in VALUES]
+NUMBERS = ("0", "2", "-3", "0.1", "-2.5", "16777217", "9007199254740993", "1e300")
+IDENTITY = ["site", "unit", "time"]
+WINDOWS = {
+    False: ("date_bin(2h, time)", "date_bin(7m, time, 1234)", "date_bin(1d, time)", "date_bin(1mo, time)"),
+    True: ("floor(extract(epoch FROM time) / 7200) * 7200", "date_trunc('hour', time)", "date_trunc('day', time)"),
+}
+
+
+def random_tables(rng):
+    devices = [("n", "1"), ("n", "2"), ("s", "1"), ("s", None), (None, "3")]
+    tables = MemoryTables()
+    for name, times in {"t": range(-5 * HOUR, 5 * HOUR, HOUR), "far": (INT64_MIN + 1, 0, INT64_MAX - 1)}.items():
+        rows = [
+            (time, *device, *(rng.choice((None, *values)) for values in VALUES.values()))
+            for device in devices
+            for time in times
+            if rng.random() < 0.7
+        ]
+        tables.create(name, f"site STRING TAG, unit STRING TAG, {', '.join(VALUES)}", rows)
+    return tables
+
+
+class RandomPanels:
+    """Generates queries that the operators can mostly run. Each has a total order."""
+
+    def __init__(self, rng, is_postgres):
+        self.rng = rng
+        self.is_postgres = is_postgres
+
+    def condition(self):
+        choice = self.rng.choice
+        if self.rng.random() < 0.25:
+            return f"({self.condition()} {choice(('AND', 'OR'))} {self.condition()})"
+        symbol = choice(("=", "<>", "<", "<=", ">", ">="))
+        return choice(
+            (
+                f"{choice('dfin')} {symbol} {choice(NUMBERS)}",
+                f"{choice(NUMBERS)} {symbol} {choice('df')}",
+                f"{choice('dfin')} BETWEEN -3 AND {choice(NUMBERS)}",
+                f"{choice([*FIELDS, 'site'])} IS {choice(('', 'NOT'))} NULL",
+                choice(("s = 'a'", "s <> ''", "unit <> '1'", "site = 'n'", "b", "b = false")),
+            )
+        )
+
+    def order(self, *keys):
+        choice = self.rng.choice
+        terms = (f"{key} {choice(('', 'DESC'))} {choice(('', 'NULLS FIRST', 'NULLS LAST'))}" for key in keys)
+        return f"ORDER BY {', '.join(terms)}"
+
+    def source(self):
+        where = ("", "", "WHERE site = 'n'", "WHERE site = 's' AND unit = '1'", "WHERE unit = '2'", "WHERE site = 'w'")
+        return f"FROM {self.rng.choice(['t'] * 6 + ['far'])} {self.rng.choice(where)}"
+
+    def rows(self):
+        listed = self.rng.sample([*FIELDS, *IDENTITY, "7", "'k'", "true", "1e3", *WINDOWS[self.is_postgres][1:2]], 3)
+        source = self.rng.choice((self.source(), f"FROM t WHERE {self.condition()}"))
+        keys = self.rng.sample(FIELDS, self.rng.randrange(3)) + self.rng.sample(IDENTITY, 3)
+        return f"SELECT {', '.join(listed)} {source} {self.order(*keys)}"
+
+    def groups(self):
+        rng = self.rng
+        keys = rng.sample(["site", "unit", rng.choice(WINDOWS[self.is_postgres])], rng.randrange(4))
+        calls = [f"{name}({rng.choice('dfin')})" for name in ("avg", "sum", "min", "max", "count")]
+        calls += ["count(*)", "max(time)", *(f"{end}({rng.choice(FIELDS)}, time)" for end in ("first", "last"))]
+        calls += [] if self.is_postgres else ["last_by(time, d)", "last_by(s, time)"]
+        numbers = [str(number + 1) for number in range(len(keys))]
+        having = rng.choice(("", "", "HAVING count(*) > 1", "HAVING max(d) >= 2"))
+        clauses = f"GROUP BY {', '.join(numbers)} {having} {self.order(*numbers)}" if keys else having
+        return f"SELECT {', '.join(keys + rng.sample(calls, 2))} {self.source()} {clauses}"
+
+    def firsts(self):
+        key, field = self.rng.choice(("site", "unit", "d")), self.rng.choice(FIELDS)
+        order = self.order(key, "time", "site", "unit")
+        ranked = f"SELECT *, row_number() OVER (PARTITION BY {key} {order}) AS r {self.source()}"
+        return self.rng.choice(
+            (
+                f"SELECT DISTINCT ON ({key}) {key}, {field} {self.source()} {order}",
+                f"SELECT time, r, {field} FROM ({ranked}) AS ranked WHERE r <= {self.rng.choice('13')} {order}",
+                f"SELECT DISTINCT {key} {self.source()} {self.order(key)}",
+            )
+        )
+
+    def query(self):
+        limit = self.rng.choice(("", "", "", "LIMIT 1", "LIMIT 0", "LIMIT 9 OFFSET 2", "OFFSET 30"))
+        return f"{self.rng.choice((self.rows, self.rows, self.groups, self.groups, self.firsts))()} {limit}"
+
+
+def outcome(run, text, **options):
+    try:
+        header, rows = run(text, **options)
+    except CallerError as error:
+        return error.code, error.message
+    # The engine's sort drops the sign of zero.
+    return header, [[repr(cell + 0.0 if isinstance(cell, float) else cell) for cell in row] for row in rows]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_postgres", [False, True])
+@pytest.mark.parametrize("seed", [1])
+def test_operators_agree_with_the_engine(seed, is_postgres):
+    rng = random.Random(f"{seed} {is_postgres}")
+    tables, panels = random_tables(rng), RandomPanels(rng, is_postgres)
+    run = tables.postgres_query if is_postgres else tables.query
+    without_engine = 0
+    for _ in range(120):
+        text = panels.query()
+        zone = rng.choice((UTC, UTC, ZoneInfo("Europe/Berlin")))
+        omitted = rng.choice((None, None, push_conditions))
+        rules = tuple(rule for rule in RULES if rule is not omitted)
+        with patch.object(EngineConnection, "start", autospec=True, side_effect=EngineConnection.start) as start:
+            actual = outcome(run, text, zone=zone, rules=rules)
+        without_engine += not start.called and isinstance(actual[1], list)
+        assert actual == outcome(run, text, zone=zone, rules=tuple(r for r in rules if r is not bypass_engine)), text
+    assert without_engine >= 50
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "SELECT 7",
+        "SELECT d FROM t WHERE unit = '2' ORDER BY time DESC LIMIT 1",
+        "SELECT time, unit, d AS value, 'volts' AS metric FROM t WHERE site = 'n' ORDER BY 1",
+        "SELECT {window}, avg(d), max(i) FROM t WHERE site = 'n' GROUP BY 1 ORDER BY 1",
+        "SELECT {window}, unit, count(*) FROM t GROUP BY 1, 2 ORDER BY 1 DESC, 2 LIMIT 5",
+        "SELECT avg(d), max(time) FROM t WHERE site = 'n'",
+        "SELECT unit, last(d, time) FROM t WHERE site = 'n' GROUP BY unit",
+        "SELECT DISTINCT ON (unit) unit, d FROM t WHERE site = 'n' ORDER BY unit, time DESC",
+        "SELECT site, max(d) FROM t GROUP BY site HAVING max(d) > 1.5 ORDER BY 2 DESC LIMIT 3",
+        "SELECT DISTINCT site FROM t ORDER BY 1",
+        "SELECT time, unit, d FROM t WHERE d > 1 ORDER BY 1 DESC",
+        "SELECT * FROM t WHERE (d < -1.5 OR d >= 2) AND s = 'a' AND i IS NOT NULL",
+    ],
+)
+def test_common_panels_need_no_engine(text):
+    tables = random_tables(random.Random(1))
+    with patch.object(EngineConnection, "start", side_effect=AssertionError("the engine ran")):
+        tables.query(text.format(window=WINDOWS[False][0]))
+        tables.postgres_query(text.format(window=WINDOWS[True][0]))
+    assert all(scan.fragment.row_filter for scan in tables.requests if hasattr(scan, "fragment"))
