@@ -7,7 +7,7 @@ all shards, and data that was written before partitions had buckets is simply bu
 from __future__ import annotations
 
 BUCKETS_MAX = 128  # per time partition
-ROSTER_DEVICES_MAX = 16_384  # per database; each schema response to a query carries four bytes per device
+FIRST_DEVICES_MAX = 16_384  # per database; each schema response to a query carries four bytes per device
 _SHIFT = 55
 _PARTITION_END = 1 << (_SHIFT - 1)  # partitions are at least 1,000 timestamps long, so their numbers are smaller
 

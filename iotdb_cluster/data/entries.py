@@ -38,7 +38,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.packing import convert_json, pack, unpack
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.common.shard_keys import BUCKETS_MAX, ROSTER_DEVICES_MAX
+from iotdb_cluster.common.shard_keys import BUCKETS_MAX, FIRST_DEVICES_MAX
 from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
 from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, ListBody, Time
@@ -213,7 +213,8 @@ class ListPartition(EntryBody, frozen=True, omit_defaults=True):
     The result is the (floor, last intent) with which the shard has to be opened.
 
     Since level 5, the listing of bucket 0 proposes a layout (`buckets`, `fill`) for a new partition, and adds
-    the hashes in `devices` to the roster. For another bucket, `slot` is a proposal. The first listing decides.
+    the hashes in `devices` to the list of first devices. For another bucket, `slot` is a proposal. The first listing
+    decides.
 
     `recovered`: the (floor, last intent) of a shard that is listed again after a rollback of the schema slot.
 
@@ -229,7 +230,7 @@ class ListPartition(EntryBody, frozen=True, omit_defaults=True):
     exempt: bool = False
 
     def __post_init__(self) -> None:
-        if self.buckets > 1 and not 0 < self.buckets * self.fill <= ROSTER_DEVICES_MAX:
+        if self.buckets > 1 and not 0 < self.buckets * self.fill <= FIRST_DEVICES_MAX:
             raise ValueError(f"a partition cannot have {self.buckets} buckets of {self.fill} enrolled devices")
 
 

@@ -177,7 +177,7 @@ def list_partition(state: DatabaseState, header: EntryHeader, body: ListPartitio
         response |= {"slot": listed.slot, "buckets": buckets, "fill": fill}
         if body.devices:
             sharding.enroll(body.devices, buckets * fill)
-            response["roster"] = sharding.roster.hex()
+            response["roster"] = sharding.first_devices.hex()
     return response
 
 

@@ -14,7 +14,7 @@ import numpy.typing as npt
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.columns import Int64Array
 
-CACHED_ROSTERS_MAX = 256
+CACHED_LISTS_MAX = 256
 FILTER_SLOTS_PER_DEVICE = 16
 FEW_DEVICES = 16  # up to this many, a loop is faster than numpy
 
@@ -24,7 +24,7 @@ Buckets: TypeAlias = npt.NDArray[np.uint8]
 class BucketLayout(NamedTuple):
     """The division of a time partition into buckets of devices. It is fixed when the partition is first listed.
 
-    The first `fill` devices of the database's roster are in bucket 0, the next `fill` in bucket 1, and so on.
+    The first `fill` devices of the database are in bucket 0, the next `fill` in bucket 1, and so on.
     """
 
     buckets: int
@@ -32,7 +32,7 @@ class BucketLayout(NamedTuple):
 
     @property
     def capacity(self) -> int:
-        """The number of devices that are placed by the roster. All others are placed by their hash."""
+        """The number of devices that are placed by their position in the list. All others are placed by their hash."""
         return self.buckets * self.fill
 
 
@@ -44,13 +44,13 @@ def device_hashes(devices: Iterable[str]) -> list[int]:
     return list(map(mmh3.hash, devices))
 
 
-class Roster:
-    """The hashes of a database's first devices, in the order of their first writes. A roster only ever grows."""
+class FirstDevices:
+    """The hashes of a database's first devices, in the order of their first writes. The list only ever grows."""
 
     __slots__ = ("_filter", "_positions")
 
     def __init__(self, packed: bytes = b"") -> None:
-        """Load a roster from distinct little-endian int32 hashes."""
+        """Load a list of first devices from distinct little-endian int32 hashes."""
         hashes = np.frombuffer(packed, "<i4")
         self._positions: dict[int, int] = dict(zip(hashes.tolist(), count()))
         # Marks the low bits of the hashes, so that most devices of a large fleet need no dictionary lookup.
@@ -61,7 +61,7 @@ class Roster:
         return len(self._positions)
 
     def unplaced(self, hashes: Iterable[int], layout: BucketLayout) -> list[int]:
-        """Return the device hashes that must be added to the roster before each given device has a final bucket."""
+        """Return the device hashes that must be added to the list before each given device has a final bucket."""
         free = layout.capacity - len(self._positions)
         if free <= 0:
             return []
@@ -88,10 +88,10 @@ class Roster:
         return int(buckets[0]) if (buckets == buckets[0]).all() else buckets
 
 
-@cached("rosters", CACHED_ROSTERS_MAX)
-def roster_of(packed: bytes) -> Roster:
-    """Return the roster for these packed hashes, from a cache."""
-    return Roster(packed)
+@cached("rosters", CACHED_LISTS_MAX)
+def first_devices_of(packed: bytes) -> FirstDevices:
+    """Return the list of first devices for these packed hashes, from a cache."""
+    return FirstDevices(packed)
 
 
 def members_by_bucket(buckets: Buckets) -> list[tuple[int, Int64Array]]:

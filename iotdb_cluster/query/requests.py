@@ -92,7 +92,7 @@ class MeasurementInfo(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class MatchSets:
-    """Requests the devices in which groups of `schema.Glob`s match readable series. Response: a sorted `Fleet`.
+    """Requests the devices in which groups of `schema.Glob`s match readable series. Response: a `DeviceSelection`.
 
     Devices share a set if each group of patterns matches the same measurements in them.
     """

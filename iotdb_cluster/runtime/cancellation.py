@@ -130,7 +130,7 @@ class InlineWork(Work):
         self._check_at = now + remaining_s
 
 
-class Lane:
+class WorkSlots:
     """A FIFO semaphore that limits how many computations run at a time."""
 
     def __init__(self, size: int) -> None:
@@ -140,7 +140,7 @@ class Lane:
 
     @property
     def has_waiters(self) -> bool:
-        """Whether any work is waiting to enter the lane."""
+        """Whether any work is waiting for a slot."""
         return bool(self._waiting)
 
     def enter(self, work: SharedWork) -> None:
@@ -173,18 +173,18 @@ class Lane:
 
 
 class SharedWork(Work):
-    """Time-sliced work. It starts in the first lane, and moves to the lane for long work after one time slice.
+    """Time-sliced work. It starts in a slot of `first`, and moves to one of `long` after one time slice.
 
     Long computations take turns there, so that short work never waits for work that takes minutes.
     """
 
-    def __init__(self, first: Lane, long: Lane, turn_ms: float) -> None:
+    def __init__(self, first: WorkSlots, long: WorkSlots, turn_ms: float) -> None:
         super().__init__()
         self.gate = threading.Lock()
         self.gate.acquire()
-        self.woken = False  # by `Lane.wake`
+        self.woken = False  # by `WorkSlots.wake`
         self._first, self._long, self._turn_s = first, long, turn_ms / 1000
-        self._lane: Lane | None = None
+        self._slots: WorkSlots | None = None
         self._until = 0.0
 
     def run(self, call: Callable[..., T], *args: Any) -> T:
@@ -192,8 +192,8 @@ class SharedWork(Work):
         try:
             return super().run(call, *args)
         finally:
-            if self._lane is not None:
-                self._lane.leave()
+            if self._slots is not None:
+                self._slots.leave()
 
     def abandon(self) -> None:
         super().abandon()
@@ -205,15 +205,15 @@ class SharedWork(Work):
         now = time.monotonic()
         if now < self._until:
             return
-        if self._lane is self._long and not self._long.has_waiters:
+        if self._slots is self._long and not self._long.has_waiters:
             self._until = now + self._turn_s
         else:
             self._enter(self._long)
 
-    def _enter(self, lane: Lane) -> None:
-        if self._lane is not None:
-            self._lane.leave()
-            self._lane = None
-        lane.enter(self)
-        self._lane = lane
+    def _enter(self, slots: WorkSlots) -> None:
+        if self._slots is not None:
+            self._slots.leave()
+            self._slots = None
+        slots.enter(self)
+        self._slots = slots
         self._until = time.monotonic() + self._turn_s

@@ -46,7 +46,7 @@ from iotdb_cluster.common.limits import (
     SHORT_THREADS,
     SYNC_THREADS,
 )
-from iotdb_cluster.runtime.cancellation import InlineWork, Lane, SharedWork, Work
+from iotdb_cluster.runtime.cancellation import InlineWork, SharedWork, Work, WorkSlots
 from iotdb_cluster.runtime.sockets import check_outgoing
 from iotdb_cluster.runtime.threads import Threads
 from iotdb_cluster.runtime.tls import Tls, TlsServer
@@ -498,7 +498,7 @@ class RealWorkers:
             Pool.PASSWORD: PASSWORD_THREADS,
         }
         self._pools = {pool: Threads(size, pool.value) for pool, size in sizes.items()}
-        self._first, self._long = Lane(LONG_THREADS_FIRST), Lane(LONG_THREADS_TURNS)
+        self._first, self._long = WorkSlots(LONG_THREADS_FIRST), WorkSlots(LONG_THREADS_TURNS)
 
     async def run(self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
         if pool is Pool.BACKUP:  # it may wait for minutes for a remote store

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.query.devices.sets import Fleet
+from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.requests import MatchSets, Steps
 from iotdb_cluster.sql.names import node_named
 from iotdb_cluster.tables.catalog import Category, TableColumn, TreeSource
@@ -47,9 +47,9 @@ def view_columns(
 
     Also return a warning if the type of a field excludes some of its series, and otherwise an empty string.
     """
-    fleet: Fleet = yield MatchSets((device_patterns([source.prefix], tags, source.restrict),))
+    selection: DeviceSelection = yield MatchSets((device_patterns([source.prefix], tags, source.restrict),))
     types: dict[str, set[str]] = {}
-    for members in fleet.sets:
+    for members in selection.sets:
         for measurement in members.measurements:
             types.setdefault(measurement.name, set()).add(measurement.declared_type)
     if all_fields:
@@ -59,16 +59,16 @@ def view_columns(
             twice = next(name for name in names if names.count(name) > 1)
             raise semantic_error(f"several columns would be named '{twice}': list the fields, as `name FIELD FROM m`")
     columns = tuple(_field(spec, types) if spec.category is Category.FIELD else spec.column() for spec in specs)
-    return columns, _exclusion_warning(fleet, columns)
+    return columns, _exclusion_warning(selection, columns)
 
 
-def _exclusion_warning(fleet: Fleet, columns: Sequence[TableColumn]) -> str:
+def _exclusion_warning(selection: DeviceSelection, columns: Sequence[TableColumn]) -> str:
     sources = {column.source for column in columns}
     covered = {(column.source, kind.name) for column in columns for kind in source_types(column)}
     excluded = [
-        (len(positions), f"{fleet.devices[positions[0]]}.{measurement.name} ({measurement.declared_type})")
-        for number, positions in fleet.by_set()
-        for measurement in fleet.sets[number].measurements
+        (len(positions), f"{selection.devices[positions[0]]}.{measurement.name} ({measurement.declared_type})")
+        for number, positions in selection.by_set()
+        for measurement in selection.sets[number].measurements
         if measurement.name in sources and (measurement.name, measurement.declared_type) not in covered
     ]
     if not excluded:

@@ -117,11 +117,11 @@ def test_replaying_a_cleanup_keeps_the_files_of_a_shard_reopened_with_a_lower_sl
     assert log.points(SECOND) == {2: 2}
 
 
-def test_device_roster_survives_the_cleanup_of_the_last_partition(log: CleanupLog) -> None:
-    roster = log.value(ListPartition(SLOT, 2, 1, (7, 8)))["roster"]
+def test_device_first_devices_survives_the_cleanup_of_the_last_partition(log: CleanupLog) -> None:
+    first_devices = log.value(ListPartition(SLOT, 2, 1, (7, 8)))["roster"]
     assert log.run(*RETIREMENT) == 1
     assert log.group.schemas()[DATABASE_ID].sharding.layouts == {}
-    assert log.value(ListPartition(SLOT, 2, 1, (8,)))["roster"] == roster
+    assert log.value(ListPartition(SLOT, 2, 1, (8,)))["roster"] == first_devices
 
 
 def test_device_locked_by_a_cleanup_cannot_be_resolved_or_written(log: CleanupLog) -> None:

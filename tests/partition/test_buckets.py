@@ -9,7 +9,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX, key_bucket, key_partition, shard_key
 from iotdb_cluster.data.shards import Sharding
 from iotdb_cluster.partition.balance import even_moves
-from iotdb_cluster.partition.buckets import BucketLayout, Roster, bucket_slot, device_hashes
+from iotdb_cluster.partition.buckets import BucketLayout, FirstDevices, bucket_slot, device_hashes
 from iotdb_cluster.partition.slots import SlotMap
 from iotdb_cluster.partition.table import PartitionTable
 
@@ -37,7 +37,7 @@ def slots_of(owners: list[int], partition: int) -> list[int]:
 def test_device_hashes_buckets_and_shard_keys_are_stable() -> None:
     hashes = device_hashes(["foo", "root.fleet.d0", "root.plant.`größe 1`"])
     assert hashes == [-156_908_512, -1_339_840_553, 288_832_200]
-    assert [Roster().bucket_of(device_hash, BucketLayout(12, 64)) for device_hash in hashes] == [8, 7, 0]
+    assert [FirstDevices().bucket_of(device_hash, BucketLayout(12, 64)) for device_hash in hashes] == [8, 7, 0]
     assert [shard_key(2_817, 0), shard_key(2_817, 1), shard_key(-1, 2)] == [2_817, 2**55 + 2_817, 2**56 - 1]
 
 
@@ -49,18 +49,18 @@ def test_shard_key_round_trips_any_partition_and_bucket(partition: int) -> None:
         assert INT64_MIN <= key <= INT64_MAX
 
 
-def test_a_placed_device_keeps_its_bucket_however_the_roster_grows() -> None:
+def test_a_placed_device_keeps_its_bucket_however_the_first_devices_grows() -> None:
     rng, hashes, sharding = np.random.default_rng(1), fleet(200), Sharding()
     layouts, decided = [BucketLayout(2, 3), BucketLayout(5, 4), BucketLayout(12, 8)], {}
     for _ in range(200):
         layout = layouts[rng.integers(len(layouts))]
         call = rng.choice(hashes, rng.choice([1, 2, 40], p=[0.6, 0.37, 0.03])).tolist()
-        sharding.enroll(Roster(sharding.roster).unplaced(call, layout), layout.capacity)
-        roster = Roster(sharding.roster)
-        assert not roster.unplaced(call, layout)
-        buckets = np.broadcast_to(roster.buckets_of(call, layout), len(call)).tolist()
+        sharding.enroll(FirstDevices(sharding.first_devices).unplaced(call, layout), layout.capacity)
+        first_devices = FirstDevices(sharding.first_devices)
+        assert not first_devices.unplaced(call, layout)
+        buckets = np.broadcast_to(first_devices.buckets_of(call, layout), len(call)).tolist()
         for device, bucket in zip(call, buckets, strict=True):
-            assert decided.setdefault((layout, device), bucket) == bucket == roster.bucket_of(device, layout)
+            assert decided.setdefault((layout, device), bucket) == bucket == first_devices.bucket_of(device, layout)
             assert 0 <= bucket < layout.buckets
 
 
@@ -73,7 +73,7 @@ def test_number_of_used_buckets_grows_with_the_device_count(
 ) -> None:
     hashes, layout, sharding = fleet(devices), BucketLayout(buckets, 64), Sharding()
     sharding.enroll(hashes, layout.capacity)
-    counts = Counter(np.broadcast_to(Roster(sharding.roster).buckets_of(hashes, layout), devices).tolist())
+    counts = Counter(np.broadcast_to(FirstDevices(sharding.first_devices).buckets_of(hashes, layout), devices).tolist())
     assert len(counts) == used
     assert max(counts.values()) <= share_max * devices
 

@@ -22,7 +22,7 @@ from iotdb_cluster.common.value_types import DataType, Encoding
 from iotdb_cluster.query import codec, requests
 from iotdb_cluster.query.aggregation.device_states import merge_responses
 from iotdb_cluster.query.devices.pages import merge_scans, parts_by_database
-from iotdb_cluster.query.devices.sets import DatabaseSets, fleet_of, select_sets
+from iotdb_cluster.query.devices.sets import DatabaseSets, select_sets, selection_of
 from iotdb_cluster.query.operators.window_aggregation import WindowRows
 from iotdb_cluster.query.planner import choice, device_chunks, devices, tags
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard
@@ -131,7 +131,7 @@ class FleetDatabase(NaiveDatabase):
         return {time: value for time, value in sorted(self.points.get(path, {}).items()) if time >= lowest}
 
     def on_MatchSets(self, request: requests.MatchSets) -> Any:  # noqa: N802
-        return fleet_of(
+        return selection_of(
             [
                 DatabaseSets(path, number, select_sets(tree, request.groups, NO_FILTER, 2), oldest, list(TTL_RULES))
                 for number, (path, tree) in enumerate(self.trees.items(), 1)

@@ -20,7 +20,7 @@ from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.query import QueryContext, QueryPlan, codec, drive, prepare
 from iotdb_cluster.query import requests as query_requests
 from iotdb_cluster.query.devices.series_reads import scan_parts
-from iotdb_cluster.query.devices.sets import fleet_of_series, series_of
+from iotdb_cluster.query.devices.sets import selection_of_series, series_of
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.query.shard_reads import cursors
 from iotdb_cluster.schema import Glob, PathPattern, split_device, split_path
@@ -162,10 +162,10 @@ class NaiveDatabase:
             for origin, pattern in enumerate(group)
             for series in selected[pattern]
         ]
-        fleet = fleet_of_series((number, series) for _, number, series in matches)
+        selection = selection_of_series((number, series) for _, number, series in matches)
         first = {series.device: origin for origin, _, series in sorted(matches, key=lambda match: -match[0])}
-        origins = np.array([first[device] for device in fleet.devices], np.int64)
-        return dataclasses.replace(fleet, origins=origins, matched=frozenset(filter(selected.get, selected)))
+        origins = np.array([first[device] for device in selection.devices], np.int64)
+        return dataclasses.replace(selection, origins=origins, matched=frozenset(filter(selected.get, selected)))
 
     def on_MatchDevices(self, request: query_requests.MatchDevices) -> Any:
         wanted = PathPattern.parse(request.pattern)

@@ -20,7 +20,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT, V0_12, V1_0
 from iotdb_cluster.query import QueryContext, drive, prepare
 from iotdb_cluster.query import requests as query_requests
 from iotdb_cluster.query.devices.series_reads import scan_parts
-from iotdb_cluster.query.devices.sets import Fleet, is_empty_subtree
+from iotdb_cluster.query.devices.sets import DeviceSelection, is_empty_subtree
 from iotdb_cluster.query.planner import choice, last_rows
 from iotdb_cluster.query.planner.matching import interleaves
 from iotdb_cluster.schema import Glob
@@ -92,7 +92,7 @@ def test_last_query_reads_each_device_once_for_all_items(
 def test_interleaves_detects_devices_whose_series_paths_sort_out_of_device_order(names: set[str]) -> None:
     devices, numbers = sorted(names), np.zeros(len(names), np.int64)
     expected = any(after < f"{before}/" for before, after in pairwise(devices))
-    assert interleaves(Fleet(devices, numbers, numbers, [], frozenset())) == expected
+    assert interleaves(DeviceSelection(devices, numbers, numbers, [], frozenset())) == expected
 
 
 @pytest.mark.parametrize("pattern", ["d.**", "d.**.a", "d.ab.**", "d.ab.**.a", "d1.**.a", "d1.a.**", "**.a", "**.d.a"])

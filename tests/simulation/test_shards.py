@@ -274,7 +274,7 @@ def test_shards_in_one_store_share_no_file_and_no_cached_result(monkeypatch: pyt
     set_fast_path(monkeypatch, works=local)
     monkeypatch.setattr("iotdb_cluster.coordinator.read.shard_routes.CACHED_DEVICES_MIN", 1)
     with cluster_of(1, partition_shards=3) as cluster:
-        # Until its first write this device is read in the bucket of its hash. It then gets the last roster position.
+        # Until its first write this device is read in the bucket of its hash. It then gets the last list position.
         device = next(device for device in DEVICES[5:] if device_hashes([device])[0] % 3 != 2)
         cluster.execute(f"CREATE TIMESERIES {device}.v WITH DATATYPE=DOUBLE, ENCODING=GORILLA")
         cluster.write([(other, 0) for other in DEVICES[:5]])
@@ -321,7 +321,7 @@ def test_small_fully_replicated_or_round_robin_database_is_not_sharded(settings:
 
 
 @pytest.mark.slow
-def test_writes_are_visible_after_a_forced_recovery_has_lost_their_series_and_roster() -> None:
+def test_writes_are_visible_after_a_forced_recovery_has_lost_their_series_and_first_devices() -> None:
     with cluster_of(5, replication=3) as cluster:
         simulation = cluster.simulation
         cluster.write([(DEVICES[0], 0)])

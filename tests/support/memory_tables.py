@@ -65,7 +65,7 @@ def immediate_result(value):
 
 @dataclass
 class Devices:
-    """A fake fleet that holds the rows of each device."""
+    """A fake selection that holds the rows of each device."""
 
     rows: list
 
@@ -126,7 +126,7 @@ class MemoryTables:
         if isinstance(request, AggregateScan):
             windows = list(zip(request.starts.tolist(), request.ends.tolist(), strict=True))
             merged = [[] for _ in request.groups]
-            for group, rows in zip(request.groups, request.devices.fleet.rows, strict=True):
+            for group, rows in zip(request.groups, request.devices.selection.rows, strict=True):
                 merged[group] = sorted(merged[group] + rows, key=lambda row: row["time"])
             groups = DeviceList(table, {}, Devices(merged))
             return Cursor(*self.partials(groups, [name for name, _ in request.fields], windows))
@@ -138,7 +138,7 @@ class MemoryTables:
         if isinstance(request, FragmentScan):
             return Cursor(fragment_results(request), {field.name: field.type for field in request.fragment.schema})
         rows = []
-        for all_rows in request.devices.fleet.rows:
+        for all_rows in request.devices.selection.rows:
             inside, per_device = (
                 [row for row in all_rows if request.low <= row["time"] <= request.high],
                 request.rows_each,
@@ -165,7 +165,7 @@ class MemoryTables:
             types |= {f"{part}_{index}": pa.int64() for part in ("count", "first_time", "last_time")}
             types[f"sum_{index}"] = types[f"remainder_{index}"] = pa.float64()
         results = []
-        for device, all_rows in enumerate(devices.fleet.rows):
+        for device, all_rows in enumerate(devices.selection.rows):
             for low, high in sorted(
                 {windows[max(0, bisect(windows, (row["time"], math.inf)) - 1)] for row in all_rows}
             ):
@@ -224,7 +224,7 @@ def fragment_results(scan):
     rows = [
         {"device": int(scan.groups[device]), "position": device}
         | {name: row.get(column.name) for name, column in fragment.inputs.items()}
-        for device, all_rows in enumerate(scan.devices.fleet.rows)
+        for device, all_rows in enumerate(scan.devices.selection.rows)
         for row in all_rows
         if scan.low <= row["time"] <= scan.high
     ]

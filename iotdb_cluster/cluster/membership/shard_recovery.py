@@ -1,8 +1,8 @@
 """Rebuilds a database's shard directory after an accepted data loss has rolled its schema slot back.
 
 The meta group's leader collects the open shards from all data groups, and restores the directory, the layouts, the
-roster and the number of the last delete. Until it reports that, the schema slot accepts no other listing and no delete.
-Every step is idempotent, so the next leader can start again. See docs/design/shards.md.
+list of first devices and the number of the last delete. Until it reports that, the schema slot accepts no other listing
+and no delete. Every step is idempotent, so the next leader can start again. See docs/design/shards.md.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.state import ShardState
 from iotdb_cluster.meta import DatabaseRecord, commands
 from iotdb_cluster.partition.buckets import UNDIVIDED, BucketLayout, device_hashes
-from iotdb_cluster.partition.roster_recovery import ShardDevices, recover_roster
+from iotdb_cluster.partition.first_devices_recovery import ShardDevices, recover_first_devices
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage import ShardId
 
@@ -121,11 +121,11 @@ class ShardRecovery:
         layouts |= {
             key: BucketLayout(*schema.layouts.get(key, UNDIVIDED)) for key in schema.listed if not key_bucket(key)
         }
-        added = await self._lost_roster(database, shards, layouts, schema.roster)
+        added = await self._lost_first_devices(database, shards, layouts, schema.first_devices)
         floor = max(shard_state.floor for shard_state in shards.values())
         counters = floor, max(floor, *(shard_state.last_intent for shard_state in shards.values()))
 
-        # Bucket 0 comes first, as it brings the layout. The partition with the largest capacity takes the roster.
+        # Bucket 0 comes first, as it brings the layout. The partition with the largest capacity takes the devices.
         widest = max(layouts, key=lambda partition: layouts[partition].capacity, default=key_partition(min(shards)))
         unlisted = {*shards, *map(key_partition, shards)} - set(schema.listed)
         for key in sorted({widest, *unlisted}):
@@ -140,21 +140,21 @@ class ShardRecovery:
                 logger.error("%s: shard %s is not in its partition's layout and is lost", database.path, key_text(key))
         logger.info("%s: recovered %d shards and %d roster positions", database.path, len(unlisted), len(added))
 
-    async def _lost_roster(
+    async def _lost_first_devices(
         self,
         database: DatabaseRecord,
         shard_states: Mapping[int, ShardState],
         layouts: Mapping[int, BucketLayout],
-        roster: bytes,
+        first_devices: bytes,
     ) -> list[int]:
-        """Return the device hashes that a rollback removed from a database's roster, using its surviving shards.
+        """Return the device hashes that a rollback removed from a database's first devices, using its surviving shards.
 
-        Partitions whose capacity the roster has already reached cannot depend on them, and are skipped.
+        Partitions whose capacity the list has already reached cannot depend on them, and are skipped.
         """
         shard_devices = []
         for key, shard_state in sorted(shard_states.items()):
             layout = layouts.get(key_partition(key), UNDIVIDED)
-            if layout.capacity > len(roster) // 4:
+            if layout.capacity > len(first_devices) // 4:
                 group, deadline = (
                     self._node.meta.state.table.owners[shard_state.slot],
                     self._node.deadline(DEVICES_TIMEOUT_MS),
@@ -162,7 +162,7 @@ class ShardRecovery:
                 request = ShardRequest(group, database.id, key)
                 hashes = await self._node.send_to_leader(group, SHARD_DEVICES, request, deadline, repeatable=False)
                 shard_devices.append(ShardDevices(layout, key_bucket(key), hashes))
-        return await self._node.world.workers.run(recover_roster, roster, shard_devices, pool=Pool.LONG)
+        return await self._node.world.workers.run(recover_first_devices, first_devices, shard_devices, pool=Pool.LONG)
 
     async def _propose(self, database: DatabaseRecord, key: int, body: EntryBody, generation: int = 0) -> None:
         slot = self._node.meta.state.slot_map.schema_slot_of(database.path)
@@ -189,9 +189,9 @@ class ShardRecovery:
         if database in data.database_ids():
             header = data.schema_header(database)
             if schema := data.schema(database, header.slot, header.slot_epoch):
-                layouts, roster = dict(schema.sharding.layouts), schema.sharding.roster
+                layouts, first_devices = dict(schema.sharding.layouts), schema.sharding.first_devices
                 generations = {key: shard.generation for key, shard in schema.directory.items() if shard.generation}
-                return ShardSurvey(shards, list(schema.directory), layouts, roster, last_cleanup, generations)
+                return ShardSurvey(shards, list(schema.directory), layouts, first_devices, last_cleanup, generations)
         return ShardSurvey(shards, [], {}, b"", last_cleanup)
 
     async def _devices(self, request: ShardRequest, deadline: Deadline) -> list[int]:

@@ -187,7 +187,7 @@ class WriteServing:
         return None
 
     def _check_recovered(self, payload: bytes) -> None:
-        """Raise NotReady for an entry that relies on a directory or roster that may have been rolled back."""
+        """Raise NotReady for an entry that relies on a directory or first devices that may have been rolled back."""
         rolled_back, unreported = self._node.meta.state.cluster.rolled_back, self._node.has_unreported_loss
         if not rolled_back and not unreported:
             return

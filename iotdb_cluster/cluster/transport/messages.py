@@ -814,16 +814,16 @@ class DatabaseRequest(PeerMessage, frozen=True, rename={"database_id": "storage_
     database_id: int
 
 
-class ShardSurvey(PeerMessage, frozen=True, rename={"shards": "units"}):
+class ShardSurvey(PeerMessage, frozen=True, rename={"shards": "units", "first_devices": "roster"}):
     """A group's open shards of one database, by shard key, each encoded by `ShardState.to_json`.
 
-    The owner of the schema slot adds the keys in the directory, the layouts and the roster.
+    The owner of the schema slot adds the keys in the directory, the layouts and the list of first devices.
     """
 
     shards: dict[int, list[int]]
     listed: list[int]
     layouts: dict[int, tuple[int, int]]
-    roster: bytes
+    first_devices: bytes
     last_cleanup: int = 0
     generations: dict[int, int] = msgspec.field(default_factory=dict)  # by listed shard; zeros are omitted
 

@@ -232,7 +232,7 @@ class DeviceStatements:
         selected = await self._node.world.workers.run(devices.take, positions, pool=Pool.SHORT)
         old = {attribute_key(column): selected.labels[column.name] for column in table.attributes}
         new = {attribute_key(table.by_name[name]): array for name, (_, array) in zip(names, results, strict=True)}
-        return len(selected), update_steps(selected.fleet.devices, old, new)
+        return len(selected), update_steps(selected.selection.devices, old, new)
 
     async def delete(self, call: StatementCall, statement: st.Delete, context: ParseContext) -> Completion | None:
         access = TableAccess(self._node, call.session)
@@ -297,7 +297,7 @@ class DeviceStatements:
             except CallerError:  # patterns cannot express the condition; evaluating it reports an invalid one
                 async for devices in self._select_devices(call, table, statement.where, latest=True):
                     count += len(devices)
-                    yield delete_steps(IntentKind.TIMESERIES, map(device_pattern, devices.fleet.devices))
+                    yield delete_steps(IntentKind.TIMESERIES, map(device_pattern, devices.selection.devices))
             else:
                 count = await self._count(call, table, statement.where, latest=True)
                 yield delete_steps(IntentKind.TIMESERIES, ranges.get(_ALL_TIMES, []) if count else [])

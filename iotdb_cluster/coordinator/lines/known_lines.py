@@ -23,8 +23,8 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.coordinator.lines.request import LineRequest
 from iotdb_cluster.coordinator.tables.writer import is_write_outdated
+from iotdb_cluster.coordinator.write.batcher import WriteBatcher, WriteSize
 from iotdb_cluster.coordinator.write.joined_calls import rows_by_member
-from iotdb_cluster.coordinator.write.lanes import Lanes, WriteSize
 from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.coordinator.write.ttl import oldest_accepted
@@ -74,7 +74,9 @@ class KnownLines:
             "line_tables", bytes_max=TABLES_BYTES_MAX
         )
         self._devices = ComputedCache(device_of, cached_bytes, SERIES_KEYS_BYTES_MAX, "series_keys")
-        self._lanes = Lanes(node, self._write_together, SHARED_LOAD_MAX, lambda _: "the lines of several requests")
+        self._batcher = WriteBatcher(
+            node, self._write_together, SHARED_LOAD_MAX, lambda _: "the lines of several requests"
+        )
         self._emptied_ms = node.world.clock.monotonic_ms()
 
     def clock(self, request: LineRequest) -> LineTimeRules:
@@ -104,8 +106,8 @@ class KnownLines:
             else:
                 split.tables[cached_table] = lines
         if 0 < len(split.tables) <= TABLES_PER_STEP and not split.others and len(segment) <= SHARED_TEXT_BYTES_MAX:
-            lane, load = (request.unit_ns, frozenset(split.tables)), WriteSize(len(segment), len(split.tables))
-            (is_written,) = await self._lanes.submit([(lane, split, load)], deadline)
+            key, load = (request.unit_ns, frozenset(split.tables)), WriteSize(len(segment), len(split.tables))
+            (is_written,) = await self._batcher.submit([(key, split, load)], deadline)
         if not (is_written or await self._write_separately(split)):
             return None
         return await request.parse(text_of, segment, split.others) if split.others else b""

@@ -45,9 +45,9 @@ class SchemaVersion:
     def directory_version(self) -> tuple[int, int]:
         """The version of the database's shard directory, which changes whenever a device may have gained a shard.
 
-        The roster only grows, so its length identifies its content.
+        The list of first devices only grows, so its length identifies its content.
         """
-        return self.state.directory_changes, len(self.state.sharding.roster)
+        return self.state.directory_changes, len(self.state.sharding.first_devices)
 
     def is_valid_at(self, node: NodeContext) -> bool:
         """Return whether the node's replica still has this version of the schema. Raises CallerError."""

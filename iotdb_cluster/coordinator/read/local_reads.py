@@ -16,7 +16,7 @@ from iotdb_cluster.coordinator.read.router import HANDLERS
 from iotdb_cluster.coordinator.read.routing import RoutingContext
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.read.table_listings import list_table_devices
-from iotdb_cluster.query.devices.sets import Fleet
+from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.requests import Concurrent, ListTableDevices, MatchSeries, MatchSets, Request, SeriesInfo
 
 
@@ -25,7 +25,7 @@ class _CachedMatch(NamedTuple):
 
     meta_index: int
     schemas: Sequence[SchemaVersion]
-    result: list[list[SeriesInfo]] | Fleet
+    result: list[list[SeriesInfo]] | DeviceSelection
 
 
 MatchCache: TypeAlias = Cache[tuple[MatchSeries | MatchSets, str], _CachedMatch]  # by request and reader
@@ -84,15 +84,15 @@ class LocalReads:
         """Return whether the replicas still have these schemas. One that a snapshot has replaced never changes."""
         return all(schema.is_valid_at(self._node) for schema in schemas)
 
-    def _match(self, request: MatchSeries | MatchSets) -> list[list[SeriesInfo]] | Fleet:
+    def _match(self, request: MatchSeries | MatchSets) -> list[list[SeriesInfo]] | DeviceSelection:
         """Return the series that match the request, caching the result unless it is large or depends on a TTL."""
         key, index = (request, self._routing.reader), self.transport.recorder.meta_index
         cached = self._matches.get(key)
         if cached is not None and cached.meta_index == index and self._are_current(cached.schemas):
             self.transport.depend_on(cached.schemas)
             return cached.result
-        result: list[list[SeriesInfo]] | Fleet = self._route(request)
-        if isinstance(result, Fleet):
+        result: list[list[SeriesInfo]] | DeviceSelection = self._route(request)
+        if isinstance(result, DeviceSelection):
             oldest = [members.visible_from for members in result.sets]
             size = len(result.devices) + sum([len(members.measurements) for members in result.sets])
         else:

@@ -10,7 +10,7 @@ from iotdb_cluster.auth.privileges import no_permission
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.coordinator.read.visible_schema import VisibleSchema
 from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.query.devices.sets import Fleet
+from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.planner.newer_syntax import dialect_for
 from iotdb_cluster.query.requests import (
     ListQueries,
@@ -71,23 +71,23 @@ class QueryPrivileges:
         Unmatched patterns are included, so that users without the privilege cannot learn whether a path exists.
         """
         if self._checks_matches and isinstance(request, MatchSets):
-            return self._paths_of_fleet(request.patterns, result)
+            return self._paths_of_selection(request.patterns, result)
         if not self._checks_matches or not isinstance(request, MatchSeries):
             return ()
         unmatched = [pattern for pattern, series in zip(request.patterns, result, strict=True) if not series]
         return [*(info.path for series in result for info in series), *(unmatched if self._checks_patterns else ())]
 
-    def _paths_of_fleet(self, patterns: Sequence[str], fleet: Fleet) -> Iterator[str]:
+    def _paths_of_selection(self, patterns: Sequence[str], selection: DeviceSelection) -> Iterator[str]:
         """Yield the unmatched patterns, and the matched series that no grant on a whole subtree covers."""
         for pattern in patterns if self._checks_patterns else ():
             path = pattern.removesuffix(".**")  # a prefix is matched as itself and as everything below it
-            if fleet.matched.isdisjoint((path, f"{path}.**")):
+            if selection.matched.isdisjoint((path, f"{path}.**")):
                 yield path if path in patterns else pattern
         readable = self._auth.readable(self._user, schema=False)
         subtrees = tuple(grant[:-2] for grant in readable or () if grant.endswith(".**"))
-        for number, positions in fleet.by_set() if readable is not None else ():
-            members = fleet.sets[number]
-            for device in () if f"{members.database}.".startswith(subtrees) else fleet.names(positions):
+        for number, positions in selection.by_set() if readable is not None else ():
+            members = selection.sets[number]
+            for device in () if f"{members.database}.".startswith(subtrees) else selection.names(positions):
                 if not f"{device}.".startswith(subtrees):
                     yield from (f"{device}.{measurement.name}" for measurement in members.measurements)
 

@@ -13,7 +13,7 @@ from iotdb_cluster.coordinator.read.routing import RoutingContext
 from iotdb_cluster.coordinator.read.series_listing import DatabaseListing, SeriesListing
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.query import requests
-from iotdb_cluster.query.devices.sets import DatabaseSets, Fleet, fleet_of
+from iotdb_cluster.query.devices.sets import DatabaseSets, DeviceSelection, selection_of
 from iotdb_cluster.query.metadata import schema_reads
 from iotdb_cluster.query.requests import DatabaseInfo, DeviceInfo, SeriesInfo
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX
@@ -62,7 +62,7 @@ async def match_series(routing: RoutingContext, request: requests.MatchSeries) -
     return await routing.compute(merge, cost=size / INLINE_ITEMS_MAX)
 
 
-async def match_sets(routing: RoutingContext, request: requests.MatchSets) -> Fleet:
+async def match_sets(routing: RoutingContext, request: requests.MatchSets) -> DeviceSelection:
     choice, node = SeriesFilter(readable=routing.readable(schema=False)), routing.node
     results = await routing.read_schemas(schema_reads.FindSets(request.groups, choice, node.settings.float_precision))
     rules = [path for path, _ in node.meta.state.ttl_rules]
@@ -71,7 +71,7 @@ async def match_sets(routing: RoutingContext, request: requests.MatchSets) -> Fl
         for database, sets in results
     ]
     size = SET_WEIGHT * len(rules) + sum([len(sets.devices) + SET_WEIGHT * len(sets.sets) for _, sets in results])
-    return await routing.compute(lambda: fleet_of(databases), cost=size / DEVICES_INLINE_MAX)
+    return await routing.compute(lambda: selection_of(databases), cost=size / DEVICES_INLINE_MAX)
 
 
 # --- SHOW and COUNT ---------------------------------------------------------------------------------------------------

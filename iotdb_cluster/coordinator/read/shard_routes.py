@@ -13,13 +13,22 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import shard_key
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.data.state import DatabaseState
-from iotdb_cluster.partition.buckets import BucketLayout, Buckets, Roster, device_hashes, members_by_bucket, roster_of
+from iotdb_cluster.partition.buckets import (
+    BucketLayout,
+    Buckets,
+    FirstDevices,
+    device_hashes,
+    first_devices_of,
+    members_by_bucket,
+)
 from iotdb_cluster.partition.slots import SlotMap
 from iotdb_cluster.query.requests import DevicePart
 
 CACHED_DEVICES_MIN = 1_000  # shorter lists of devices are hashed each time
 BUCKETS_CACHE_BYTES = 8 << 20
-_bucket_cache = Cache[tuple[str, Roster, BucketLayout], int | Buckets]("device_buckets", bytes_max=BUCKETS_CACHE_BYTES)
+_bucket_cache = Cache[tuple[str, FirstDevices, BucketLayout], int | Buckets](
+    "device_buckets", bytes_max=BUCKETS_CACHE_BYTES
+)
 
 
 class ShardRoute(NamedTuple):
@@ -81,7 +90,7 @@ class ShardDirectory(NamedTuple):
         slot_of, database = self.slot_map.slot_of, self.database
         if self.shard_map is None:
             return [ShardRoute(None, [(partition, slot_of(database, partition)) for partition in self.partitions])]
-        names, roster = devices(), roster_of(self.shard_map.roster)
+        names, first_devices = devices(), first_devices_of(self.shard_map.first_devices)
         common = ShardRoute(None, [])
         by_layout: dict[BucketLayout, list[tuple[int, ShardRoute]]] = {}
         for partition in self.partitions:
@@ -91,7 +100,7 @@ class ShardDirectory(NamedTuple):
                 continue
             layout = BucketLayout(spread.buckets, spread.fill)
             if layout not in by_layout:
-                buckets = _buckets_of(names, roster, layout)
+                buckets = _buckets_of(names, first_devices, layout)
                 by_layout[layout] = (
                     [(buckets, common)]
                     if isinstance(buckets, int)
@@ -109,13 +118,13 @@ class ShardDirectory(NamedTuple):
         return self.routes(lambda: [*chain.from_iterable(parts[index].devices for index in indexes)])
 
 
-def _buckets_of(devices: Sequence[str], roster: Roster, layout: BucketLayout) -> int | Buckets:
+def _buckets_of(devices: Sequence[str], first_devices: FirstDevices, layout: BucketLayout) -> int | Buckets:
     """Return the bucket of each device. Queries over a fleet repeat the same long lists, so those are cached."""
     if len(devices) < CACHED_DEVICES_MIN:
-        return roster.buckets_of(device_hashes(devices), layout)
-    key = "\0".join(devices), roster, layout
+        return first_devices.buckets_of(device_hashes(devices), layout)
+    key = "\0".join(devices), first_devices, layout
     buckets = _bucket_cache.get(key)
     if buckets is None:
-        buckets = roster.buckets_of(device_hashes(devices), layout)
+        buckets = first_devices.buckets_of(device_hashes(devices), layout)
         _bucket_cache.put(key, buckets, len(key[0]) + len(devices))
     return buckets

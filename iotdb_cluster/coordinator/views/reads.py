@@ -156,7 +156,7 @@ class RollupReads:
             unexpired = structs.replace(table, ttl_ms=None) if only else table  # a longer TTL can reveal their rows
             devices = yield from reader.devices(unexpired, DeviceFilter({}, (), low, high))
             if only:
-                devices = devices.take(np.flatnonzero(list(map(only.__contains__, devices.fleet.devices))))
+                devices = devices.take(np.flatnonzero(list(map(only.__contains__, devices.selection.devices))))
             times = yield from RowTimeProbe(reader, devices).edges(low, high, newest=newest)
             return list(map(int, times[:1]))
 

@@ -17,7 +17,7 @@ from iotdb_cluster.common.blocks import Block, RowBlock, span_of, times_of
 from iotdb_cluster.common.columns import Int64Array, offsets_of
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef, WriteOptions
-from iotdb_cluster.coordinator.write.lanes import WriteSize
+from iotdb_cluster.coordinator.write.batcher import WriteSize
 from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.coordinator.write.series_cache import SeriesCache
 from iotdb_cluster.coordinator.write.shard_layouts import ShardLayouts

@@ -9,14 +9,14 @@ from typing import Any
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.common.shard_keys import BUCKETS_MAX, ROSTER_DEVICES_MAX, key_bucket, key_partition, shard_key
+from iotdb_cluster.common.shard_keys import BUCKETS_MAX, FIRST_DEVICES_MAX, key_bucket, key_partition, shard_key
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.write.parts import WritePart
 from iotdb_cluster.data.splitting import Batch
 from iotdb_cluster.partition.buckets import (
     UNDIVIDED,
     BucketLayout,
-    Roster,
+    FirstDevices,
     bucket_slot,
     device_hashes,
     members_by_bucket,
@@ -24,21 +24,21 @@ from iotdb_cluster.partition.buckets import (
 
 RECENT_PARTITIONS, UPCOMING_PARTITIONS = 1_000, 100  # around the current partition; exempt from the partition limit
 LAYOUTS_MAX = 100_000
-ROSTERS_BYTES_MAX = 64 << 20
-_ROSTER_BYTES, _ROSTER_DEVICE_BYTES = 500, 130
-_EMPTY = Roster()
+FIRST_DEVICES_BYTES_MAX = 64 << 20
+_LIST_BYTES, _DEVICE_BYTES = 500, 130
+_EMPTY = FirstDevices()
 
 
 class ShardLayouts:
-    """Caches the bucket layouts of partitions and the device rosters of databases, and proposes new layouts.
+    """Caches the bucket layouts of partitions and the first devices of databases, and proposes new layouts.
 
-    A layout is fixed for a generation of its partition, which the shards check. Rosters only grow.
+    A layout is fixed for a generation of its partition, which the shards check. Lists of first devices only grow.
     """
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._layouts = Cache[tuple[int, int], tuple[BucketLayout, int]]("partition_layouts", entries_max=LAYOUTS_MAX)
-        self._rosters = Cache[int, Roster]("write_rosters", bytes_max=ROSTERS_BYTES_MAX)
+        self._first_devices = Cache[int, FirstDevices]("write_rosters", bytes_max=FIRST_DEVICES_BYTES_MAX)
         self._owned: tuple[int, dict[int, list[int]]] = (-1, {})  # by the version of the slot table
 
     def layout(self, database: DatabaseRef, partition: int) -> BucketLayout | None:
@@ -52,36 +52,36 @@ class ShardLayouts:
     def evict(self, database: DatabaseRef, partition: int) -> None:
         self._layouts.pop((database.id, partition))
 
-    def roster(self, database: DatabaseRef) -> Roster:
-        """Return the part of a database's roster that is cached."""
-        return self._rosters.get(database.id) or _EMPTY
+    def first_devices(self, database: DatabaseRef) -> FirstDevices:
+        """Return the part of a database's list of first devices that is cached."""
+        return self._first_devices.get(database.id) or _EMPTY
 
     def record(self, database: DatabaseRef, partition: int, listed: Any) -> None:
-        """Cache a time partition's bucket layout and its database's device roster.
+        """Cache a time partition's bucket layout and its database's first devices.
 
         `listed` is the schema slot's response to adding the partition's bucket 0 to the shard directory.
         """
         layout = BucketLayout(listed["buckets"], listed["fill"]) if "buckets" in listed else UNDIVIDED
         self._layouts.put((database.id, partition), (layout, listed.get("generation", 0)))
         packed = bytes.fromhex(listed.get("roster", ""))
-        if len(packed) > 4 * len(self.roster(database)):
-            roster = Roster(packed)
-            self._rosters.put(database.id, roster, _ROSTER_BYTES + _ROSTER_DEVICE_BYTES * len(roster))
+        if len(packed) > 4 * len(self.first_devices(database)):
+            first_devices = FirstDevices(packed)
+            self._first_devices.put(database.id, first_devices, _LIST_BYTES + _DEVICE_BYTES * len(first_devices))
 
     def clear(self) -> None:
         self._layouts.clear()
-        self._rosters.clear()
+        self._first_devices.clear()
 
     def is_spread(self, database: DatabaseRef) -> bool:
         """Return whether the database is known to have more devices than its first bucket takes."""
-        return len(self.roster(database)) > self._node.settings.shard_min_devices
+        return len(self.first_devices(database)) > self._node.settings.shard_min_devices
 
     def buckets(self, database: DatabaseRef, partition: int, devices: Sequence[str]) -> frozenset[int] | None:
         """Return the buckets that these devices are expected in; None if the partition is not known to be divided."""
         layout = self.layout(database, partition)
         if layout is None or layout == UNDIVIDED:
             return None
-        buckets = self.roster(database).buckets_of(device_hashes(devices), layout)
+        buckets = self.first_devices(database).buckets_of(device_hashes(devices), layout)
         return frozenset([buckets] if isinstance(buckets, int) else buckets.tolist())
 
     # --- proposals; the first one that reaches the schema slot wins ---------------------------------------------------
@@ -97,7 +97,7 @@ class ShardLayouts:
             buckets = min(nodes, BUCKETS_MAX) if nodes > state.cluster.replication else 1
         if buckets <= 1:
             return UNDIVIDED
-        return BucketLayout(buckets, min(settings.shard_min_devices, ROSTER_DEVICES_MAX // buckets))
+        return BucketLayout(buckets, min(settings.shard_min_devices, FIRST_DEVICES_MAX // buckets))
 
     def current_partition(self) -> int:
         """Return the time partition that this node's clock is in."""
@@ -130,26 +130,26 @@ class ShardLayouts:
         return self._owned[1]
 
 
-def unenrolled_devices(parts: Sequence[WritePart], layout: BucketLayout, roster: Roster) -> list[int]:
-    """Return the hashes of the devices that must join the roster before these parts can be split by bucket."""
+def unenrolled_devices(parts: Sequence[WritePart], layout: BucketLayout, first_devices: FirstDevices) -> list[int]:
+    """Return the hashes of the devices that must become first devices before these parts can be split by bucket."""
     names = chain.from_iterable(piece.block.devices.names for part in parts for piece in part.batch)
-    return roster.unplaced(device_hashes(names), layout)
+    return first_devices.unplaced(device_hashes(names), layout)
 
 
-def split_by_bucket(part: WritePart, layout: BucketLayout, roster: Roster) -> list[WritePart] | None:
-    """Return a part for each shard, or None if the roster must first be extended. May run on a worker.
+def split_by_bucket(part: WritePart, layout: BucketLayout, first_devices: FirstDevices) -> list[WritePart] | None:
+    """Return a part for each shard, or None if the list of first devices must first be extended. May run on a worker.
 
     The rows of a device stay together and in order, so the same row wins as without buckets.
     """
-    if len(roster) < layout.capacity:
-        if unenrolled_devices([part], layout, roster):
+    if len(first_devices) < layout.capacity:
+        if unenrolled_devices([part], layout, first_devices):
             return None
-        if len(roster) <= layout.fill:
+        if len(first_devices) <= layout.fill:
             return [part]
     batches: dict[int, Batch] = {}
     for piece in part.batch:
         devices = piece.block.devices
-        buckets = roster.buckets_of(device_hashes(devices.names), layout)
+        buckets = first_devices.buckets_of(device_hashes(devices.names), layout)
         if isinstance(buckets, int):
             batches.setdefault(buckets, []).append(piece)
             continue

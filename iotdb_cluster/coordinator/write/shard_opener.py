@@ -61,7 +61,7 @@ class ShardOpener:
         layout = self.layouts.layout(database, partition)
         if layout is None:
             return None
-        bucket = self.layouts.roster(database).bucket_of(device_hashes([device])[0], layout)
+        bucket = self.layouts.first_devices(database).bucket_of(device_hashes([device])[0], layout)
         shard = self._open.get((database.id, shard_key(partition, bucket)))
         return None if shard is None else self._location(database, shard_key(partition, bucket), shard.slot)
 
@@ -107,7 +107,8 @@ class ShardOpener:
     ) -> tuple[list[WritePart], PartOutcomes]:
         """Split parts by bucket, and return the resulting and the failed parts.
 
-        Partitions whose layout or roster is not cached are first listed at the schema slot, and added to `listed`.
+        Partitions whose layout or list of first devices is not cached are first listed at the schema slot, and added to
+        `listed`.
         """
         done: list[WritePart] = []
         failed: PartOutcomes = []
@@ -130,8 +131,10 @@ class ShardOpener:
             return None
         if layout == UNDIVIDED:
             return [part]
-        roster = self.layouts.roster(part.database)
-        return await run_by_cost(self._node.world.workers, _split_cost([part]), split_by_bucket, part, layout, roster)
+        first_devices = self.layouts.first_devices(part.database)
+        return await run_by_cost(
+            self._node.world.workers, _split_cost([part]), split_by_bucket, part, layout, first_devices
+        )
 
     async def _build_listings(self, parts: Sequence[WritePart]) -> dict[ShardRef, ListPartition]:
         """Return the entries that list the parts' partitions. A database's first entry also enrolls its new devices."""
@@ -143,9 +146,9 @@ class ShardOpener:
             proposed, first = self.layouts.proposed_layout(database), database_parts[0].partition
             layout, hashes = self.layouts.layout(database, first) or proposed, list[int]()
             if layout != UNDIVIDED:
-                cost, roster = _split_cost(database_parts), self.layouts.roster(database)
+                cost, first_devices = _split_cost(database_parts), self.layouts.first_devices(database)
                 hashes = await run_by_cost(
-                    self._node.world.workers, cost, unenrolled_devices, database_parts, layout, roster
+                    self._node.world.workers, cost, unenrolled_devices, database_parts, layout, first_devices
                 )
             for partition in dict.fromkeys(part.partition for part in database_parts):
                 slot = self._catalog.partition_location(database, partition).slot
@@ -193,7 +196,7 @@ class ShardOpener:
         return ListPartition(slot, *layout, exempt=self.layouts.is_exempt(database, key))
 
     async def _list_all(self, listings: Mapping[ShardRef, ListPartition], deadline: Deadline) -> _Outcomes:
-        """List shards at their schema slots, and cache the layouts and rosters in the responses."""
+        """List shards at their schema slots, and cache the layouts and lists of first devices in the responses."""
 
         def entry(shard: ShardRef) -> tuple[int, bytes]:
             (database, key), schema = shard, self._catalog.schema_location(shard[0])

@@ -1,6 +1,6 @@
 """Proposes the parts of inserts as log entries that the calls of several clients share.
 
-Each data group has a lane, and the calls of a round share one entry in it: the more clients there are, the less is
+The calls of a round share one entry for each data group: the more clients there are, the less is
 logged, sent and applied for each of them.
 """
 
@@ -17,7 +17,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BLOCKS_MAX, ENTRY_POINTS_BYTES_MAX, KIB
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.coordinator.schema.catalog import SlotLocation
-from iotdb_cluster.coordinator.write.lanes import Lanes, StartPolicy, WriteSize
+from iotdb_cluster.coordinator.write.batcher import StartPolicy, WriteBatcher, WriteSize
 from iotdb_cluster.coordinator.write.parts import PartOutcomes, WritePart
 from iotdb_cluster.data.entries import SHARD_HEADER_BYTES, EntryHeader, encode_insert, encode_shards
 from iotdb_cluster.data.splitting import coalesce_row_blocks
@@ -38,7 +38,7 @@ class SharedEntries:
         self._node = node
         self._open_shard = open_shard
         load_max = WriteSize(WAITING_BYTES_MAX, WAITING_BLOCKS_MAX)
-        self._lanes = Lanes(node, self._write_calls, load_max, "an entry of group {} for several calls".format)
+        self._batcher = WriteBatcher(node, self._write_calls, load_max, "an entry of group {} for several calls".format)
 
     async def write(
         self, by_owner: Mapping[int, LocatedParts], deadline: Deadline, start: StartPolicy
@@ -54,8 +54,8 @@ class SharedEntries:
             writes.append((owner, located, WriteSize(size, blocks)))
             total += size
         if not writes or (total > SINGLE_NODE_BYTES_MAX and self._node.is_single):
-            return await self._lanes.write_now(writes, deadline)
-        return await self._lanes.submit(writes, deadline, start)
+            return await self._batcher.write_now(writes, deadline)
+        return await self._batcher.submit(writes, deadline, start)
 
     async def _write_calls(self, owner: int, calls: Sequence[LocatedParts], deadline: Deadline) -> list[PartOutcomes]:
         if len(calls) == 1:

@@ -24,8 +24,8 @@ from iotdb_cluster.coordinator.schema.resolved_series import (
     WriteOptions,
     merge_by_device,
 )
+from iotdb_cluster.coordinator.write.batcher import WriteBatcher, WriteSize
 from iotdb_cluster.coordinator.write.cached_types import CELLS_MAX, SingleRows, convert_with_cached_types
-from iotdb_cluster.coordinator.write.lanes import Lanes, WriteSize
 from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.coordinator.write.ttl import OutOfTtl
 from iotdb_cluster.coordinator.write.writer import BlockWriter, TypesNotCached
@@ -91,7 +91,9 @@ class UntypedRowsWriter:
         self._creation = creation
         self._writer = writer
         self._layouts = RowLayoutCache()
-        self._lookups = Lanes(node, self._look_up_calls, SHARED_LOOKUP_MAX, lambda _: "a lookup for several calls")
+        self._lookups = WriteBatcher(
+            node, self._look_up_calls, SHARED_LOOKUP_MAX, lambda _: "a lookup for several calls"
+        )
 
     async def write(self, inserts: Sequence[UntypedRows], zone: str, deadline: Deadline) -> list[CallerError | None]:
         """Write the inserts in order. Return for each its error, or None if it was written completely."""
@@ -181,10 +183,10 @@ class UntypedRowsWriter:
                 errors[index] = most_severe((failed, errors[index]))
 
     async def _look_up_calls(
-        self, lane: tuple[DatabaseRef, WriteOptions], calls: Sequence[Mapping[int, UntypedRows]], deadline: Deadline
+        self, key: tuple[DatabaseRef, WriteOptions], calls: Sequence[Mapping[int, UntypedRows]], deadline: Deadline
     ) -> list[dict[int, _TypedInsert] | None]:
         """Look up the series of one user's concurrent calls together. A call with the result None must retry alone."""
-        database, options = lane
+        database, options = key
         if len(calls) == 1:
             return [await self._look_up_types(database, calls[0], options, deadline)]
         inserts = dict(enumerate(chain.from_iterable(batch.values() for batch in calls)))

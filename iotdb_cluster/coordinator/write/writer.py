@@ -18,6 +18,7 @@ from iotdb_cluster.coordinator.schema.resolved_series import (
     RetrySeparately,
     WriteOptions,
 )
+from iotdb_cluster.coordinator.write.batcher import StartPolicy, WriteBatcher
 from iotdb_cluster.coordinator.write.block_resolver import (
     BlockResolution,
     BlockResolver,
@@ -35,7 +36,6 @@ from iotdb_cluster.coordinator.write.joined_calls import (
     WriteDestination,
     failed_pieces,
 )
-from iotdb_cluster.coordinator.write.lanes import Lanes, StartPolicy
 from iotdb_cluster.coordinator.write.parts import (
     WriteFailure,
     WritePart,
@@ -81,7 +81,7 @@ class BlockWriter:
         self._entries = SharedEntries(node, self._shards.open)
         self._compared = ComparedEntries(node, self._shards.open)
         self._changes = ChangeEntries(node, self._shards.open)
-        self._lanes = Lanes(node, self._insert_calls, JOINED_LOAD_MAX, lambda _: "a write for several calls")
+        self._batcher = WriteBatcher(node, self._insert_calls, JOINED_LOAD_MAX, lambda _: "a write for several calls")
         self._losses: object = ()  # the accepted losses of data when the caches were last cleared
         self.latencies = node.write_latencies
         self.rows = self.points = 0  # written since the start
@@ -94,7 +94,7 @@ class BlockWriter:
         try:
             if (joinable := self.destinations.predict(batch, now_ms, options)) is None:
                 return await self._insert(batch, now_ms, deadline, options, StartPolicy.ROUND)
-            (failures,) = await self._lanes.submit([joinable], deadline)
+            (failures,) = await self._batcher.submit([joinable], deadline)
             if failures and (
                 retried := [failure for failure in failures if isinstance(failure.error, RetrySeparately)]
             ):
@@ -116,7 +116,7 @@ class BlockWriter:
         self, destination: WriteDestination, calls: Sequence[JoinableCall], deadline: Deadline
     ) -> list[list[WriteFailure]]:
         """Plan and write several calls as one. Return the failures of each."""
-        options, start = destination.options, StartPolicy.TURN if self._lanes.in_progress > 1 else StartPolicy.NOW
+        options, start = destination.options, StartPolicy.TURN if self._batcher.in_progress > 1 else StartPolicy.NOW
         if len(calls) == 1:
             return [await self._insert(calls[0].batch, calls[0].now_ms, deadline, options, start)]
         joined, options = JoinedCalls(calls, options.compared), options._replace(shared=True)
@@ -168,8 +168,8 @@ class BlockWriter:
     def _clear_caches_after_loss(self) -> object:
         """Return the accepted losses of data, and clear the caches if there is a new one.
 
-        A schema slot may have lost series, listings and part of a roster. The groups that hold the shards cannot detect
-        that, so they would accept rows that no query finds.
+        A schema slot may have lost series, listings and part of a list of first devices. The groups that hold the
+        shards cannot detect that, so they would accept rows that no query finds.
         """
         losses = self._node.meta.state.losses
         if losses != self._losses:

@@ -68,7 +68,7 @@ def measurement_of(series: SeriesInfo) -> MeasurementInfo:
 
 
 @dataclass(frozen=True, slots=True)
-class Fleet:
+class DeviceSelection:
     """The devices that a statement matches. `set_of` has the index in `sets` of each device's measurement set.
 
     `origins` is the position, within its group, of the first pattern that matches each device. `matched` are the
@@ -84,10 +84,10 @@ class Fleet:
     def __len__(self) -> int:
         return len(self.devices)
 
-    def take(self, positions: Array) -> Fleet:
-        """Return a fleet with only the devices at `positions`, in that order."""
+    def take(self, positions: Array) -> DeviceSelection:
+        """Return a selection with only the devices at `positions`, in that order."""
         devices = names_at(self.devices, positions)
-        return Fleet(devices, self.set_of[positions], self.origins[positions], self.sets, self.matched)
+        return DeviceSelection(devices, self.set_of[positions], self.origins[positions], self.sets, self.matched)
 
     def by_set(self, low: int = 0, high: int | None = None) -> Iterator[tuple[int, Int64Array]]:
         """Yield (set index, ascending device positions) for the devices in [low, high), ordered by first device."""
@@ -121,7 +121,7 @@ def names_at(names: Sequence[str], positions: Array) -> list[str]:
 class SelectedSets(msgspec.Struct, frozen=True, array_like=True):
     """The sorted devices that a statement matches in one database, with their measurement sets.
 
-    This is one database's share of a `Fleet`. An empty `set_of` or `origins` means all zeros.
+    This is one database's share of a `DeviceSelection`. An empty `set_of` or `origins` means all zeros.
     """
 
     devices: list[str]
@@ -277,7 +277,7 @@ class DatabaseSets:
             yield low, high, self.oldest(devices[low])
 
 
-def fleet_of(databases: Sequence[DatabaseSets]) -> Fleet:
+def selection_of(databases: Sequence[DatabaseSets]) -> DeviceSelection:
     """Join the matches of several databases, sorted by path, and split sets whose devices have different TTLs."""
     databases = [database for database in databases if database.selected.devices]
     sets: dict[MatchedMeasurementSet, int] = {}
@@ -297,10 +297,10 @@ def fleet_of(databases: Sequence[DatabaseSets]) -> Fleet:
     lists = [database.selected.devices for database in databases]
     devices = lists[0] if len(lists) == 1 else list(chain.from_iterable(lists))
     matched = frozenset(pattern for database in databases for pattern in database.selected.matched)
-    fleet = Fleet(devices, np.concatenate(set_of), np.concatenate(origins), list(sets), matched)
+    selection = DeviceSelection(devices, np.concatenate(set_of), np.concatenate(origins), list(sets), matched)
     if all(before[-1] < after[0] for before, after in pairwise(lists)):
-        return fleet
-    return fleet.take(np.array(sorted(range(len(devices)), key=devices.__getitem__)))
+        return selection
+    return selection.take(np.array(sorted(range(len(devices)), key=devices.__getitem__)))
 
 
 def _array_or_zeros(numbers: list[int], count: int) -> Int64Array:
@@ -308,8 +308,8 @@ def _array_or_zeros(numbers: list[int], count: int) -> Int64Array:
     return np.fromiter(numbers, np.int64, count) if numbers else np.zeros(count, np.int64)
 
 
-def fleet_of_series(matches: Iterable[tuple[int, SeriesInfo]]) -> Fleet:
-    """Build a fleet from (index of a group of patterns, matched series) pairs."""
+def selection_of_series(matches: Iterable[tuple[int, SeriesInfo]]) -> DeviceSelection:
+    """Build a selection from (index of a group of patterns, matched series) pairs."""
     by_device: dict[str, list[tuple[int, SeriesInfo]]] = {}
     for group, series in matches:
         by_device.setdefault(series.device, []).append((group, series))
@@ -325,4 +325,6 @@ def fleet_of_series(matches: Iterable[tuple[int, SeriesInfo]]) -> Fleet:
             visible_from=first.visible_from,
         )
         set_of.append(sets.setdefault(measurement_set, len(sets)))
-    return Fleet(devices, np.array(set_of, np.int64), np.zeros(len(devices), np.int64), list(sets), frozenset())
+    return DeviceSelection(
+        devices, np.array(set_of, np.int64), np.zeros(len(devices), np.int64), list(sets), frozenset()
+    )

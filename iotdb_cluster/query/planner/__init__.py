@@ -20,7 +20,7 @@ from iotdb_cluster.query.planner.devices import prepare_by_device
 from iotdb_cluster.query.planner.into import prepare_into
 from iotdb_cluster.query.planner.last import check_last, plan_last
 from iotdb_cluster.query.planner.levels import plan_by_level
-from iotdb_cluster.query.planner.matching import FleetMatch
+from iotdb_cluster.query.planner.matching import DeviceMatch
 from iotdb_cluster.query.planner.newer_syntax import dialect_for
 from iotdb_cluster.query.planner.series import plan_by_time
 from iotdb_cluster.query.planner.tags import plan_by_tags
@@ -59,7 +59,7 @@ def prepare_query(query: Query, context: QueryContext) -> Steps[QueryPlan]:
             check_last(query)
         kind, match = choose_plan(query, context, (yield from match_paths(query, context)))
         if kind is PlanKind.DEVICES:
-            plan = yield from prepare_by_device(query, context, cast(FleetMatch, match))
+            plan = yield from prepare_by_device(query, context, cast(DeviceMatch, match))
         else:
             plan = _PLANNERS[kind](query, context, match)
         plan.description = kind.value

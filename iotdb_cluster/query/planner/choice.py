@@ -16,7 +16,7 @@ from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.planner.compiler import EXPANSIONS_MAX, too_many_expansions
 from iotdb_cluster.query.planner.devices import own_paths
 from iotdb_cluster.query.planner.levels import compares_strings, counts_twice, is_reducible
-from iotdb_cluster.query.planner.matching import FleetMatch, SeriesByPattern, list_series, match_sets
+from iotdb_cluster.query.planner.matching import DeviceMatch, SeriesByPattern, list_series, match_sets
 from iotdb_cluster.query.planner.plain_select import plain_select_of
 from iotdb_cluster.query.planner.select_list import lists_series, too_many_series
 from iotdb_cluster.query.planner.series import expressions_of, match_all, written_paths
@@ -30,7 +30,7 @@ from iotdb_cluster.sql.ast.queries import Query
 PREFIXES_MIN = 4  # a statement that names fewer devices one by one is faster series by series
 WIDE_SERIES_MIN = 250  # a statement with a path that matches this many series is planned by set if possible
 
-SchemaMatch: TypeAlias = FleetMatch | SeriesByPattern
+SchemaMatch: TypeAlias = DeviceMatch | SeriesByPattern
 
 
 class PlanKind(Enum):
@@ -66,11 +66,11 @@ def choose_plan(query: Query, context: QueryContext, match: SchemaMatch) -> tupl
         return PlanKind.DEVICES, match
     if query.tags:
         return PlanKind.TAGS, match
-    if isinstance(match, FleetMatch):
+    if isinstance(match, DeviceMatch):
         counts = match.series_counts()
         many = max(counts, default=0) >= WIDE_SERIES_MIN
         if query.last:
-            if many or len(match.fleet) >= PREFIXES_MIN:
+            if many or len(match.selection) >= PREFIXES_MIN:
                 return PlanKind.LAST, match
         elif query.levels:
             reducible = not compares_strings(query, match) and not counts_twice(query, context, match)
@@ -117,7 +117,7 @@ def has_plan_by_set(query: Query, context: QueryContext) -> bool:
     return is_plain_aggregation(query)
 
 
-def _repeats_columns(query: Query, context: QueryContext, matched: FleetMatch) -> bool:
+def _repeats_columns(query: Query, context: QueryContext, matched: DeviceMatch) -> bool:
     """Return whether FROM's prefixes may overlap, and the result is small enough to repeat the shared columns."""
     limit = min(EXPANSIONS_MAX, context.columns_max)
     literals = sorted(tuple(takewhile(lambda node: "*" not in node, split_path(prefix))) for prefix in query.from_)

@@ -43,7 +43,7 @@ from iotdb_cluster.query.planner.device_plans import (
     compile_device,
     has_stateful_expression,
 )
-from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, FleetMatch, format_devices
+from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, DeviceMatch, format_devices
 from iotdb_cluster.query.planner.merged_states import states_of_windows
 from iotdb_cluster.query.planner.parts import PartLayout, rows_of_part
 from iotdb_cluster.query.planner.plain_select import is_aggregation
@@ -82,14 +82,14 @@ class DeviceChunks(Operator):
         self,
         query: Query,
         context: QueryContext,
-        matched: FleetMatch,
+        matched: DeviceMatch,
         plans: Mapping[int, SetPlan],
         layout: PartLayout,
         demand: RowDemand,
     ) -> None:
         self.types = layout.row_types
         self._query, self._context, self._layout, self._demand = query, context, layout, demand
-        self._paths, self._fleet, self._plans = matched.paths, matched.fleet, plans
+        self._paths, self._selection, self._plans = matched.paths, matched.selection, plans
         self._method = max((plan.method for plan in plans.values()), default=ExecutionMethod.ROWS)
         self._intervals = intersect([time_intervals_of(query.where)[0], (demand.span,)])
         self._window_bounds: WindowBounds | None = None  # all windows, if those of several devices fit in a request
@@ -105,8 +105,11 @@ class DeviceChunks(Operator):
 
     def details(self) -> list[str]:
         plans, method = self._plans.values(), self._method
-        lines = [f"devices: {len(self._fleet)}, measurement sets: {len(plans)}", *describe_intervals(self._intervals)]
-        streams_rows = len(self._fleet) == 1 and method is ExecutionMethod.ROWS
+        lines = [
+            f"devices: {len(self._selection)}, measurement sets: {len(plans)}",
+            *describe_intervals(self._intervals),
+        ]
+        streams_rows = len(self._selection) == 1 and method is ExecutionMethod.ROWS
         if tests := [plan.condition.value.name for plan in plans if plan.condition.value is not None]:
             lines.append(
                 describe_work("filter", tests, pushed=method is not ExecutionMethod.PER_DEVICE and not streams_rows)
@@ -126,13 +129,13 @@ class DeviceChunks(Operator):
         low, high = self._demand.windows or (0, len(windows))
         high = min(high, len(windows))
         if low >= high:
-            self._position = len(self._fleet)
+            self._position = len(self._selection)
             return
         width = max((len(plan.calls) for plan in self._plans.values()), default=1)
         self._chunk_size_max = max(
             1, min(self._chunk_size_max, scale_to_budget(STATES_MAX) // ((high - low) * states * max(width, 1)))
         )
-        if self._chunk_size_max > 1 and len(self._fleet) > 1:
+        if self._chunk_size_max > 1 and len(self._selection) > 1:
             if self._demand.descending:
                 low, high = len(windows) - high, len(windows) - low
             self._window_bounds = starts, ends, _ = windows.slice(low, high)
@@ -145,7 +148,7 @@ class DeviceChunks(Operator):
                     return rows
                 yield from self._current.close()
                 self._current = None
-            count = min(self._chunk_size, self._chunk_size_max, len(self._fleet) - self._position)
+            count = min(self._chunk_size, self._chunk_size_max, len(self._selection) - self._position)
             if not count:
                 return None
             if count == 1:
@@ -156,15 +159,15 @@ class DeviceChunks(Operator):
                 self._current = yield from self._scan_chunk(count)
 
     def close(self) -> Steps[None]:
-        self._position, current, self._current = len(self._fleet), self._current, None
+        self._position, current, self._current = len(self._selection), self._current, None
         if current is not None:
             yield from current.close()
 
     def _stream_device(self) -> Operator:
         """Return operators that stream the rows of the next device on its own."""
         measurement_set, device = (
-            self._fleet.sets[self._fleet.set_of[self._position]],
-            self._fleet.devices[self._position],
+            self._selection.sets[self._selection.set_of[self._position]],
+            self._selection.devices[self._position],
         )
         self._position, self._chunk_size = self._position + 1, GROWTH
         part = compile_device(self._query, self._context, self._paths, measurement_set, device)
@@ -181,14 +184,14 @@ class DeviceChunks(Operator):
         return rows if demand.per_device is None else Limit(rows, demand.per_device, 0)
 
     def _chunk_sets(self, count: int) -> list[tuple[SetPlan, Int64Array]]:
-        chunk = self._fleet.by_set(self._position, self._position + count)
+        chunk = self._selection.by_set(self._position, self._position + count)
         return [(self._plans[number], positions) for number, positions in chunk]
 
     def _aggregate_chunk(self, count: int, run: WindowBounds) -> Steps[Operator]:
         """Have the data groups aggregate the next `count` devices, and return an operator over the result."""
         sets, parts, output_indexes = self._chunk_sets(count), [], [0]
         for plan, positions in sets:
-            parts.append(plan.request(self._fleet.names(positions), ExecutionMethod.STATES, output_indexes[-1]))
+            parts.append(plan.request(self._selection.names(positions), ExecutionMethod.STATES, output_indexes[-1]))
             output_indexes.append(output_indexes[-1] + len(plan.inputs) * len(positions))
         panes = Panes(*run[:2])
         with_times = any(call.function.needs_times for plan, _ in sets for call in plan.calls)
@@ -199,14 +202,14 @@ class DeviceChunks(Operator):
                 _renumber_devices(plan.rows_of_states(response, output_index, len(positions), run, panes), positions)
                 for (plan, positions), output_index in zip(interruptible(sets), output_indexes, strict=False)
             ]
-        return _Merged(self._fleet.devices, results, self._layout, self._demand.descending)
+        return _Merged(self._selection.devices, results, self._layout, self._demand.descending)
 
     def _scan_chunk(self, count: int) -> Steps[Operator]:
         """Scan up to `count` further devices, and return an operator over their result rows."""
         method, demand, sets = max(self._method, ExecutionMethod.ROWS), self._demand, self._chunk_sets(count)
         pages = [ScanPage(len(positions)) for _, positions in sets]
         if self._intervals:
-            parts = tuple(plan.request(self._fleet.names(positions), method) for plan, positions in sets)
+            parts = tuple(plan.request(self._selection.names(positions), method) for plan, positions in sets)
             per_device = (
                 min(demand.per_device or 0, INT64_MAX)
                 if method is ExecutionMethod.ROWS and self._window_bounds is None
@@ -231,7 +234,7 @@ class DeviceChunks(Operator):
                 _renumber_devices(plan.rows_of_folds(rows, len(positions), self._window_bounds, panes), positions)
                 for plan, positions, rows in interruptible(scanned)
             ]
-        return _Merged(self._fleet.devices, results, self._layout, demand.descending)
+        return _Merged(self._selection.devices, results, self._layout, demand.descending)
 
     def _advance(self, count: int, positions: Sequence[Int64Array], pages: Sequence[ScanPage]) -> int:
         """Advance to the first device that the scan did not return, and size the next request to fit its byte limit."""
@@ -262,7 +265,7 @@ class DeviceChunks(Operator):
         for position, plan, rows, low, high in interruptible(sorted(devices, key=lambda entry: entry[0])):
             if low == high and self._window_bounds is None:
                 continue
-            device, measurement_set = self._fleet.devices[position], plan.measurement_set
+            device, measurement_set = self._selection.devices[position], plan.measurement_set
             part = replace(plan.part, labels=(display_path(device) if self._layout.quoted else device,))
             if stateful:
                 part = compile_device(query, self._context, self._paths, measurement_set, device)
@@ -294,7 +297,7 @@ def _page_states(
 
 
 def _renumber_devices(result: SetRows, positions: Int64Array) -> SetRows:
-    """Renumber a result's devices from positions within the chunk's set to positions in the fleet."""
+    """Renumber a result's devices from positions within the chunk's set to positions in the selection."""
     return SetRows(result.plan, positions[result.devices], result.rows)
 
 

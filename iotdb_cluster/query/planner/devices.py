@@ -14,7 +14,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects.queries import QueryOptions
 from iotdb_cluster.query.aggregation.windows import has_distinct_times, windows_of
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.devices.sets import Fleet
+from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.expressions.values import TEXT, ValueKind, invalid_query
 from iotdb_cluster.query.operators.basic import Chained, Operator, Pick, WithoutNull
 from iotdb_cluster.query.operators.fill import FillValue, apply_fill, reread_all
@@ -31,7 +31,7 @@ from iotdb_cluster.query.planner.device_plans import (
     is_time_or_device,
     simplify_where,
 )
-from iotdb_cluster.query.planner.matching import FleetMatch, globs_of, sort_by_from_prefix
+from iotdb_cluster.query.planner.matching import DeviceMatch, globs_of, sort_by_from_prefix
 from iotdb_cluster.query.planner.parts import (
     ColumnKey,
     PartLayout,
@@ -80,14 +80,14 @@ def own_paths(query: Query, context: QueryContext) -> list[str]:
     return [path for path in written_paths(query) if not (others_allowed and len(split_path(path)) > 1)]
 
 
-def prepare_by_device(query: Query, context: QueryContext, matched: FleetMatch) -> Steps[QueryPlan]:
+def prepare_by_device(query: Query, context: QueryContext, matched: DeviceMatch) -> Steps[QueryPlan]:
     """Plan an ALIGN BY DEVICE query, given the schema match of its `own_paths`. Raises CallerError."""
     options, own = context.dialect.query, set(matched.paths)
     if options.devices_in_from_order and query.order:
         query = structs.replace(query, order=(OrderKey(Path("DEVICE")), *query.order))
     remote = [path for path in written_paths(query) if path not in own]
     if options.devices_in_from_order:
-        matched = FleetMatch(matched.paths, sort_by_from_prefix(matched.fleet))
+        matched = DeviceMatch(matched.paths, sort_by_from_prefix(matched.selection))
     device = yield from _first_device(query, context, matched)
     parts = compile_sets(query, context, matched)
     absent = _absent_columns(query, options, device is not None)
@@ -120,10 +120,10 @@ def prepare_by_device(query: Query, context: QueryContext, matched: FleetMatch) 
     )
 
 
-def _first_device(query: Query, context: QueryContext, matched: FleetMatch) -> Steps[str | None]:
+def _first_device(query: Query, context: QueryContext, matched: DeviceMatch) -> Steps[str | None]:
     """Return any device that FROM matches, or None. With 0.12 prefixes it need not have a selected series."""
-    if len(matched.fleet):
-        return matched.fleet.devices[0]
+    if len(matched.selection):
+        return matched.selection.devices[0]
     for prefix in () if context.dialect.exact_patterns else query.from_:
         if devices := (yield MatchDevices(prefix, exact=False, limit=1)):
             return str(devices[0].path)
@@ -152,9 +152,11 @@ def _other_series(query: Query, context: QueryContext, paths: Sequence[str]) -> 
     return others
 
 
-def _check_where(query: Query, matched: FleetMatch, others: OtherDeviceSeries, device: str) -> None:
+def _check_where(query: Query, matched: DeviceMatch, others: OtherDeviceSeries, device: str) -> None:
     """Raise CallerError for a path in WHERE that no device has."""
-    present = {matched.paths[group] for measurement_set in matched.fleet.sets for group, _ in measurement_set.matches}
+    present = {
+        matched.paths[group] for measurement_set in matched.selection.sets for group, _ in measurement_set.matches
+    }
     for path in () if query.where is None else paths_of(query.where):
         if path not in present and not others.get(path):
             raise unknown_in_where(path if is_full_path(path) else f"{device}.{path}")
@@ -197,35 +199,36 @@ def _has_rows(query: Query, part: ResultPart, columns: dict[ColumnKey, ValueKind
 def _device_rows(
     query: Query,
     context: QueryContext,
-    matched: FleetMatch,
+    matched: DeviceMatch,
     parts: dict[int, ResultPart],
     columns: dict[ColumnKey, ValueKind],
     others: OtherDeviceSeries,
 ) -> Operator:
     """Build the operators that produce the ordered rows of all devices, before FILL and LIMIT."""
     parts = {set_index: part for set_index, part in parts.items() if _has_rows(query, part, columns)}
-    kinds, fleet = list(columns.values()), matched.fleet
+    kinds, selection = list(columns.values()), matched.selection
     types = (*(kind.type for kind in kinds), *_key_types(list(parts.values())))
     layout = PartLayout(1, tuple(columns), types, context.dialect.backquoted_names)
-    if len(parts) < len(fleet.sets):
-        fleet = fleet.take(np.flatnonzero(np.isin(fleet.set_of, list(parts))))
+    if len(parts) < len(selection.sets):
+        selection = selection.take(np.flatnonzero(np.isin(selection.set_of, list(parts))))
     if others or query.type_fills:
         return Chained(
-            layout.row_types, _per_device_operators(query, context, FleetMatch(matched.paths, fleet), layout, others)
+            layout.row_types,
+            _per_device_operators(query, context, DeviceMatch(matched.paths, selection), layout, others),
         )
     plans = {
-        set_index: SetPlan(query, fleet.sets[set_index], part, layout)
+        set_index: SetPlan(query, selection.sets[set_index], part, layout)
         for set_index, part in interruptible(parts.items())
     }
     if not _is_in_device_order(query):
-        source = _sorted_rows(query, context, FleetMatch(matched.paths, fleet), plans, layout)
+        source = _sorted_rows(query, context, DeviceMatch(matched.paths, selection), plans, layout)
         return Pick(source, range(len(kinds) + 1)) if len(source.types) > len(kinds) + 1 else source
     if query.order and query.order[0].descending:
-        fleet = fleet.take(np.arange(len(fleet))[::-1])
+        selection = selection.take(np.arange(len(selection))[::-1])
     row_limit = rows_needed(query)
     windows = (0, row_limit) if row_limit and query.having is None and is_divisible_by_time(plans) else None
     demand = RowDemand(len(query.order) > 1 and query.order[1].descending, total=row_limit, windows=windows)
-    return DeviceChunks(query, context, FleetMatch(matched.paths, fleet), plans, layout, demand)
+    return DeviceChunks(query, context, DeviceMatch(matched.paths, selection), plans, layout, demand)
 
 
 def is_divisible_by_time(plans: Mapping[int, SetPlan]) -> bool:
@@ -234,32 +237,32 @@ def is_divisible_by_time(plans: Mapping[int, SetPlan]) -> bool:
 
 
 def _sorted_rows(
-    query: Query, context: QueryContext, matched: FleetMatch, plans: Mapping[int, SetPlan], layout: PartLayout
+    query: Query, context: QueryContext, matched: DeviceMatch, plans: Mapping[int, SetPlan], layout: PartLayout
 ) -> Operator:
     """Return the rows in an order that mixes devices. With a LIMIT in time order, only the first times are read."""
-    fleet, grouping = matched.fleet, query.grouping
+    selection, grouping = matched.selection, query.grouping
     row_limit, keys = rows_needed(query), _sort_keys(query.order, len(layout.keys))
 
-    def read(devices: Fleet, demand: RowDemand) -> Operator:
+    def read(devices: DeviceSelection, demand: RowDemand) -> Operator:
         device_query = structs.replace(query, limit=demand.per_device, offset=0)
-        return DeviceChunks(device_query, context, FleetMatch(matched.paths, devices), plans, layout, demand)
+        return DeviceChunks(device_query, context, DeviceMatch(matched.paths, devices), plans, layout, demand)
 
-    if row_limit and len(fleet) and keys[0].column is None and is_divisible_by_time(plans):
+    if row_limit and len(selection) and keys[0].column is None and is_divisible_by_time(plans):
         if not is_aggregation(query):
-            if len(fleet) > 1 and (intervals := time_intervals_of(query.where)[0]):
-                return RowsInTimeOrder(read, fleet, keys, row_limit, plans, intervals)
-            return read(fleet, RowDemand(keys[0].descending, per_device=row_limit))
+            if len(selection) > 1 and (intervals := time_intervals_of(query.where)[0]):
+                return RowsInTimeOrder(read, selection, keys, row_limit, plans, intervals)
+            return read(selection, RowDemand(keys[0].descending, per_device=row_limit))
         if isinstance(grouping, GroupByTime) and has_distinct_times(grouping):
             return WindowsInTimeOrder(
-                read, fleet, keys, row_limit, len(windows_of(grouping, context.zone, context.precision))
+                read, selection, keys, row_limit, len(windows_of(grouping, context.zone, context.precision))
             )
     # Windows with equal times must come in the same order, whether their device is streamed or in a chunk.
     descending = grouping is not None and descending_by_time(query) and is_divisible_by_time(plans)
-    return Sort(read(fleet, RowDemand(descending)), keys, row_limit)
+    return Sort(read(selection, RowDemand(descending)), keys, row_limit)
 
 
 def _per_device_operators(
-    query: Query, context: QueryContext, matched: FleetMatch, layout: PartLayout, others: OtherDeviceSeries
+    query: Query, context: QueryContext, matched: DeviceMatch, layout: PartLayout, others: OtherDeviceSeries
 ) -> Iterator[Operator]:
     """Yield the rows of each device, for statements that read points outside the device's own rows."""
 
@@ -272,18 +275,18 @@ def _per_device_operators(
         ]
 
     descending = any(key.descending for key in query.order)
-    for device, set_index in zip(matched.fleet.devices, matched.fleet.set_of.tolist(), strict=True):
-        part = compile_device(query, context, matched.paths, matched.fleet.sets[set_index], device)
+    for device, set_index in zip(matched.selection.devices, matched.selection.set_of.tolist(), strict=True):
+        part = compile_device(query, context, matched.paths, matched.selection.sets[set_index], device)
         part = replace(part, find=partial(find, device, part.find))
         yield rows_of_part(query, context, part, layout, descending=descending)
 
 
-def compile_sets(query: Query, context: QueryContext, matched: FleetMatch) -> dict[int, ResultPart]:
+def compile_sets(query: Query, context: QueryContext, matched: DeviceMatch) -> dict[int, ResultPart]:
     """Compile the statement for each set that has a series of the select list, in the order of their first devices."""
-    fleet, parts = matched.fleet, {}
+    selection, parts = matched.selection, {}
     reservation = Reservation("the columns that its wildcards match")  # until the query ends
-    for set_index, positions in interruptible(fleet.by_set()):
-        part = compile_device(query, context, matched.paths, fleet.sets[set_index], fleet.devices[positions[0]])
+    for set_index, positions in interruptible(selection.by_set()):
+        part = compile_device(query, context, matched.paths, selection.sets[set_index], selection.devices[positions[0]])
         if not part.columns and isinstance(query.where, Untyped):
             compile_condition(query.where, part.find)  # its literals must fit the series of every device
         if part.columns:

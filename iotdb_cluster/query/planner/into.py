@@ -251,8 +251,8 @@ def _copy_by_device(query: Query, plan: QueryPlan, context: QueryContext, sink: 
     """Write the rows of an ALIGN BY DEVICE query to their targets. Return the routes of devices that had rows."""
     columns, targets, named = _columns(plan.header)[1:], query.into, _has_named_columns(query)
     matched = yield from match_sets(query, context)
-    selected = np.isin(matched.fleet.set_of, list(compile_sets(query, context, matched)))
-    labels = list(map(display_path, matched.fleet.take(np.flatnonzero(selected)).devices))
+    selected = np.isin(matched.selection.set_of, list(compile_sets(query, context, matched)))
+    labels = list(map(display_path, matched.selection.take(np.flatnonzero(selected)).devices))
     if len(targets) == 1 and _has_placeholder(targets[0].device, *targets[0].names):
         targets *= len(labels)
     if len(targets) != len(labels):

@@ -17,8 +17,8 @@ from iotdb_cluster.query.operators.basic import Chained, Operator
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.operators.sources import InIntervals
 from iotdb_cluster.query.plan import PlanHeader, QueryContext, QueryPlan, header_of
-from iotdb_cluster.query.planner.last_rows import FleetSeries, LastRows, ListedSeries, can_read_items_together
-from iotdb_cluster.query.planner.matching import FleetMatch, SeriesByPattern, interleaves, sort_by_from_prefix
+from iotdb_cluster.query.planner.last_rows import LastRows, ListedSeries, SelectionSeries, can_read_items_together
+from iotdb_cluster.query.planner.matching import DeviceMatch, SeriesByPattern, interleaves, sort_by_from_prefix
 from iotdb_cluster.query.planner.plain_select import plain_select_of
 from iotdb_cluster.query.planner.select_list import apply_slimit, listed_series
 from iotdb_cluster.query.planner.series import apply_limit, rows_needed, series_finder
@@ -39,11 +39,11 @@ def check_last(query: Query) -> None:
         raise invalid_query("Only time filters are supported in LAST query")
 
 
-def plan_last(query: Query, context: QueryContext, match: FleetMatch | SeriesByPattern) -> QueryPlan:
+def plan_last(query: Query, context: QueryContext, match: DeviceMatch | SeriesByPattern) -> QueryPlan:
     """Plan a SELECT LAST over the matched series. Raises CallerError."""
     options, intervals = context.dialect.query, time_intervals_of(query.where)[0]
     searched = ((intervals[0][0], INT64_MAX),) if options.last_filters_newest and intervals else intervals
-    if isinstance(match, FleetMatch):
+    if isinstance(match, DeviceMatch):
         source = _rows_of_sets(query, context, match, searched)
     else:
         source = LastRows(_list_series(query, context, match), searched, None)
@@ -59,16 +59,16 @@ def _header(names: tuple[str, ...]) -> PlanHeader:
     return header_of([(name, DataType.TEXT) for name in names], "LAST")
 
 
-def _rows_of_sets(query: Query, context: QueryContext, matched: FleetMatch, intervals: Intervals) -> Operator:
+def _rows_of_sets(query: Query, context: QueryContext, matched: DeviceMatch, intervals: Intervals) -> Operator:
     row_limit = None if query.order else rows_needed(query)
 
-    def rows(part: FleetMatch) -> Operator:
-        return LastRows(FleetSeries(part, context.dialect), intervals, row_limit)
+    def rows(part: DeviceMatch) -> Operator:
+        return LastRows(SelectionSeries(part, context.dialect), intervals, row_limit)
 
     if not context.dialect.query.last_in_select_order:
         return rows(matched)
-    unsorted = interleaves(matched.fleet)
-    matched = FleetMatch(matched.paths, sort_by_from_prefix(matched.fleet))
+    unsorted = interleaves(matched.selection)
+    matched = DeviceMatch(matched.paths, sort_by_from_prefix(matched.selection))
     if row_limit is None and not unsorted and can_read_items_together(matched):
         return rows(matched)
     sources = (Sort(rows(part), [SortKey(0)]) if unsorted else rows(part) for part in _split_by_item(matched, unsorted))
@@ -96,13 +96,13 @@ def _list_series(query: Query, context: QueryContext, match: SeriesByPattern) ->
     return listed
 
 
-def _split_by_item(matched: FleetMatch, unsorted: bool) -> Iterator[FleetMatch]:
+def _split_by_item(matched: DeviceMatch, unsorted: bool) -> Iterator[DeviceMatch]:
     """Split a match by select item, omitting series that an earlier item shows; if `unsorted`, also by FROM prefix."""
-    fleet = matched.fleet
-    shown: list[set[tuple[int, bool]]] = [set() for _ in fleet.sets]  # by set: (measurement, whether by its alias)
+    selection = matched.selection
+    shown: list[set[tuple[int, bool]]] = [set() for _ in selection.sets]  # by set: (measurement, whether by its alias)
     for group, path in enumerate(matched.paths):
         sets = []
-        for measurement_set, earlier in interruptible(zip(fleet.sets, shown, strict=True)):
+        for measurement_set, earlier in interruptible(zip(selection.sets, shown, strict=True)):
             positions = dict(measurement_set.matches).get(group, ())
             names = [
                 (position, measurement_set.measurements[position].alias == split_path(path)[-1])
@@ -114,11 +114,13 @@ def _split_by_item(matched: FleetMatch, unsorted: bool) -> Iterator[FleetMatch]:
                 )
             )
             earlier.update(names)
-        selected = np.array([bool(measurement_set.matches[0][1]) for measurement_set in sets], np.bool_)[fleet.set_of]
-        for origin in np.unique(fleet.origins[selected]) if unsorted else [None] * int(selected.any()):
-            mask = selected if origin is None else selected & (fleet.origins == origin)
-            part = fleet if mask.all() else fleet.take(np.flatnonzero(mask))
-            yield FleetMatch([path], replace(part, sets=sets))
+        selected = np.array([bool(measurement_set.matches[0][1]) for measurement_set in sets], np.bool_)[
+            selection.set_of
+        ]
+        for origin in np.unique(selection.origins[selected]) if unsorted else [None] * int(selected.any()):
+            mask = selected if origin is None else selected & (selection.origins == origin)
+            part = selection if mask.all() else selection.take(np.flatnonzero(mask))
+            yield DeviceMatch([path], replace(part, sets=sets))
 
 
 def _sort_key(key: OrderKey) -> SortKey:

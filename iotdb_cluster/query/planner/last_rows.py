@@ -29,7 +29,7 @@ from iotdb_cluster.query.devices.sets import MatchedMeasurementSet
 from iotdb_cluster.query.intervals import describe_intervals
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.operators.sources import SCANS_MAX
-from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, FleetMatch, format_devices
+from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, DeviceMatch, format_devices
 from iotdb_cluster.query.planner.merged_states import states_of_windows
 from iotdb_cluster.query.planner.series import aliased_path
 from iotdb_cluster.query.requests import AggregateOutput, DevicePart, Latest, Needs, SeriesInfo, Steps
@@ -50,11 +50,11 @@ FORMATTED_TOGETHER_MIN = 16  # fewer values are formatted faster one by one
 HELD_SERIES_MAX = 500_000  # up to this many series, all select items are read in one pass
 
 
-def can_read_items_together(matched: FleetMatch) -> bool:
+def can_read_items_together(matched: DeviceMatch) -> bool:
     """Return whether one pass can read all items of a LAST query: few series, no strings, and no use of aliases."""
-    sets, names = matched.fleet.sets, {split_path(path)[-1] for path in matched.paths}
+    sets, names = matched.selection.sets, {split_path(path)[-1] for path in matched.paths}
     widths = np.array([len(measurement_set.measurements) for measurement_set in sets], np.int64)
-    return widths[matched.fleet.set_of].sum() <= scale_to_budget(HELD_SERIES_MAX) and not any(
+    return widths[matched.selection.set_of].sum() <= scale_to_budget(HELD_SERIES_MAX) and not any(
         measurement.type is DataType.TEXT or measurement.alias in names
         for measurement_set in sets
         for measurement in measurement_set.measurements
@@ -115,18 +115,18 @@ class ListedSeries:
         )
 
 
-class FleetSeries:
+class SelectionSeries:
     """The series of a LAST query, numbered device by device from measurement sets.
 
     If the dialect orders rows by select item, the output indexes of item i are shifted by i * `count`.
     """
 
-    def __init__(self, matched: FleetMatch, dialect: Dialect) -> None:
-        self._fleet, self._quoted = matched.fleet, dialect.backquoted_names
+    def __init__(self, matched: DeviceMatch, dialect: Dialect) -> None:
+        self._selection, self._quoted = matched.selection, dialect.backquoted_names
         self._positions: list[list[int]] = []  # by set: its measurements in the order of the statement
         self._items: list[dict[int, int]] = []  # by set: the first item that matches each position
         suffixes, types, by_item = [], [], dialect.query.last_in_select_order
-        for measurement_set in interruptible(self._fleet.sets):
+        for measurement_set in interruptible(self._selection.sets):
             names = _shown_names(measurement_set, matched.paths, by_item)
             self._items.append(
                 {index: item * by_item for item, positions in reversed(measurement_set.matches) for index in positions}
@@ -139,20 +139,20 @@ class FleetSeries:
         self._blobs = np.array([name == b"BLOB" for name in types], np.bool_)
         widths = np.array(list(map(len, self._positions)), np.int64)
         self._first_entries = np.cumsum(widths) - widths  # by set
-        self._first_indexes = np.concatenate(([0], np.cumsum(widths[self._fleet.set_of])))  # by device
+        self._first_indexes = np.concatenate(([0], np.cumsum(widths[self._selection.set_of])))  # by device
         self.count = int(self._first_indexes[-1])
         self.text_share = sum(name in (b"TEXT", b"STRING", b"BLOB") for name in types) / (len(types) or 1)
 
     def chunk(self, first: int, size: int) -> tuple[tuple[DevicePart, ...], int]:
         low, high = (np.searchsorted(self._first_indexes, (first, first + size), "right") - 1).tolist()
         high = min(max(high, low + 1), low + CHUNK_DEVICES_MAX)
-        parts = [self._part(set_index, positions) for set_index, positions in self._fleet.by_set(low, high)]
+        parts = [self._part(set_index, positions) for set_index, positions in self._selection.by_set(low, high)]
         return without_rounding(parts), int(self._first_indexes[high])
 
     def labels(self, output_indexes: Int64Array) -> tuple[TextColumn, TextColumn]:
         devices, entries = self._locate(output_indexes)
         begin = run_starts(devices)
-        paths = format_devices(self._fleet.names(devices[begin]), self._quoted)
+        paths = format_devices(self._selection.names(devices[begin]), self._quoted)
         index = np.repeat(np.arange(len(begin)), np.diff(begin, append=len(output_indexes)))
         return _concat_strings(paths, index, self._suffixes, entries), self._type_names[entries]
 
@@ -163,16 +163,18 @@ class FleetSeries:
         """Return the device of each output index, and its measurement's position in the name and type arrays."""
         output_indexes = output_indexes % self.count if output_indexes[-1] >= self.count else output_indexes
         devices = np.searchsorted(self._first_indexes, output_indexes, "right") - 1
-        return devices, self._first_entries[self._fleet.set_of[devices]] + output_indexes - self._first_indexes[devices]
+        return devices, self._first_entries[self._selection.set_of[devices]] + output_indexes - self._first_indexes[
+            devices
+        ]
 
     def _part(self, set_index: int, devices: Int64Array) -> DevicePart:
-        measurement_set = self._fleet.sets[set_index]
+        measurement_set = self._selection.sets[set_index]
         measurements = tuple(measurement_set.measurements[position] for position in self._positions[set_index])
         shifts = [self._items[set_index][position] * self.count for position in self._positions[set_index]]
         return DevicePart(
             measurement_set.database_id,
             measurement_set.visible_from,
-            self._fleet.names(devices),
+            self._selection.names(devices),
             measurements,
             outputs=tuple(AggregateOutput(index, Needs.ENDS, shift + index) for index, shift in enumerate(shifts)),
             groups=self._first_indexes[devices].tolist(),

@@ -16,11 +16,11 @@ from msgspec import structs
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.time_ranges import ALL_TIME
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.query.devices.sets import Fleet
+from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.plan import QueryContext, QueryPlan
 from iotdb_cluster.query.planner.compiler import EXPANSIONS_MAX, NamedSeries, is_aggregate, too_many_expansions
-from iotdb_cluster.query.planner.matching import FleetMatch, sort_by_from_prefix
+from iotdb_cluster.query.planner.matching import DeviceMatch, sort_by_from_prefix
 from iotdb_cluster.query.planner.merged_states import MergeMember, StateMerger
 from iotdb_cluster.query.planner.plain_select import END_TIME
 from iotdb_cluster.query.planner.select_list import counts_all
@@ -58,20 +58,20 @@ def is_reducible(query: Query) -> bool:
     )
 
 
-def compares_strings(query: Query, matched: FleetMatch) -> bool:
+def compares_strings(query: Query, matched: DeviceMatch) -> bool:
     """Return whether MIN_VALUE or MAX_VALUE is applied to a string series, which requires reading its rows."""
     compared = [call.arguments[0] for call in aggregate_calls(query) if AGGREGATES[call.name.upper()].fold]
     groups = {number for number, path in enumerate(matched.paths) if Path(path) in compared}
     return any(
         measurement_set.measurements[position].type is DataType.TEXT
-        for measurement_set in matched.fleet.sets
+        for measurement_set in matched.selection.sets
         for group, positions in measurement_set.matches
         if group in groups
         for position in positions
     )
 
 
-def counts_twice(query: Query, context: QueryContext, matched: FleetMatch) -> bool:
+def counts_twice(query: Query, context: QueryContext, matched: DeviceMatch) -> bool:
     """Return whether two items that may be merged into one column match the same series."""
     groups: dict[tuple[str, bool], set[int]] = {}
     by_series = context.dialect.query.selects_series
@@ -81,7 +81,7 @@ def counts_twice(query: Query, context: QueryContext, matched: FleetMatch) -> bo
             has_starred_name = not by_series and _merges_measurements(query, context, path)
             groups.setdefault((call.name, has_starred_name), set()).add(matched.paths.index(path))
     for merged in (merged for merged in groups.values() if len(merged) > 1):
-        for measurement_set in interruptible(matched.fleet.sets):
+        for measurement_set in interruptible(matched.selection.sets):
             positions = [
                 position
                 for group, group_positions in measurement_set.matches
@@ -99,10 +99,10 @@ class MergedSeries:
     They are numbered, and each has its number in its `database_id` field.
     """
 
-    def __init__(self, query: Query, fleet: Fleet, groups: Int64Array) -> None:
+    def __init__(self, query: Query, selection: DeviceSelection, groups: Int64Array) -> None:
         """Start without merged series. `groups` has each device's group number within its measurement set."""
         with_times = any(AGGREGATES[call.name.upper()].needs_times for call in aggregate_calls(query))
-        self._merger = StateMerger(fleet, groups, {}, with_times)
+        self._merger = StateMerger(selection, groups, {}, with_times)
         self._numbers: dict[object, int] = {}
         self._members: list[tuple[int, int, int, Int64Array]] = []  # set, path, measurement, merged series by group
         self._members_of: list[list[int]] = []  # by merged series
@@ -150,19 +150,19 @@ class MergedSeries:
         return results
 
 
-def plan_by_level(query: Query, context: QueryContext, matched: FleetMatch) -> QueryPlan:
+def plan_by_level(query: Query, context: QueryContext, matched: DeviceMatch) -> QueryPlan:
     """Plan a GROUP BY LEVEL whose aggregations the data groups can compute. Raises CallerError."""
-    fleet = sort_by_from_prefix(matched.fleet)  # the order of columns, and of the series within one
-    labels = _level_labels(fleet, query.levels)
-    groups = np.zeros(len(fleet), np.int64)
-    merged = MergedSeries(query, fleet, groups)
+    selection = sort_by_from_prefix(matched.selection)  # the order of columns, and of the series within one
+    labels = _level_labels(selection, query.levels)
+    groups = np.zeros(len(selection), np.int64)
+    merged = MergedSeries(query, selection, groups)
     ranked: list[dict[int, tuple[int, str]]] = [{} for _ in matched.paths]  # by path: merged series -> its sort key
-    for set_number, positions in interruptible(fleet.by_set()):
-        measurement_set, firsts = fleet.sets[set_number], positions[:1]
+    for set_number, positions in interruptible(selection.by_set()):
+        measurement_set, firsts = selection.sets[set_number], positions[:1]
         if (labels[positions] != labels[firsts]).any():
             _, index, groups[positions] = np.unique(labels[positions], return_index=True, return_inverse=True)
             firsts = positions[index]
-        examples = [(int(labels[first]), int(fleet.origins[first]), fleet.devices[first]) for first in firsts]
+        examples = [(int(labels[first]), int(selection.origins[first]), selection.devices[first]) for first in firsts]
         for path, matches in measurement_set.matches:
             any_name = _merges_measurements(query, context, matched.paths[path])
             for position in interruptible(matches):
@@ -183,7 +183,7 @@ def plan_by_level(query: Query, context: QueryContext, matched: FleetMatch) -> Q
     }
 
     def find_under_each(path: str) -> Sequence[NamedSeries]:
-        return by_path[path] if fleet.matched.issuperset(patterns_of(path, query.from_)) else []
+        return by_path[path] if selection.matched.issuperset(patterns_of(path, query.from_)) else []
 
     context = replace(context, state_reader=merged.states)
     return plan_series(query, context, {}, by_path.__getitem__, find_under_each)
@@ -196,15 +196,15 @@ def _merges_measurements(query: Query, context: QueryContext, path: str) -> bool
     return split_path(path)[-1] in ("*", "**")
 
 
-def _level_labels(fleet: Fleet, levels: Sequence[int]) -> Int64Array:
+def _level_labels(selection: DeviceSelection, levels: Sequence[int]) -> Int64Array:
     """Return numbers that are equal for devices with the same depth and the same nodes at these levels."""
     numbers: dict[object, int] = {}
     labels = [np.zeros(0, np.int64)]
-    databases = {measurement_set.database for measurement_set in fleet.sets}
+    databases = {measurement_set.database for measurement_set in selection.sets}
     shared_levels = len(split_path(databases.pop())) if len(databases) == 1 else 1  # levels that all devices share
     varying = sorted({level for level in levels if level >= shared_levels})
-    for first in interruptible(range(0, len(fleet), NAMES_AT_ONCE)):
-        devices = fleet.devices[first : first + NAMES_AT_ONCE]
+    for first in interruptible(range(0, len(selection), NAMES_AT_ONCE)):
+        devices = selection.devices[first : first + NAMES_AT_ONCE]
         text = "\n".join(devices) + "\n"
         keys: Sequence[object]
         if '"' in text:

@@ -18,7 +18,7 @@ from iotdb_cluster.common.columns import TextColumn
 from iotdb_cluster.common.limits import MATCHED_SERIES_CACHED_MAX
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.devices.sets import DEVICE_BYTES, Fleet, MatchedMeasurementSet, fleet_of
+from iotdb_cluster.query.devices.sets import DEVICE_BYTES, DeviceSelection, MatchedMeasurementSet, selection_of
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.planner.plain_select import plain_select_of
 from iotdb_cluster.query.planner.series import patterns_of, written_paths
@@ -40,16 +40,18 @@ SeriesByPattern: TypeAlias = dict[str, Sequence[SeriesInfo]]
 
 
 @dataclass(frozen=True, slots=True)
-class FleetMatch:
+class DeviceMatch:
     """A statement's paths, matched by measurement set. Group i of a set's `matches` is `paths[i]` under all of FROM."""
 
     paths: list[str]
-    fleet: Fleet
+    selection: DeviceSelection
 
     def series_counts(self) -> list[int]:
         """Return the number of series that each path matches."""
         counts = [0] * len(self.paths)
-        for measurement_set, devices in zip(self.fleet.sets, np.bincount(self.fleet.set_of).tolist(), strict=False):
+        for measurement_set, devices in zip(
+            self.selection.sets, np.bincount(self.selection.set_of).tolist(), strict=False
+        ):
             for group, positions in measurement_set.matches:
                 counts[group] += devices * len(positions)
         return counts
@@ -65,37 +67,43 @@ def globs_of(path: str, query: Query, context: QueryContext) -> list[str]:
     return [pattern + below for pattern in patterns for below in ("", ".**")]
 
 
-def match_sets(query: Query, context: QueryContext, paths: list[str] | None = None) -> Steps[FleetMatch]:
+def match_sets(query: Query, context: QueryContext, paths: list[str] | None = None) -> Steps[DeviceMatch]:
     """Match `paths`, by default all paths of the statement, and group the devices by measurement set."""
     dialect, paths = context.dialect, written_paths(query) if paths is None else paths
     groups = tuple(tuple(globs_of(path, query, context)) for path in paths)
-    fleet: Fleet = (yield MatchSets(groups)) if groups else fleet_of([])
+    selection: DeviceSelection = (yield MatchSets(groups)) if groups else selection_of([])
     if not dialect.exact_patterns or not dialect.extended_types:
-        origins = fleet.origins if dialect.exact_patterns else fleet.origins // 2
-        sets = fleet.sets if dialect.extended_types else list(map(_with_storage_types, interruptible(fleet.sets)))
-        fleet = Fleet(fleet.devices, fleet.set_of, origins, sets, fleet.matched)
-    Reservation("the names of its devices", DEVICE_BYTES * len(fleet))  # until the query ends
-    return FleetMatch(paths, fleet)
+        origins = selection.origins if dialect.exact_patterns else selection.origins // 2
+        sets = (
+            selection.sets if dialect.extended_types else list(map(_with_storage_types, interruptible(selection.sets)))
+        )
+        selection = DeviceSelection(selection.devices, selection.set_of, origins, sets, selection.matched)
+    Reservation("the names of its devices", DEVICE_BYTES * len(selection))  # until the query ends
+    return DeviceMatch(paths, selection)
 
 
-def list_series(query: Query, context: QueryContext, matched: FleetMatch, limit: int | None) -> SeriesByPattern:
+def list_series(query: Query, context: QueryContext, matched: DeviceMatch, limit: int | None) -> SeriesByPattern:
     """Return the first `limit` series of each pattern in path order, as `match_all` would."""
-    fleet = matched.fleet
-    plain = plain_select_of(query) if len(fleet) <= MATCHED_SERIES_CACHED_MAX else None
+    selection = matched.selection
+    plain = plain_select_of(query) if len(selection) <= MATCHED_SERIES_CACHED_MAX else None
     key, inputs = (
         (list_series, context.dialect),
-        [limit, matched.paths, fleet.devices, fleet.sets, fleet.set_of.tobytes()],
+        [limit, matched.paths, selection.devices, selection.sets, selection.set_of.tobytes()],
     )
     series: SeriesByPattern | None = None if plain is None else plain.get_compiled(key, inputs)
     if series is not None:
         return series
-    series, is_sorted, suffixes = {}, not interleaves(fleet), ("",) if context.dialect.exact_patterns else ("", ".**")
+    series, is_sorted, suffixes = (
+        {},
+        not interleaves(selection),
+        ("",) if context.dialect.exact_patterns else ("", ".**"),
+    )
     for group, path in enumerate(matched.paths):
-        positions = [dict(measurement_set.matches).get(group, ()) for measurement_set in fleet.sets]
+        positions = [dict(measurement_set.matches).get(group, ()) for measurement_set in selection.sets]
         patterns = patterns_of(path, query.from_)
         for pattern in patterns:
             globs = [Glob.parse(pattern + suffix) for suffix in suffixes] if len(patterns) > 1 else []
-            matches = _series_matching(fleet, positions, globs)
+            matches = _series_matching(selection, positions, globs)
             if is_sorted:
                 series[pattern] = list(islice(matches, limit))
             else:
@@ -106,18 +114,22 @@ def list_series(query: Query, context: QueryContext, matched: FleetMatch, limit:
     return series
 
 
-def _series_matching(fleet: Fleet, positions: Sequence[Sequence[int]], globs: Sequence[Glob]) -> Iterator[SeriesInfo]:
-    """Yield the series of the fleet's devices that match any of `globs`, or all of them if `globs` is empty.
+def _series_matching(
+    selection: DeviceSelection, positions: Sequence[Sequence[int]], globs: Sequence[Glob]
+) -> Iterator[SeriesInfo]:
+    """Yield the series of the selection's devices that match any of `globs`, or all of them if `globs` is empty.
 
     For devices of measurement set i, only the measurements at `positions[i]` are considered.
     """
-    low, high = 0, len(fleet)
+    low, high = 0, len(selection)
     if globs and (literal := list(takewhile(lambda node: "*" not in node, globs[0].nodes[:-1]))):
-        low, high = (bisect_left(fleet.devices, join_path(literal) + suffix) for suffix in ("", "/"))
-    for device, set_index in interruptible(zip(fleet.devices[low:high], fleet.set_of[low:high].tolist(), strict=True)):
+        low, high = (bisect_left(selection.devices, join_path(literal) + suffix) for suffix in ("", "/"))
+    for device, set_index in interruptible(
+        zip(selection.devices[low:high], selection.set_of[low:high].tolist(), strict=True)
+    ):
         nodes = split_path(device) if globs else ()
         for position in positions[set_index]:
-            series = fleet.sets[set_index].series(device, position)
+            series = selection.sets[set_index].series(device, position)
             if not globs or any(
                 glob.matches((*nodes, glob.nodes[-1] if glob.nodes[-1] == series.alias else series.measurement))
                 for glob in globs
@@ -135,9 +147,9 @@ def _with_storage_types(measurement_set: MatchedMeasurementSet) -> MatchedMeasur
     return structs.replace(measurement_set, measurements=measurements)
 
 
-def interleaves(fleet: Fleet) -> bool:
-    """Return whether sorting series by path may mix up devices, as when the fleet has d1 and also d1.x or d1-x."""
-    devices = fleet.devices
+def interleaves(selection: DeviceSelection) -> bool:
+    """Return whether sorting series by path may mix up devices, as when the selection has d1 and also d1.x or d1-x."""
+    devices = selection.devices
     # That needs a name with a character below "/", or devices of different depths.
     skeleton = "\n".join([*devices, ""]).encode().translate(None, _FROM_SLASH)
     if skeleton == skeleton[: skeleton.find(b"\n") + 1] * len(devices) and not skeleton.translate(None, b".\n"):
@@ -145,9 +157,9 @@ def interleaves(fleet: Fleet) -> bool:
     return any(map(lt, devices[1:], map(add, devices, repeat("/"))))
 
 
-def sort_by_from_prefix(fleet: Fleet) -> Fleet:
+def sort_by_from_prefix(selection: DeviceSelection) -> DeviceSelection:
     """Order the devices by the first prefix of FROM that matches them."""
-    return fleet.take(np.argsort(fleet.origins, kind="stable")) if fleet.origins.any() else fleet
+    return selection.take(np.argsort(selection.origins, kind="stable")) if selection.origins.any() else selection
 
 
 def format_devices(devices: Sequence[str], quoted: bool = True) -> TextColumn:

@@ -12,7 +12,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, states_bytes
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
-from iotdb_cluster.query.devices.sets import Fleet
+from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.intervals import cut_windows
 from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
@@ -57,7 +57,7 @@ class StateMerger:
     Of points with the same time, the first and last value are those of the earlier device, then of the earlier member.
     """
 
-    fleet: Fleet
+    selection: DeviceSelection
     groups: Int64Array
     members: Mapping[int, Sequence[MergeMember]]
     with_times: bool
@@ -71,7 +71,7 @@ class StateMerger:
         if separate:
             size = max(1, min(size, scale_to_budget(STATES_MAX) // (windows * max(map(len, self.members.values())))))
         merger = self._without_unused_devices()
-        for low in range(0, len(merger.fleet), size):
+        for low in range(0, len(merger.selection), size):
             parts, targets, devices = merger._parts(low, low + size, separate)
             response = yield from states_of_windows(parts, starts, ends, intervals, self.with_times)
             for kind, states in response.items():
@@ -84,26 +84,26 @@ class StateMerger:
 
     def _without_unused_devices(self) -> StateMerger:
         """Return a merger without the devices that have no target."""
-        fleet, members = self.fleet, self.members
-        if len(members) == len(fleet.sets) and all(
+        selection, members = self.selection, self.members
+        if len(members) == len(selection.sets) and all(
             set_members[0].targets.min() >= 0 for set_members in members.values()
         ):
             return self
-        firsts, flags = np.full(len(fleet.sets), -1), [np.zeros(0, np.bool_)]
+        firsts, flags = np.full(len(selection.sets), -1), [np.zeros(0, np.bool_)]
         count = 0
         for set_index, set_members in members.items():
             flags.append(np.logical_or.reduce([member.targets >= 0 for member in set_members]))
             firsts[set_index], count = count, count + len(flags[-1])
-        kept = np.flatnonzero(firsts[fleet.set_of] >= 0)
-        kept = kept[np.concatenate(flags)[firsts[fleet.set_of[kept]] + self.groups[kept]]]
-        return StateMerger(fleet.take(kept), self.groups[kept], members, self.with_times)
+        kept = np.flatnonzero(firsts[selection.set_of] >= 0)
+        kept = kept[np.concatenate(flags)[firsts[selection.set_of[kept]] + self.groups[kept]]]
+        return StateMerger(selection.take(kept), self.groups[kept], members, self.with_times)
 
     def _parts(self, low: int, high: int, separate: bool) -> tuple[list[DevicePart], Int64Array, Int64Array]:
         """Return the request parts for devices [low, high), each output's target and, if `separate`, its device."""
         parts, targets, devices, count = [], [], [np.zeros(0, np.int64)], 0
         shared: dict[bytes, int] = {}  # members with the same targets share their output indexes
-        for set_index, positions in self.fleet.by_set(low, high):
-            members, measurement_set = self.members[set_index], self.fleet.sets[set_index]
+        for set_index, positions in self.selection.by_set(low, high):
+            members, measurement_set = self.members[set_index], self.selection.sets[set_index]
             present, groups, stride = self.groups[positions], None, 1
             if not separate and len(members[0].targets) == 1:
                 present, stride = present[:1], 0
@@ -122,7 +122,7 @@ class StateMerger:
                     count += len(member_targets)
             measurements = tuple(measurement_set.measurements[position] for position in scanned)
             names, database_id, visible_from = (
-                self.fleet.names(positions),
+                self.selection.names(positions),
                 measurement_set.database_id,
                 measurement_set.visible_from,
             )

@@ -8,7 +8,7 @@ from typing import TypeAlias
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.query.devices.sets import fleet_of_series
+from iotdb_cluster.query.devices.sets import selection_of_series
 from iotdb_cluster.query.expressions.values import TEXT, invalid_query
 from iotdb_cluster.query.operators.basic import Limit
 from iotdb_cluster.query.operators.fill import apply_fill
@@ -16,7 +16,7 @@ from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.plan import QueryContext, QueryPlan, header_of, in_memory_plan
 from iotdb_cluster.query.planner.compiler import ExpressionCompiler, SeriesFinder
 from iotdb_cluster.query.planner.levels import MergedSeries, compares_strings, is_reducible
-from iotdb_cluster.query.planner.matching import FleetMatch, SeriesByPattern
+from iotdb_cluster.query.planner.matching import DeviceMatch, SeriesByPattern
 from iotdb_cluster.query.planner.parts import (
     END_TIME_KEY,
     PartLayout,
@@ -132,14 +132,14 @@ def _merge_series(query: Query, paths: list[str], groups: TagGroups) -> MergedSe
         for labels, by_path in groups.items()
         for series in by_path.get(path, ())
     ]
-    fleet = fleet_of_series((path_index, series) for _, path_index, series in matches)
-    if compares_strings(query, FleetMatch(paths, fleet)):
+    selection = selection_of_series((path_index, series) for _, path_index, series in matches)
+    if compares_strings(query, DeviceMatch(paths, selection)):
         return None
     if len(query.from_) > 1:  # of points with the same time, first and last values follow the order of FROM
-        positions = {device: position for position, device in enumerate(fleet.devices)}
-        fleet = fleet.take(np.array(list(dict.fromkeys(positions[series.device] for _, _, series in matches))))
-    group_of = np.zeros(len(fleet), np.int64)
-    merged, numbers = MergedSeries(query, fleet, group_of), {}
+        positions = {device: position for position, device in enumerate(selection.devices)}
+        selection = selection.take(np.array(list(dict.fromkeys(positions[series.device] for _, _, series in matches))))
+    group_of = np.zeros(len(selection), np.int64)
+    merged, numbers = MergedSeries(query, selection, group_of), {}
     replaced: dict[tuple[tuple[str, ...], int], dict[int, None]] = {}
     for labels, path_index, series in interruptible(matches):
         key = labels, path_index, series.measurement, series.declared_type
@@ -147,13 +147,13 @@ def _merge_series(query: Query, paths: list[str], groups: TagGroups) -> MergedSe
         replaced.setdefault((labels, path_index), {})[numbers[path_index, series.path]] = None
     for (labels, path_index), merged_numbers in replaced.items():
         groups[labels][paths[path_index]] = [merged.series[index] for index in merged_numbers]
-    for set_number, positions_of_set in fleet.by_set():
-        measurement_set = fleet.sets[set_number]
+    for set_number, positions_of_set in selection.by_set():
+        measurement_set = selection.sets[set_number]
         columns = [(path_index, position) for path_index, matched in measurement_set.matches for position in matched]
         names = [(path_index, measurement_set.measurements[position].name) for path_index, position in columns]
         distinct: dict[tuple[int, ...], int] = {}  # devices whose series go to the same merged ones are a group
         for position in interruptible(positions_of_set.tolist()):
-            targets = tuple(numbers[path_index, f"{fleet.devices[position]}.{name}"] for path_index, name in names)
+            targets = tuple(numbers[path_index, f"{selection.devices[position]}.{name}"] for path_index, name in names)
             group_of[position] = distinct.setdefault(targets, len(distinct))
         for (path_index, position), targets in zip(columns, zip(*distinct, strict=True), strict=True):
             merged.add(set_number, path_index, position, targets)

@@ -17,7 +17,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StatesByKind, states_bytes
 from iotdb_cluster.query.budget import scale_to_budget
 from iotdb_cluster.query.devices.series_reads import without_rounding
-from iotdb_cluster.query.devices.sets import Fleet
+from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.operators.basic import Operator
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.planner.device_chunks import RowDemand
@@ -29,17 +29,17 @@ from iotdb_cluster.query.requests import AggregateOutput, DevicePart, Latest, Ne
 GROWTH = 8  # factor by which the time range grows from one read to the next
 TEXT_DEVICES_FIRST = 8  # devices in the first read of strings, whose length is still unknown
 
-FleetReader: TypeAlias = Callable[[Fleet, RowDemand], Operator]
-"""A function that returns an operator for the demanded rows of a fleet, device by device."""
+SelectionReader: TypeAlias = Callable[[DeviceSelection, RowDemand], Operator]
+"""A function that returns an operator for the demanded rows of a selection, device by device."""
 
 
 class _SortedRanges(Operator):
     """Returns the first `limit` rows by reading and sorting one time range after another. `keys[0]` is the time."""
 
-    def __init__(self, read: FleetReader, fleet: Fleet, keys: Sequence[SortKey], limit: int) -> None:
-        self._read, self._fleet, self._keys = read, fleet, keys
+    def __init__(self, read: SelectionReader, selection: DeviceSelection, keys: Sequence[SortKey], limit: int) -> None:
+        self._read, self._selection, self._keys = read, selection, keys
         self._descending, self._missing = keys[0].descending, limit
-        self._unrestricted = read(fleet, RowDemand(windows=(0, 0)))  # never pulled; EXPLAIN shows it
+        self._unrestricted = read(selection, RowDemand(windows=(0, 0)))  # never pulled; EXPLAIN shows it
         self._current: Operator | None = None
         self.types = self._unrestricted.types
 
@@ -72,17 +72,19 @@ class _SortedRanges(Operator):
 class WindowsInTimeOrder(_SortedRanges):
     """Returns the first rows of a window aggregation in time order. Only HAVING can make a second range necessary."""
 
-    def __init__(self, read: FleetReader, fleet: Fleet, keys: Sequence[SortKey], limit: int, windows: int) -> None:
-        super().__init__(read, fleet, keys, limit)
+    def __init__(
+        self, read: SelectionReader, selection: DeviceSelection, keys: Sequence[SortKey], limit: int, windows: int
+    ) -> None:
+        super().__init__(read, selection, keys, limit)
         self._windows, self._done = windows, 0
 
     def _next_range(self) -> Steps[Operator | None]:
         yield from ()
         first = self._done
-        self._done = min(GROWTH * first or -(-self._missing // len(self._fleet)), self._windows)
+        self._done = min(GROWTH * first or -(-self._missing // len(self._selection)), self._windows)
         if first == self._done:
             return None
-        return self._read(self._fleet, RowDemand(self._descending, windows=(first, self._done)))
+        return self._read(self._selection, RowDemand(self._descending, windows=(first, self._done)))
 
 
 class RowsInTimeOrder(_SortedRanges):
@@ -93,14 +95,14 @@ class RowsInTimeOrder(_SortedRanges):
 
     def __init__(
         self,
-        read: FleetReader,
-        fleet: Fleet,
+        read: SelectionReader,
+        selection: DeviceSelection,
         keys: Sequence[SortKey],
         limit: int,
         plans: Mapping[int, SetPlan],
         intervals: Intervals,
     ) -> None:
-        super().__init__(read, fleet, keys, limit)
+        super().__init__(read, selection, keys, limit)
         self._measurements = {number: plan.template.measurements for number, plan in plans.items()}
         self._next_rank, self._last_rank = self._convert(intervals[0][0], intervals[-1][1])  # the unread ranks
         self._lowest_ranks = np.zeros(0, np.int64)  # by device: a lower bound for the ranks of its unread rows
@@ -115,10 +117,10 @@ class RowsInTimeOrder(_SortedRanges):
         if self._next_rank > self._last_rank:
             return None
         if self._missing == self._missing_before:  # at the start and after an empty range: skip to the next row
-            positions, self._lowest_ranks = yield from self._first_ranks(self._fleet, self._next_rank)
+            positions, self._lowest_ranks = yield from self._first_ranks(self._selection, self._next_rank)
             if not len(positions):
                 return None
-            self._fleet, self._next_rank = self._fleet.take(positions), int(self._lowest_ranks.min())
+            self._selection, self._next_rank = self._selection.take(positions), int(self._lowest_ranks.min())
         low, self._missing_before = self._next_rank, self._missing
         sufficient_rank = self._last_rank
         if not self._width and self._missing <= len(self._lowest_ranks):  # one row per device may be enough
@@ -131,35 +133,37 @@ class RowsInTimeOrder(_SortedRanges):
         self._next_rank = high + 1
         # The times of one device are distinct, so only its first rows can be in the result.
         demand = RowDemand(self._descending, per_device=self._missing, span=self._convert(low, high))
-        return self._read(self._fleet.take(np.flatnonzero(self._lowest_ranks <= high)), demand)
+        return self._read(self._selection.take(np.flatnonzero(self._lowest_ranks <= high)), demand)
 
     def _estimate_width(self) -> Steps[int]:
         """Estimate how long a time range must be read to reach the LIMIT, from the first device's sampling interval."""
         first_device, first = (
-            self._fleet.take(self._lowest_ranks.argmin(axis=0, keepdims=True)),
+            self._selection.take(self._lowest_ranks.argmin(axis=0, keepdims=True)),
             int(self._lowest_ranks.min()),
         )
         _, following = yield from self._first_ranks(first_device, first + 1)
         second = following[0] if len(following) else np.sort(self._lowest_ranks)[len(self._lowest_ranks) // 2]
-        return max(1, int(second) - first) * (2 + 3 * self._missing // (2 * len(self._fleet)))
+        return max(1, int(second) - first) * (2 + 3 * self._missing // (2 * len(self._selection)))
 
-    def _first_ranks(self, fleet: Fleet, low: int) -> Steps[tuple[Int64Array, Int64Array]]:
+    def _first_ranks(self, selection: DeviceSelection, low: int) -> Steps[tuple[Int64Array, Int64Array]]:
         """Find each device's first row at or after `low`. Return the positions of devices with one, and its time.
 
         Both `low` and the returned times are ranks; see `_convert`.
         """
-        ranks, present = np.full(len(fleet), INT64_MAX), np.zeros(len(fleet), np.bool_)
+        ranks, present = np.full(len(selection), INT64_MAX), np.zeros(len(selection), np.bool_)
         sets = self._measurements.values()
         size_max = max(1, min(CHUNK_DEVICES_MAX, scale_to_budget(CHUNK_SERIES_MAX) // max(map(len, sets))))
         has_text = any(item.type is DataType.TEXT for measurements in sets for item in measurements)
         first, size = 0, min(TEXT_DEVICES_FIRST, size_max) if has_text else size_max
-        while first < len(fleet):
-            parts = without_rounding([self._part(fleet, *members) for members in fleet.by_set(first, first + size)])
+        while first < len(selection):
+            parts = without_rounding(
+                [self._part(selection, *members) for members in selection.by_set(first, first + size)]
+            )
             response: StatesByKind = yield Latest(
                 parts, *self._convert(low, self._last_rank), earliest=not self._descending
             )
             for states in response.values():
-                devices, state = states.keys % len(fleet), states.partials
+                devices, state = states.keys % len(selection), states.partials
                 np.minimum.at(ranks, devices, ~state.last_time if self._descending else state.first_time)
                 present[devices] = True
             fitting = (
@@ -168,10 +172,12 @@ class RowsInTimeOrder(_SortedRanges):
             first, size = first + size, max(1, min(size_max, GROWTH * size, fitting))
         return np.flatnonzero(present), ranks[present]
 
-    def _part(self, fleet: Fleet, set_number: int, positions: Int64Array) -> DevicePart:
-        measurement_set, measurements = fleet.sets[set_number], self._measurements[set_number]
-        outputs = tuple(AggregateOutput(index, Needs.ENDS, index * len(fleet)) for index in range(len(measurements)))
-        names, groups = fleet.names(positions), positions.tolist()
+    def _part(self, selection: DeviceSelection, set_number: int, positions: Int64Array) -> DevicePart:
+        measurement_set, measurements = selection.sets[set_number], self._measurements[set_number]
+        outputs = tuple(
+            AggregateOutput(index, Needs.ENDS, index * len(selection)) for index in range(len(measurements))
+        )
+        names, groups = selection.names(positions), positions.tolist()
         return DevicePart(
             measurement_set.database_id,
             measurement_set.visible_from,

@@ -12,7 +12,7 @@ from iotdb_cluster.query.aggregation import partials
 from iotdb_cluster.query.aggregation.panes import Panes
 from iotdb_cluster.query.aggregation.windows import WholeWindow, WindowRuns, Windows, windows_of
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.devices.sets import Fleet
+from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.expressions.values import ValueKind
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.functions.definitions import AggregateFunction
@@ -22,7 +22,7 @@ from iotdb_cluster.query.operators.fill import apply_fill
 from iotdb_cluster.query.operators.states import windows_per_run
 from iotdb_cluster.query.plan import QueryContext, QueryPlan, in_memory_plan
 from iotdb_cluster.query.planner.levels import aggregate_calls, is_reducible
-from iotdb_cluster.query.planner.matching import FleetMatch, format_devices, interleaves
+from iotdb_cluster.query.planner.matching import DeviceMatch, format_devices, interleaves
 from iotdb_cluster.query.planner.merged_states import MergeMember, StateMerger
 from iotdb_cluster.query.planner.plain_select import plain_select_of
 from iotdb_cluster.query.planner.select_list import compiler_for
@@ -64,17 +64,17 @@ class _ColumnSource:
         self.positions = positions
 
 
-def plan_wide(query: Query, context: QueryContext, matched: FleetMatch) -> QueryPlan:
+def plan_wide(query: Query, context: QueryContext, matched: DeviceMatch) -> QueryPlan:
     """Plan an aggregation that has one result column for each of many series. Raises CallerError."""
-    fleet, backquoted = matched.fleet, context.dialect.backquoted_names
-    sets, sources, name_suffixes, kinds = list(fleet.by_set()), [], [], []
+    selection, backquoted = matched.selection, context.dialect.backquoted_names
+    sets, sources, name_suffixes, kinds = list(selection.by_set()), [], [], []
     calls = aggregate_calls(query)
     for item, call in enumerate(calls):
         (path,) = paths_of(call)
         group = matched.paths.index(path)
         for number, positions in interruptible(sets):
-            for position in dict(fleet.sets[number].matches).get(group, ()):
-                series = fleet.sets[number].series("root", position)
+            for position in dict(selection.sets[number].matches).get(group, ()):
+                series = selection.sets[number].series("root", position)
                 name = aliased_path(series, path).removeprefix("root.")
                 (value,) = compiler_for(lambda _: [(series, name)], context).values(call)  # noqa: B023
                 (function,) = (leaf.function for leaf in value.leaves if isinstance(leaf, AggregateCall))
@@ -91,8 +91,12 @@ def plan_wide(query: Query, context: QueryContext, matched: FleetMatch) -> Query
     source_of = np.repeat(np.arange(len(sources)), sizes)
     devices = np.concatenate([source.positions for source in sources])
     items = np.array([source.item for source in sources])[source_of]
-    chosen = np.lexsort((_path_ranks(fleet, sources, devices), fleet.origins[devices], items))[query.soffset : stop]
-    device_names = [name.decode() for name in format_devices(fleet.devices).tolist()] if backquoted else fleet.devices
+    chosen = np.lexsort((_path_ranks(selection, sources, devices), selection.origins[devices], items))[
+        query.soffset : stop
+    ]
+    device_names = (
+        [name.decode() for name in format_devices(selection.devices).tolist()] if backquoted else selection.devices
+    )
     named: list[tuple[str, ValueKind]] = [
         (
             f"{calls[sources[source_index].item].name}({device_names[device]}{name_suffixes[source_index]}",
@@ -103,19 +107,19 @@ def plan_wide(query: Query, context: QueryContext, matched: FleetMatch) -> Query
     header = header_of_kinds(named, query.operation, ignore_time=query.grouping is None)
     chosen = chosen[np.unique(header.physical, return_index=True)[1]]  # a name that appears twice is sent once
     physical_kinds = [kinds[source_index] for source_index in source_of[chosen].tolist()]
-    rows: Operator = WideRows(query, context, fleet, sources, chosen, [kind.type for kind in physical_kinds])
+    rows: Operator = WideRows(query, context, selection, sources, chosen, [kind.type for kind in physical_kinds])
     rows = apply_fill(rows, query.fill, physical_kinds)
     return QueryPlan(header, Limit(rows, query.limit, query.offset))
 
 
-def _path_ranks(fleet: Fleet, sources: Sequence[_ColumnSource], devices: Int64Array) -> Int64Array:
+def _path_ranks(selection: DeviceSelection, sources: Sequence[_ColumnSource], devices: Int64Array) -> Int64Array:
     """Return a key for each column, with which a stable sort puts the columns in the order of their series' paths."""
-    if not interleaves(fleet):
+    if not interleaves(selection):
         return devices
     paths: list[str] = []
     for source in interruptible(sources):
-        name = fleet.sets[source.set_number].measurements[source.position].name
-        paths += [f"{device}.{name}" for device in fleet.names(source.positions)]
+        name = selection.sets[source.set_number].measurements[source.position].name
+        paths += [f"{device}.{name}" for device in selection.names(source.positions)]
     return np.argsort(sorted(range(len(paths)), key=paths.__getitem__))
 
 
@@ -129,7 +133,7 @@ class WideRows(Operator):
         self,
         query: Query,
         context: QueryContext,
-        fleet: Fleet,
+        selection: DeviceSelection,
         sources: Sequence[_ColumnSource],
         chosen: Int64Array,
         types: Sequence[DataType],
@@ -146,7 +150,7 @@ class WideRows(Operator):
         self._target_of_column = np.argsort(order).tolist()
         targets = np.full(sum(len(source.positions) for source in sources), -1)
         targets[chosen[order]] = np.arange(len(chosen))  # the targets of one source are adjacent
-        groups, first = np.zeros(len(fleet), np.int64), 0
+        groups, first = np.zeros(len(selection), np.int64), 0
         members: dict[int, list[MergeMember]] = {}
         self._ranges: list[
             tuple[AggregateFunction, StateKind, int]
@@ -156,13 +160,13 @@ class WideRows(Operator):
             if count := int(np.count_nonzero(source_targets >= 0)):
                 groups[source.positions], needs = np.arange(len(source_targets)), source.function.needs
                 members.setdefault(source.set_number, []).append(MergeMember(source.position, needs, source_targets))
-                kind = state_kind(fleet.sets[source.set_number].measurements[source.position].type, needs)
+                kind = state_kind(selection.sets[source.set_number].measurements[source.position].type, needs)
                 self._ranges.append((source.function, kind, count))
-        self._merger = StateMerger(fleet, groups, members, any(source.function.needs_times for source in sources))
+        self._merger = StateMerger(selection, groups, members, any(source.function.needs_times for source in sources))
 
     def details(self) -> list[str]:
         work = describe_work("aggregate", (function.name.lower() for function, _, _ in self._ranges), pushed=True)
-        return [f"devices: {len(self._merger.fleet)}", *describe_intervals(self._intervals), work]
+        return [f"devices: {len(self._merger.selection)}", *describe_intervals(self._intervals), work]
 
     def pull(self) -> Steps[RowBatch | None]:
         if (run := self._runs.next()) is None:

@@ -14,7 +14,7 @@ from msgspec import structs
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.devices.sets import DEVICE_BYTES, Fleet, MatchedMeasurementSet
+from iotdb_cluster.query.devices.sets import DEVICE_BYTES, DeviceSelection, MatchedMeasurementSet
 from iotdb_cluster.query.metadata.table_listing import TableListing
 from iotdb_cluster.query.requests import ListLiveDevices, ListTableDevices, MatchSets, MeasurementInfo, Steps
 from iotdb_cluster.runtime.cancellation import Abandoned, interruptible, is_inline
@@ -167,7 +167,7 @@ class DevicePages:
         measurements = (MeasurementInfo(ROW_MARKER, DataType.BOOLEAN, "BOOLEAN"), *fields)
         members = MatchedMeasurementSet(measurements, (), table.storage_path, database_id, visible_from)
         zeros = np.zeros(len(self._devices), np.int64)
-        return DeviceList(table, labels, Fleet(self._devices, zeros, zeros, [members], frozenset()))
+        return DeviceList(table, labels, DeviceSelection(self._devices, zeros, zeros, [members], frozenset()))
 
 
 def view_devices(
@@ -178,23 +178,23 @@ def view_devices(
         source.prefix, view, tags, lambda value: value if _PLAIN_VALUE.fullmatch(value) else None, VIEW_PREFIXES_MAX
     )
     patterns = device_patterns(prefixes, len(view.tags) - depth, source.restrict)
-    fleet: Fleet = yield MatchSets((patterns,))
-    Reservation("the devices of a view", DEVICE_BYTES * len(fleet) + 2 * sum(map(len, fleet.devices)))
+    selection: DeviceSelection = yield MatchSets((patterns,))
+    Reservation("the devices of a view", DEVICE_BYTES * len(selection) + 2 * sum(map(len, selection.devices)))
     wanted = {(field.source, kind.name) for field in view.fields for kind in source_types(field)}
     numbers: dict[MatchedMeasurementSet, int] = {}
-    renumbered = np.full(len(fleet.sets), -1)
-    for index, members in enumerate(interruptible(fleet.sets)):
+    renumbered = np.full(len(selection.sets), -1)
+    for index, members in enumerate(interruptible(selection.sets)):
         measurements = tuple(item for item in members.measurements if (item.name, item.declared_type) in wanted)
         if measurements:
             oldest = max(visible_from, members.visible_from)
             view_set = structs.replace(members, measurements=measurements, matches=(), visible_from=oldest)
             renumbered[index] = numbers.setdefault(view_set, len(numbers))
-    fleet = replace(fleet, set_of=renumbered[fleet.set_of], sets=list(numbers))
+    selection = replace(selection, set_of=renumbered[selection.set_of], sets=list(numbers))
     if (renumbered < 0).any():
-        fleet = fleet.take(np.flatnonzero(fleet.set_of >= 0))
+        selection = selection.take(np.flatnonzero(selection.set_of >= 0))
     first = len(split_path(source.prefix))
-    levels = _levels(fleet.devices, range(first, first + len(view.tags)))
-    return DeviceList(view, {tag.name: values for tag, values in zip(view.tags, levels, strict=True)}, fleet)
+    levels = _levels(selection.devices, range(first, first + len(view.tags)))
+    return DeviceList(view, {tag.name: values for tag, values in zip(view.tags, levels, strict=True)}, selection)
 
 
 def _levels(devices: Sequence[str], levels: range) -> list[pa.Array]:

@@ -58,7 +58,7 @@ class FragmentCursor:
         self._unread: list[tuple[Int64Array, Spans]] = []  # the arrays index the chunk
 
     def _device_chunks(self) -> Iterator[Int64Array]:
-        order = order_by_set(self._scan.devices.fleet)
+        order = order_by_set(self._scan.devices.selection)
         sizes = sum(map(string_lengths, self._labels.values()), np.zeros(len(order), np.int64))
         while len(order):
             count = max(1, int(np.searchsorted(np.cumsum(sizes[order[:CHUNK_DEVICES_MAX]]), LABEL_BYTES_MAX)))
@@ -79,7 +79,7 @@ class FragmentCursor:
         devices = self._scan.devices
         needs_all_rows = not self._scan.fragment.bounds  # otherwise each row that passes has a wanted field
         for number, (indexes, _) in enumerate(self._unread):
-            for members, first, positions in runs_by_set(devices.fleet, self._chunk[indexes]):
+            for members, first, positions in runs_by_set(devices.selection, self._chunk[indexes]):
                 measurements = tuple(
                     item
                     for item in members.measurements
@@ -87,7 +87,7 @@ class FragmentCursor:
                 )
                 if measurements:
                     groups = (indexes[first : first + len(positions)] + number * len(self._chunk)).tolist()
-                    names = devices.fleet.names(positions)
+                    names = devices.selection.names(positions)
                     yield DevicePart(members.database_id, members.visible_from, names, measurements, groups=groups)
 
     def _read(self, is_continued: bool) -> Steps[pa.RecordBatch | None]:

@@ -17,7 +17,7 @@ import pyarrow as pa
 from iotdb_cluster.common.columns import Array, BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.devices.sets import Fleet
+from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.requests import Needs, Steps
 from iotdb_cluster.tables.arrays import integer_array, to_int64
 from iotdb_cluster.tables.catalog import Table
@@ -38,15 +38,15 @@ class DeviceFilter:
 class DeviceList:
     """Devices of a table. `labels` has a large_string array for each wanted tag and attribute, in the table's order.
 
-    Only the reader uses `fleet`.
+    Only the reader uses `selection`.
     """
 
     table: Table
     labels: Mapping[str, pa.Array]
-    fleet: Fleet
+    selection: DeviceSelection
 
     def __len__(self) -> int:
-        return len(self.fleet)
+        return len(self.selection)
 
     def take(self, positions: Array) -> DeviceList:
         """Return the devices at these distinct, ascending positions."""
@@ -55,7 +55,7 @@ class DeviceList:
         else:
             indexes = integer_array(positions)
             labels = {name: values.take(indexes) for name, values in self.labels.items()}
-        return DeviceList(self.table, labels, self.fleet.take(positions))
+        return DeviceList(self.table, labels, self.selection.take(positions))
 
     def groups(self, labels: Collection[str]) -> Int64Array:
         """Return for each device the position of the first one that has the same values of these labels."""

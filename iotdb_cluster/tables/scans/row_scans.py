@@ -13,7 +13,7 @@ from iotdb_cluster.common.columns import Array, Column, Int64Array, RowBatch
 from iotdb_cluster.common.limits import SCAN_BATCH_BYTES, SCAN_RESPONSE_BYTES_MAX
 from iotdb_cluster.query.budget import scale_to_budget
 from iotdb_cluster.query.devices.pages import ScanPage, batch_of, device_of_rows
-from iotdb_cluster.query.devices.sets import Fleet, MatchedMeasurementSet, series_of
+from iotdb_cluster.query.devices.sets import DeviceSelection, MatchedMeasurementSet, series_of
 from iotdb_cluster.query.operators.basic import SeriesScan, batch_rows_for
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import DevicePart, MeasurementInfo, Scan, Steps
@@ -53,18 +53,20 @@ def makes_rows(devices: DeviceList, measurement: MeasurementInfo) -> bool:
     return devices.table.view is not None or measurement.name == ROW_MARKER
 
 
-def order_by_set(fleet: Fleet) -> Int64Array:
-    return np.argsort(fleet.set_of, kind="stable") if len(fleet.sets) > 1 else np.arange(len(fleet))
+def order_by_set(selection: DeviceSelection) -> Int64Array:
+    return np.argsort(selection.set_of, kind="stable") if len(selection.sets) > 1 else np.arange(len(selection))
 
 
-def runs_by_set(fleet: Fleet, positions: Int64Array) -> Iterator[tuple[MatchedMeasurementSet, int, Int64Array]]:
+def runs_by_set(
+    selection: DeviceSelection, positions: Int64Array
+) -> Iterator[tuple[MatchedMeasurementSet, int, Int64Array]]:
     """Split devices that are sorted by measurement set into runs. Yield (set, start in `positions`, positions)."""
-    if len(fleet.sets) == 1:
-        yield fleet.sets[0], 0, positions
+    if len(selection.sets) == 1:
+        yield selection.sets[0], 0, positions
         return
-    starts = run_starts(fleet.set_of[positions]).tolist()
+    starts = run_starts(selection.set_of[positions]).tolist()
     for start, stop in zip(starts, [*starts[1:], len(positions)], strict=True):
-        yield fleet.sets[fleet.set_of[positions[start]]], start, positions[start:stop]
+        yield selection.sets[selection.set_of[positions[start]]], start, positions[start:stop]
 
 
 class ScannedRows(NamedTuple):
@@ -81,7 +83,7 @@ class TableRowFetcher:
     def __init__(self, scan: RowScan, wanted: Collection[FieldKey]) -> None:
         self._devices, self._wanted = scan.devices, wanted
         self._span, self._rows_each = (scan.low, scan.high), scan.rows_each
-        self._unread = order_by_set(scan.devices.fleet)[: None if scan.low <= scan.high else 0]
+        self._unread = order_by_set(scan.devices.selection)[: None if scan.low <= scan.high else 0]
         self._chunk = FIRST_DEVICES_LIMITED if scan.rows_max else FIRST_DEVICES  # 0: the next device is streamed
         self._is_bounded = scan.is_bounded
         self._stream: SeriesScan | None = None
@@ -100,13 +102,13 @@ class TableRowFetcher:
         )
 
     def _part(self, members: MatchedMeasurementSet, positions: Int64Array) -> DevicePart:
-        read, names = self._measurements(members), self._devices.fleet.names(positions)
+        read, names = self._measurements(members), self._devices.selection.names(positions)
         return DevicePart(members.database_id, members.visible_from, names, read, returned=len(read))
 
     def _read_chunk(self) -> Steps[list[ScannedRows]]:
         """Read the next chunk of devices in one request, and adapt the chunk size to the response."""
-        fleet, chunk = self._devices.fleet, self._unread[: self._chunk]
-        runs = list(runs_by_set(fleet, chunk))
+        selection, chunk = self._devices.selection, self._unread[: self._chunk]
+        runs = list(runs_by_set(selection, chunk))
         parts = [self._part(members, positions) for members, _, positions in runs]
         bytes_max = BOUNDED_REQUEST_BYTES if self._is_bounded else scale_to_budget(SCAN_BATCH_BYTES)
         pages: list[ScanPage] = yield Scan(tuple(parts), (self._span,), bytes_max, self._rows_each)
@@ -125,10 +127,10 @@ class TableRowFetcher:
         return pieces
 
     def _open(self, low: int, ascending: bool) -> SeriesScan:
-        fleet, position = self._devices.fleet, self._unread[0]
-        members = fleet.sets[fleet.set_of[position]]
+        selection, position = self._devices.selection, self._unread[0]
+        members = selection.sets[selection.set_of[position]]
         location = members.database, members.database_id, members.visible_from
-        series = [series_of(fleet.devices[position], item, *location) for item in self._measurements(members)]
+        series = [series_of(selection.devices[position], item, *location) for item in self._measurements(members)]
         rows = min(batch_rows_for(series), abs(self._rows_each)) if self._rows_each else batch_rows_for(series)
         return SeriesScan(series, low, self._span[1], ascending, rows)
 
@@ -154,8 +156,8 @@ class TableRowFetcher:
             self._stream, self._unread, self._chunk = None, self._unread[1:], 0 if is_long else GROWTH
             return []
         self._streamed_rows, self._streamed_bytes = self._streamed_rows + len(rows), self._streamed_bytes + rows.nbytes
-        fleet, position = self._devices.fleet, self._unread[0]
-        keys = map(key_of, self._measurements(fleet.sets[fleet.set_of[position]]))
+        selection, position = self._devices.selection, self._unread[0]
+        keys = map(key_of, self._measurements(selection.sets[selection.set_of[position]]))
         return [ScannedRows(np.full(len(rows), position), rows.times, dict(zip(keys, rows.columns, strict=True)))]
 
 

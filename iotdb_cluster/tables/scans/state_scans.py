@@ -54,14 +54,14 @@ def _parts(
     """Build the request parts for a chunk of devices. Output i of device j gets the index `i * count + groups[j]`."""
     parts = []
     is_listed, stride = count > 1 and bool((groups != np.arange(len(chunk))).any()), int(count > 1)
-    for members, first, positions in runs_by_set(devices.fleet, chunk):
+    for members, first, positions in runs_by_set(devices.selection, chunk):
         read = tuple(filter(outputs_of, members.measurements))
         outputs = tuple(
             AggregateOutput(position, needs, number * count + (0 if is_listed else first * stride))
             for position, measurement in enumerate(read)
             for number, needs in outputs_of(measurement)
         )
-        names = devices.fleet.names(positions)
+        names = devices.selection.names(positions)
         part = partial(DevicePart, members.database_id, members.visible_from, names, read, outputs=outputs)
         if layers:
             keys = list(map(key_of, read))
@@ -172,7 +172,7 @@ class AggregateCursor:
     def _chunks(self) -> Iterator[tuple[Int64Array, int, int]]:
         """Yield (devices, first window, end of the windows) of each batch, which has as many whole groups as fit."""
         scan, windows = self._scan, len(self._scan.starts)
-        order = order_by_set(scan.devices.fleet)
+        order = order_by_set(scan.devices.selection)
         cells = max(1, scale_to_budget(STATES_MAX) // (len(self._fields) + 1))
         size = max(1, min(CHUNK_DEVICES_MAX, cells // windows))
         if len(order) <= size and windows <= cells:
@@ -228,14 +228,14 @@ class LatestCursor:
         self._scan = scan
         self._fields = [devices.table.by_name[name] for name in scan.fields]
         row_measurements = [
-            item for members in devices.fleet.sets for item in members.measurements if makes_rows(devices, item)
+            item for members in devices.selection.sets for item in members.measurements if makes_rows(devices, item)
         ]
         keys = dict.fromkeys(
             [*(key for field in self._fields for key in source_keys(field)), *map(key_of, row_measurements)]
         )
         self._numbers = {key: number for number, key in enumerate(keys)}
         self._row_keys = list(dict.fromkeys(map(key_of, row_measurements)))
-        self._unread = order_by_set(devices.fleet)
+        self._unread = order_by_set(devices.selection)
         columns = [("device", pa.int32())]
         for end in scan.ends:
             columns.append((f"{end}_time", pa.int64()))

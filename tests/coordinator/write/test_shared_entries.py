@@ -107,7 +107,7 @@ def test_stalled_entry_delays_later_inserts_only_briefly() -> None:
     async def main() -> float:
         world = world_of(3)
         writer = writer_with(world, FakeCatalog(), proposals := Stuck(lambda *_: None))
-        await writer.insert(batch_of([tablet([0])]), 0, Deadline(world, 1_000))  # so that both calls use one lane
+        await writer.insert(batch_of([tablet([0])]), 0, Deadline(world, 1_000))  # so that both calls have the same key
         proposals.calls_together = 0
         stuck = asyncio.create_task(writer.insert(batch_of([tablet([1])]), 0, Deadline(world, 1_000)))
         await asyncio.sleep(0.1)

@@ -1,4 +1,4 @@
-"""Rebuilds a database's roster, the ordered device list that determines buckets, after its end was lost.
+"""Rebuilds a database's list of first devices, which determines buckets, after its end was lost.
 
 The missing positions are inferred from the buckets in which devices have points.
 """
@@ -31,7 +31,7 @@ class _Constraint(NamedTuple):
     by_hash: bool
 
     def allows(self, positions: npt.NDArray[np.int64]) -> npt.NDArray[np.bool_]:
-        """Return whether each roster position puts the device in its bucket."""
+        """Return whether each list position puts the device in its bucket."""
         return np.where(positions < self.layout.capacity, positions // self.layout.fill == self.bucket, self.by_hash)
 
 
@@ -39,13 +39,13 @@ _Constraints: TypeAlias = tuple[_Constraint, ...]
 _FREE = -1
 
 
-def recover_roster(roster: bytes, shards: Sequence[ShardDevices]) -> list[int]:
-    """Return the hashes to append to a rolled-back roster, so that each device is in the buckets that have its points.
+def recover_first_devices(first_devices: bytes, shards: Sequence[ShardDevices]) -> list[int]:
+    """Return the hashes to append to a rolled-back list, so that each device is in the buckets that have its points.
 
     Positions whose devices are unknown get unused hashes. So do all free ones if a device is placed by its hash, as it
     would otherwise be enrolled again. Runs on a worker.
     """
-    enrolled = set(np.frombuffer(roster, "<i4").tolist())
+    enrolled = set(np.frombuffer(first_devices, "<i4").tolist())
     constraints: dict[int, set[_Constraint]] = {}
     for layout, bucket, hashes in shards:
         variants = [_Constraint(layout, bucket, by_hash) for by_hash in (False, True)]
@@ -75,7 +75,7 @@ def _may_stay_unenrolled(constraints: _Constraints) -> bool:
 
 
 class _PositionMatching:
-    """A bipartite matching of roster positions with classes of devices that have the same constraints."""
+    """A bipartite matching of list positions with classes of devices that have the same constraints."""
 
     def __init__(self, first: int, end: int) -> None:
         self._positions = np.arange(first, end)
@@ -84,7 +84,7 @@ class _PositionMatching:
         self.holders = np.full(len(self._positions), _FREE)  # the number of the class that has each position
 
     def assign(self, constraints: _Constraints) -> bool:
-        """Find a roster position for one more device with these constraints, and return whether there is one.
+        """Find a list position for one more device with these constraints, and return whether there is one.
 
         Other devices are moved if necessary.
         """
