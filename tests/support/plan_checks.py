@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cache
 
 from iotdb_cluster.table_sql.expressions.tree import HOLE, ColumnRef
-from iotdb_cluster.table_sql.plan import nodes
+from iotdb_cluster.table_sql.plan import nodes, scans
 from iotdb_cluster.table_sql.plan.subqueries import subqueries_in
 
 
@@ -43,9 +43,14 @@ def check_columns(plan):
 def _scan_columns(scan):
     """Return the columns that a scan returns. One that aggregates lacks the fields."""
     labels = set(filter(scan.is_label, scan.columns))
-    if scan.partials is not None:
-        return {*labels, scan.partials.time, scan.partials.label, *scan.partials.columns}
-    return set(scan.columns) if scan.reduction is None else {*labels, *scan.reduction.types}
+    match form := scan.form:
+        case scans.LatestValues():
+            return {*labels, form.time, *form.columns}
+        case scans.WindowStates():
+            return {*labels, form.time, form.label, *form.columns}
+        case scans.Reduction():
+            return {*labels, *form.types}
+    return set(scan.columns)
 
 
 def _own_columns(sql):

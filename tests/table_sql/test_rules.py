@@ -15,6 +15,7 @@ from iotdb_cluster.table_sql.execute.options import TableQueryOptions
 from iotdb_cluster.table_sql.generate import queries
 from iotdb_cluster.table_sql.optimize.neighbors import push_neighbors
 from iotdb_cluster.table_sql.optimize.rules import RULES
+from iotdb_cluster.table_sql.plan.scans import RowForm
 from iotdb_cluster.table_sql.planner import translate
 from tests.support.memory_tables import MemoryTables
 from tests.table_sql import random_queries
@@ -170,7 +171,7 @@ def short_read_ahead(monkeypatch):
     read_ahead = OpenInput.read_ahead
 
     def read_one_batch(opened, bytes_max):
-        is_large = opened.plan.table.name in ("readings", "m") and not (opened.plan.partials or opened.plan.reduction)
+        is_large = opened.plan.table.name in ("readings", "m") and isinstance(opened.plan.form, RowForm)
         return read_ahead(opened, 1 if is_large else bytes_max)
 
     monkeypatch.setattr(OpenInput, "read_ahead", read_one_batch)

@@ -149,7 +149,9 @@ def _may_be_small(query: Translation) -> bool:
     if query.statement.explain or query.probes or len(query.scans) > SCANS_MAX:
         return False
     return max(query.used_column_count, len(query.columns)) <= COLUMNS_MAX and all(
-        scan.is_stored and (scan.fragment is None or scan.row_filter) and len(scan.table.columns) <= INLINE_ITEMS_MAX
+        scan.is_stored
+        and (scan.fragment is None or scan.fragment.row_filter)
+        and len(scan.table.columns) <= INLINE_ITEMS_MAX
         for scan in query.scans
     )
 

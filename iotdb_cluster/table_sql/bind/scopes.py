@@ -26,7 +26,7 @@ from iotdb_cluster.table_sql.expressions.variables import Late
 from iotdb_cluster.table_sql.parse.literals import QueryText
 from iotdb_cluster.table_sql.parse.parser import allow_only
 from iotdb_cluster.table_sql.plan.nodes import PlanNode
-from iotdb_cluster.table_sql.plan.scans import ScanPlan
+from iotdb_cluster.table_sql.plan.scans import AllRows, ScanPlan, SystemRows
 from iotdb_cluster.table_sql.plan.subqueries import Subqueries
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_column
@@ -203,5 +203,5 @@ class Workspace:
     def add_scan(self, table: Table, columns: dict[str, TableColumn]) -> ScanPlan:
         if len(self.scans) >= SCANS_MAX:
             raise semantic_error(f"a query may mention tables at most {SCANS_MAX} times, with its CTEs expanded")
-        self.scans.append(ScanPlan(len(self.scans), table, columns))
+        self.scans.append(ScanPlan(len(self.scans), table, columns, SystemRows() if table.is_system else AllRows()))
         return self.scans[-1]

@@ -12,7 +12,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe, WindowGrid
-from iotdb_cluster.table_sql.plan.scans import ScanPlan, TimeLimit
+from iotdb_cluster.table_sql.plan.scans import LimitedRows, ScanPlan, TimeLimit, WindowStates
 from iotdb_cluster.tables.arrays import to_int64
 from iotdb_cluster.tables.scans.fragments import DEVICE, FragmentConditions, FragmentDeclinedError
 from iotdb_cluster.tables.scans.interface import BatchCursor
@@ -50,7 +50,8 @@ class LimitedCursor:
         self._low, self._high = grid.low, grid.high  # the unread times
         self._whole_scan = open_fragment(small_input, grid.low, grid.high)
         self._open_leap = partial(open_fragment, FragmentConditions(small_input.cost_max))
-        end_rows = abs(plan.rows_each) * len(extent.devices)
+        self._limits_devices = isinstance(plan.form, LimitedRows) and plan.form.limits_devices
+        end_rows = limit.rows * len(extent.devices) if self._limits_devices else 0
         is_bounded = plan.fragment is not None or 0 < end_rows <= (small_input.cost_max or 0)
         self._may_leap = is_bounded and limit.bins is None
         self._leaps_first = 0 < end_rows <= FIRST_ROWS and len(extent.devices) <= FEW_DEVICES
@@ -116,7 +117,7 @@ class LimitedCursor:
             self._width = self._short_width = self._first_width(edges)
         else:
             self._width = self._next_width()
-        if bins is not None and bins.width and self._plan.partials is not None:
+        if bins is not None and bins.width and isinstance(self._plan.form, WindowStates):
             self._width = min(self._width, RANGE_WINDOWS_MAX * bins.width)
         edge = int(edges[0])
         if newest:
@@ -135,7 +136,7 @@ class LimitedCursor:
         if self._leaps_first:
             return LEAP_SECONDS * second
         width = second * -(-max(rows, FIRST_ROWS) // len(self._extent.devices))
-        if not self._plan.rows_each:
+        if not self._limits_devices:
             return width
         # Only a few rows of each device are read, so a range that is too wide costs little.
         return min(60 * width, abs(int(edges[0]) - int(edges[rows - 1])) + 1) if rows <= len(edges) else 60 * width

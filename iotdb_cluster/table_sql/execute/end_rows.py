@@ -12,15 +12,17 @@ from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
 from iotdb_cluster.tables.arrays import to_int64
 from iotdb_cluster.tables.scans.fragments import DEVICE
-from iotdb_cluster.tables.scans.interface import AggregateScan, BatchCursor, RowScan, TableReader, TableScan
+from iotdb_cluster.tables.scans.interface import AggregateScan, BatchCursor, RowScan, TableReader
 
+FIRST_SPAN_S = 86_400
 GROWTH = 8
 DEVICES_MIN = 17  # fewer are read at once, which saves the requests that count their rows
 
 
-def open_scan(reader: TableReader, scan: TableScan, span: int) -> BatchCursor:
-    """Open a scan. Unless `span` is 0, look for the rows of its `rows_each` in a time range of that length first."""
-    if not span or not isinstance(scan, RowScan) or scan.high - scan.low <= GROWTH * span:
+def open_end_rows(reader: TableReader, per_second: int, scan: RowScan) -> BatchCursor:
+    """Open a scan with `rows_each`. If its devices are many, look for their rows near the end of its range first."""
+    span = FIRST_SPAN_S * per_second
+    if scan.high - scan.low <= GROWTH * span:
         return reader.scan(scan)
     # The counts of a view are those of its points, not of its rows.
     is_counted = len(scan.devices) >= DEVICES_MIN and scan.devices.table.view is None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from typing import assert_never
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.query.explain import counter_lines
@@ -14,7 +15,23 @@ from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.variables import pinned
 from iotdb_cluster.table_sql.parse.parser import to_sql
 from iotdb_cluster.table_sql.plan.conditions import Condition
-from iotdb_cluster.table_sql.plan.scans import ScanPlan, StateScanPlan
+from iotdb_cluster.table_sql.plan.scans import (
+    AllRows,
+    AnyRows,
+    EndRows,
+    LatestValues,
+    LimitedRows,
+    NearestRows,
+    Reduction,
+    RowsWithNeighbors,
+    ScanForm,
+    ScanPlan,
+    StateColumns,
+    SystemRows,
+    TimeLimit,
+    TopRows,
+    WindowStates,
+)
 from iotdb_cluster.table_sql.planner import Translation
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.scans.neighbors import reach
@@ -50,7 +67,7 @@ def _spelled(conditions: Iterable[Condition], query: Translation) -> list[str]:
 
 
 def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[str]:
-    if scan.partials is None and scan.reduction is None:
+    if not isinstance(scan.form, Reduction | StateColumns):
         names = dict.fromkeys(column.name for column in scan.columns.values() if column.name)
         yield "Pushed columns: " + (", ".join(names) or "none")
     bounds = [f"time >= {scan.low}"] * (scan.low > INT64_MIN) + [f"time <= {scan.high}"] * (scan.high < INT64_MAX)
@@ -72,38 +89,64 @@ def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[
     if scan.fragment is not None and scan.fragment.bounds:
         ranges = ("{} [{:g}, {:g}]".format(name, *pinned(span)) for name, span in scan.bounds.items())
         yield "Pushed value ranges: " + ", ".join(ranges)
-    if scan.nearest is not None and scan.nearest.are_all:
-        yield f"Pushed lookups: {'last' if scan.nearest.newest else 'first'} rows at {len(scan.nearest.times)} times"
-    if scan.rows_each:
-        yield f"Pushed limit: {'first' if scan.rows_each > 0 else 'last'} {abs(scan.rows_each)} rows of each device"
-    if scan.top is not None:
-        yield f"Pushed limit: top {scan.top.rows} rows"
-    if (limit := scan.limit) is not None:
-        end, counted = "newest" if limit.newest else "oldest", "rows" if limit.bins is None else "groups"
-        yield f"Pushed early stop: after the {end} {limit.rows} {counted}"
+    yield from _form_lines(scan, scan.form, precision)
+
+
+def _form_lines(scan: ScanPlan, form: ScanForm, precision: str) -> Iterator[str]:
     labels = [column.name for column in scan.columns.values() if column.category in (Category.TAG, Category.ATTRIBUTE)]
-    if scan.partials is not None:
-        yield _aggregates(scan.partials, labels, precision)
-    if scan.reduction is not None and scan.fragment is not None:
-        inputs = scan.fragment.inputs
-        keys = [inputs[key.name].name if key.name else "an expression" for key in scan.reduction.keys]
-        columns = ", ".join(column.name for column in inputs.values()) or "rows"
-        yield f"Pushed aggregates{_by([*labels, *keys])}: expressions over {columns}"
+    match form:
+        case SystemRows() | AllRows() | RowsWithNeighbors():
+            pass
+        case AnyRows():
+            yield _device_limit(form.rows, newest=False)
+        case EndRows():
+            yield _device_limit(form.rows, newest=form.newest)
+        case LimitedRows(limit):
+            if form.limits_devices:
+                yield _device_limit(limit.rows, newest=limit.newest)
+            yield from _early_stop(limit)
+        case TopRows():
+            yield f"Pushed limit: top {form.rows} rows"
+        case NearestRows():
+            if form.are_all:
+                yield f"Pushed lookups: {'last' if form.newest else 'first'} rows at {len(form.times)} times"
+            yield from _form_lines(scan, form.fallback, precision)
+        case Reduction():
+            inputs = scan.fragment.inputs if scan.fragment else {}
+            keys = [inputs[key.name].name if key.name else "an expression" for key in form.keys]
+            columns = ", ".join(column.name for column in inputs.values()) or "rows"
+            yield from _early_stop(scan.limit)
+            yield f"Pushed aggregates{_by([*labels, *keys])}: expressions over {columns}"
+        case LatestValues():
+            ends = " and ".join("latest" if end == "last" else "earliest" for end in form.ends)
+            yield f"Pushed {ends} values: " + ", ".join(("time", *form.fields))
+        case WindowStates():
+            yield from _early_stop(form.limit)
+            yield _aggregates(form, labels, precision)
+        case _:
+            assert_never(form)
+
+
+def _device_limit(rows: int, *, newest: bool) -> str:
+    return f"Pushed limit: {'last' if newest else 'first'} {rows} rows of each device"
+
+
+def _early_stop(limit: TimeLimit | None) -> Iterator[str]:
+    if limit is not None:
+        counted = "rows" if limit.bins is None else "groups"
+        yield f"Pushed early stop: after the {'newest' if limit.newest else 'oldest'} {limit.rows} {counted}"
 
 
 def _by(keys: list[str]) -> str:
     return f" by {', '.join(keys)}" if keys else ""
 
 
-def _aggregates(partials: StateScanPlan, labels: list[str], precision: str) -> str:
-    if partials.ends:
-        ends = " and ".join("latest" if end == "last" else "earliest" for end in partials.ends)
-        return f"Pushed {ends} values: " + ", ".join(("time", *partials.fields))
+def _aggregates(states: WindowStates, labels: list[str], precision: str) -> str:
     fields = [
         f"{name} ({', '.join(('count', *(part for need, part in _PARTS.items() if need & needs)))})"
-        for name, needs in partials.fields.items()
+        for name, needs in states.fields.items()
     ]
-    bins = partials.bins
+    bins = states.bins
     window = [] if bins is None else [f"{_width(bins, precision)} window"]
     return f"Pushed aggregates{_by([*labels, *window])}: " + ", ".join(("rows", *fields))
 

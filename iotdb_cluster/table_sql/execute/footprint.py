@@ -22,6 +22,7 @@ from iotdb_cluster.table_sql.execute.string_bytes import string_bytes
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.generate.string_sizes import StringSizes
 from iotdb_cluster.table_sql.plan.nodes import EXPANSION
+from iotdb_cluster.table_sql.plan.scans import Reduction, StateColumns
 from iotdb_cluster.table_sql.planner import Translation
 from iotdb_cluster.tables.arrays import string_lengths
 
@@ -131,10 +132,11 @@ def plan_bytes(sql: str, width: int, vector_rows: int) -> int:
 def _column_name(opened: OpenInput, sql_name: str) -> str:
     """Return the table's column from which an input column comes."""
     plan = opened.plan
-    if plan.partials is not None and sql_name in plan.partials.columns:  # such as "last_0"
-        return list(plan.partials.fields)[int(plan.partials.columns[sql_name].rpartition("_")[2])]
-    if plan.reduction is not None and plan.fragment is not None and sql_name in plan.reduction.types:
-        definitions = {name: sql for sql, name in (plan.reduction.aggregates | plan.reduction.keys).items()}
+    form = plan.form
+    if isinstance(form, StateColumns) and sql_name in form.columns:  # such as "last_0"
+        return list(form.fields)[int(form.columns[sql_name].rpartition("_")[2])]
+    if isinstance(form, Reduction) and plan.fragment is not None and sql_name in form.types:
+        definitions = {name: sql for sql, name in (form.aggregates | form.keys).items()}
         definition = definitions[sql_name]
         names = (definition if isinstance(definition, Sql) else definition.value).columns
         sources = {column.name: column.operand for column in plan.neighbors.columns} if plan.neighbors else {}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias, TypeVar, assert_never
 
 import numpy as np
 import pyarrow as pa
@@ -20,7 +20,7 @@ from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.table_sql.execute.device_batches import RenumberedCursor, device_sizes
 from iotdb_cluster.table_sql.execute.device_selection import select_devices
 from iotdb_cluster.table_sql.execute.early_stops import SMALL_INPUT, LimitedCursor
-from iotdb_cluster.table_sql.execute.end_rows import open_scan
+from iotdb_cluster.table_sql.execute.end_rows import open_end_rows
 from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineInput
 from iotdb_cluster.table_sql.execute.nearest_rows import NearestRowCursor, lookup_groups, within_nearest_rows
 from iotdb_cluster.table_sql.execute.neighbor_edges import NeighborCursor, plan_edge_batches
@@ -28,8 +28,22 @@ from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe, WindowGrid
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US
 from iotdb_cluster.table_sql.parse.literals import QueryText
-from iotdb_cluster.table_sql.plan.scans import ScanPlan
+from iotdb_cluster.table_sql.plan.scans import (
+    AllRows,
+    AnyRows,
+    EndRows,
+    LatestValues,
+    LimitedRows,
+    NearestRows,
+    Reduction,
+    RowsWithNeighbors,
+    ScanPlan,
+    SystemRows,
+    TopRows,
+    WindowStates,
+)
 from iotdb_cluster.tables.arrays import LABEL_TYPE, from_arrow, integer_array, labels_at, to_int64
+from iotdb_cluster.tables.catalog import TableColumn
 from iotdb_cluster.tables.scans.fragments import DEVICE, TIME, FragmentConditions
 from iotdb_cluster.tables.scans.interface import (
     AggregateScan,
@@ -94,7 +108,7 @@ class DeviceParts:
         """Return about how many rows the scan has for each device."""
         grid = self.grid
         rows, _ = yield from device_sizes(self.reader, self.devices, grid.low, grid.high)
-        if self.plan.partials is None:
+        if not isinstance(self.plan.form, WindowStates):
             return rows
         return np.minimum(rows, grid.bins.count(grid.low, grid.high) if grid.bins else 1)
 
@@ -196,15 +210,9 @@ def open_input(
     With `may_decline`, the data groups decline a GROUP BY that hardly reduces their rows.
     """
     table = plan.table
-    # DuckDB needs one column to count the rows.
-    columns = {name: column.name for name, column in plan.columns.items()}
-    if plan.compute_rows is not None:
-        columns = columns or {"row": table.columns[0].name}
-        return _build_input(plan, 0, partial(_MemoryCursor, plan.compute_rows(list(columns.values()))), columns, {})
-    columns = columns or {"row": (table.columns[0] if table.is_system else table.time).name}
-    if table.is_system:
-        rows = yield ClusterRead(reader.system_rows(table), inline=True)
-        return _build_input(plan, 0, lambda: _MemoryCursor(rows), columns, {})
+    if isinstance(plan.form, SystemRows):
+        return (yield from _open_system_rows(plan, plan.form, reader))
+    columns = _columns_or(plan, table.time)
     tags = {tag.name: plan.choices[tag.name] for tag in table.tags if tag.name in plan.choices}
     tested = [label for test in plan.device_tests for label in test.labels.values()]
     tested += [column.name for column in plan.fragment.inputs.values()] if plan.fragment else ()
@@ -216,7 +224,7 @@ def open_input(
     labels = {name: column for name, column in columns.items() if column in devices.labels}
     lookups = {name: devices.labels[label] for name, label in labels.items()}
     groups, extent = _groups(plan, devices, labels.values()), RowTimeProbe(reader, devices)
-    if (nearest := plan.nearest) is not None and len(devices) and plan.low <= plan.high:
+    if isinstance(nearest := plan.form, NearestRows) and len(devices) and plan.low <= plan.high:
         if (looked_up := lookup_groups(plan, nearest, devices)) is not None:
             rows = partial(NearestRowCursor, plan, nearest, reader, devices, looked_up)
             stored = {name: name for name in plan.columns if name not in labels}
@@ -224,8 +232,9 @@ def open_input(
         plan = yield ClusterRead(within_nearest_rows(plan, nearest, extent))
     is_empty = plan.low > plan.high or not len(devices)
     grid = WindowGrid(0, 0) if is_empty else (yield from _grid(plan, extent, groups))
-    parts = DeviceParts(plan, reader, devices, groups, grid)
+    parts = DeviceParts(_without_lookups(plan), reader, devices, groups, grid)
     open_request = reader.scan if is_empty else (yield from _request_opener(parts, connection))
+    limit = plan.limit
 
     def open_range(low: int, high: int) -> BatchCursor:
         return open_request(_request(plan, devices, groups, grid, low, high))
@@ -236,33 +245,56 @@ def open_input(
         return open_request(FragmentScan(devices, plan.fragment, groups, low, high, conditions))
 
     def open_cursor() -> BatchCursor:
-        if plan.limit is None:
+        if limit is None:
             return open_range(grid.low, grid.high)
-        return LimitedCursor(plan, plan.limit, extent, grid, open_range, open_fragment, SMALL_INPUT)
+        return LimitedCursor(plan, limit, extent, grid, open_range, open_fragment, SMALL_INPUT)
 
-    if (partials := plan.partials) is not None:
-        columns = {**partials.columns, partials.time: f"{partials.ends[0]}_time" if partials.ends else TIME}
-    elif plan.reduction is not None:
-        columns = {name: name for name in (DEVICE, *plan.reduction.types)}
-    elif plan.fragment is not None:
-        columns = {name: name if name in plan.fragment.outputs else TIME for name in columns if name not in labels}
-    else:
-        lookups = {}
+    match form := plan.form:
+        case LatestValues():
+            columns = {**form.columns, form.time: f"{form.ends[0]}_time"}
+        case WindowStates():
+            columns = {**form.columns, form.time: TIME}
+        case Reduction():
+            columns = {name: name for name in (DEVICE, *form.types)}
+        case _ if plan.fragment is not None:
+            columns = {name: name if name in plan.fragment.outputs else TIME for name in columns if name not in labels}
+        case _:  # a `RowScan` returns the labels itself
+            lookups = {}
     opened = _build_input(plan, len(devices), open_cursor, columns, lookups)
-    if partials is not None and partials.label:
-        _add_window_labels(opened, partials.label, grid)
+    if isinstance(form, WindowStates) and form.label:
+        _add_window_labels(opened, form.label, grid)
     opened.is_complete = is_empty
     opened.parts = parts
-    if may_decline and plan.limit is None and plan.fragment is not None and plan.fragment.has_keys:
+    if may_decline and limit is None and plan.fragment is not None and plan.fragment.has_keys:
         opened.conditional = open_fragment(FragmentConditions(must_reduce=True))
     return opened
+
+
+def _columns_or(plan: ScanPlan, default: TableColumn) -> dict[str, str]:
+    """Map the scan's columns to their names in the table. DuckDB needs at least one to count the rows."""
+    return {name: column.name for name, column in plan.columns.items()} or {"row": default.name}
+
+
+def _open_system_rows(plan: ScanPlan, form: SystemRows, reader: TableReader) -> Reads[OpenInput]:
+    columns = _columns_or(plan, plan.table.columns[0])
+    if form.compute is None:
+        rows = yield ClusterRead(reader.system_rows(plan.table), inline=True)
+    else:
+        rows = form.compute(list(columns.values()))
+    return _build_input(plan, 0, partial(_MemoryCursor, rows), columns, {})
+
+
+def _without_lookups(plan: ScanPlan) -> ScanPlan:
+    return plan.changed(form=plan.form.fallback) if isinstance(plan.form, NearestRows) else plan
 
 
 def _request_opener(parts: DeviceParts, connection: EngineConnection) -> Reads[Callable[[Any], BatchCursor]]:
     """Return the function that opens a cursor for a request of a scan. Raises DeclinedScansError."""
     plan = parts.plan
+    if isinstance(plan.form, EndRows):
+        return partial(open_end_rows, parts.reader, plan.form.per_second)
     if plan.fragment is None or not (neighbors := plan.fragment.neighbors):
-        return lambda request: open_scan(parts.reader, request, plan.end_span)
+        return parts.reader.scan
     whole = FragmentScan(parts.devices, plan.fragment, parts.groups, parts.grid.low, parts.grid.high)
     if (batches := (yield ClusterRead(plan_edge_batches(parts.reader, whole, neighbors)))) is None:
         raise DeclinedScansError(frozenset([plan.name]))
@@ -279,23 +311,41 @@ def _add_window_labels(opened: OpenInput, name: str, grid: WindowGrid) -> None:
 
 def _groups(plan: ScanPlan, devices: DeviceList, labels: Collection[str]) -> Int64Array:
     """Return the groups into which the data groups may merge the devices, given the labels that the query reads."""
-    merges_states = plan.partials is not None and plan.partials.merges_devices
-    return devices.groups(labels) if merges_states or plan.reduction is not None else np.arange(len(devices))
+    merges_states = isinstance(plan.form, WindowStates) and plan.form.merges_devices
+    return devices.groups(labels) if merges_states or isinstance(plan.form, Reduction) else np.arange(len(devices))
 
 
 def _request(
     plan: ScanPlan, devices: DeviceList, groups: Int64Array, grid: WindowGrid, low: int, high: int
 ) -> TableScan:
-    partials = plan.partials
+    """Return the request that reads the scan's form for some of its devices and times."""
     if plan.fragment is not None:
         return FragmentScan(devices, plan.fragment, groups, low, high)
-    if partials is None:
+
+    def stored_rows(rows_each: int = 0, *, newest: bool = False, rows_max: int = 0) -> RowScan:
         columns = tuple(column.name for column in plan.columns.values() or (plan.table.time,))
-        return RowScan(devices, columns, low, high, plan.rows_each, plan.rows_max)
-    if partials.ends:
-        return LatestScan(devices, tuple(partials.fields), low, high, partials.ends)
-    row_times = not {"first_time", "last_time"}.isdisjoint(partials.columns.values())
-    return AggregateScan(devices, tuple(partials.fields.items()), *grid.windows(low, high), groups, row_times)
+        return RowScan(devices, columns, low, high, -rows_each if newest else rows_each, rows_max)
+
+    match form := plan.form:
+        case AllRows():
+            return stored_rows()
+        case AnyRows():
+            return stored_rows(form.rows, rows_max=form.rows)
+        case EndRows():
+            return stored_rows(form.rows, newest=form.newest)
+        case LimitedRows(limit):
+            return stored_rows(limit.rows if form.limits_devices else 0, newest=limit.newest)
+        case NearestRows():
+            return _request(_without_lookups(plan), devices, groups, grid, low, high)
+        case LatestValues():
+            return LatestScan(devices, tuple(form.fields), low, high, form.ends)
+        case WindowStates():
+            row_times = not {"first_time", "last_time"}.isdisjoint(form.columns.values())
+            return AggregateScan(devices, tuple(form.fields.items()), *grid.windows(low, high), groups, row_times)
+        case Reduction() | RowsWithNeighbors() | SystemRows() | TopRows():
+            raise AssertionError(f"{type(form).__name__} cannot be requested without a fragment")
+        case _:
+            assert_never(form)
 
 
 def _build_input(
@@ -308,7 +358,8 @@ def _build_input(
     """Build an input that renames a cursor's `columns` for the SQL and adds each row's device `labels`."""
     unused = [open_cursor()]  # serves the first read
     source = unused[0].schema
-    is_repeated = plan.partials is None or plan.partials.bins is not None
+    form = plan.form
+    is_repeated = form.bins is not None if isinstance(form, WindowStates) else not isinstance(form, LatestValues)
     fields = [(name, source.field(column).type) for name, column in columns.items()]
     schema = pa.schema(
         [*fields, *((name, LABEL_TYPE if is_repeated else values.type) for name, values in labels.items())]
@@ -331,8 +382,10 @@ def _build_input(
 def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[WindowGrid]:
     """Return the time range to read and its windows. Raises SparseWindowsError."""
     low, high = plan.low, plan.high
-    if plan.partials is None or (bins := plan.partials.bins) is None:
-        return WindowGrid(low, high, plan.limit.bins if plan.limit else None)
+    form = plan.form
+    limit = plan.limit
+    if not isinstance(form, WindowStates) or (bins := form.bins) is None:
+        return WindowGrid(low, high, limit.bins if limit else None)
     group_count = int(np.count_nonzero(groups == np.arange(len(groups))))
 
     def has_many_cells() -> bool:
@@ -341,10 +394,10 @@ def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[Win
     def is_long(days: int = UNCHECKED_DAYS_MAX) -> bool:
         return not bins.width and bins.calendar.micros_of(high - low) > days * DAY_US
 
-    if plan.limit is not None and bins.width:
+    if limit is not None and bins.width:
         if has_many_cells() and bins.width < LIMITED_WINDOW_SECONDS_MIN * bins.calendar.per_second:
             raise SparseWindowsError
-        if is_inline() and plan.limit.rows > INLINE_WINDOWS_MAX:
+        if is_inline() and limit.rows > INLINE_WINDOWS_MAX:
             raise Abandoned
         return WindowGrid(low, high, bins)
     for newest in (True, False):
@@ -361,9 +414,7 @@ def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[Win
         rows = yield ClusterRead(extent.rows(low, high))
         if count * group_count > UNCHECKED_CELLS_MAX + CELLS_PER_ROW_MAX * rows:
             raise SparseWindowsError
-    return (
-        WindowGrid(low, high, bins) if bins.width else _calendar_grid(bins, low, high, is_key=bool(plan.partials.key))
-    )
+    return WindowGrid(low, high, bins) if bins.width else _calendar_grid(bins, low, high, is_key=bool(form.key))
 
 
 def _calendar_grid(bins: Bins, low: int, high: int, *, is_key: bool) -> WindowGrid:

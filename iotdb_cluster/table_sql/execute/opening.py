@@ -22,7 +22,7 @@ from iotdb_cluster.table_sql.execute.inputs import (
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.types import INSTANTS, TIMESTAMP
 from iotdb_cluster.table_sql.plan.probes import PROBED_VALUES_MAX, Probe
-from iotdb_cluster.table_sql.plan.scans import NearestRows, ScanPlan
+from iotdb_cluster.table_sql.plan.scans import AllRows, LatestValues, NearestRows, ScanPlan
 from iotdb_cluster.table_sql.planner import Translation
 from iotdb_cluster.tables.scans.fragments import FragmentDeclinedError
 
@@ -87,7 +87,8 @@ class InputOpener:
     def _run(self, probe: Probe) -> bool:
         """Narrow the plan of a probe's target, and return whether the probe had a result with which to do so."""
         plan = self._plans[probe.target]
-        if probe.finds_nearest and plan.nearest is not None:
+        form = plan.form
+        if probe.finds_nearest and isinstance(form, NearestRows):
             return False
         inputs = {name: self._inputs[name] for name in sorted(probe.inputs)}
         footprint = Footprint(self._query, inputs)
@@ -100,8 +101,8 @@ class InputOpener:
             return False
         if probe.is_exact:
             plan = _within_bound(plan, probe, result, self._query.calendar)
-        elif probe.finds_nearest:
-            plan = _with_lookups(plan, probe, result, self._query.calendar)
+        elif probe.finds_nearest and isinstance(form, AllRows):
+            plan = _with_lookups(plan, form, probe, result, self._query.calendar)
         elif probe.type in INSTANTS:
             plan = _within_times(plan, probe, result, self._query.calendar)
         else:
@@ -134,7 +135,7 @@ class InputOpener:
     def _bytes_of(self, plan: ScanPlan) -> float:
         """Return how much of a scan to read ahead."""
         is_probed = any(plan.name in probe.inputs for probe in self._probes)
-        return self._bytes_max * (LATEST_READ_AHEAD_FACTOR if is_probed and plan.partials and plan.partials.ends else 1)
+        return self._bytes_max * (LATEST_READ_AHEAD_FACTOR if is_probed and isinstance(plan.form, LatestValues) else 1)
 
 
 def _combine_reads(reads: Sequence[ClusterRead]) -> ClusterRead:
@@ -142,7 +143,8 @@ def _combine_reads(reads: Sequence[ClusterRead]) -> ClusterRead:
 
 
 def _extent(opened: OpenInput) -> tuple[int, int, int, NearestRows | None]:
-    return opened.devices, opened.plan.low, opened.plan.high, opened.plan.nearest
+    plan = opened.plan
+    return opened.devices, plan.low, plan.high, plan.form if isinstance(plan.form, NearestRows) else None
 
 
 def _within_times(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Calendar) -> ScanPlan:
@@ -176,7 +178,7 @@ def _within_bound(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Cale
     return plan.within(1, 0) if low > INT64_MAX or high < INT64_MIN else plan.within(low, high)
 
 
-def _with_lookups(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Calendar) -> ScanPlan:
+def _with_lookups(plan: ScanPlan, rows: AllRows, probe: Probe, result: pa.Table, calendar: Calendar) -> ScanPlan:
     """Narrow a scan to the rows that are nearest to the times of a probe."""
     if not len(result):
         return plan.within(1, 0)
@@ -190,7 +192,7 @@ def _with_lookups(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Cale
         return plan
     are_all = bool(probe.keys) or others[0][0] == len(times)
     labels = list(zip(probe.keys, others, strict=False))
-    return replace(plan, nearest=NearestRows(times, newest, are_all, labels, probe.field, is_equal))
+    return replace(plan, form=NearestRows(rows, times, newest, are_all, labels, probe.field, is_equal))
 
 
 def _stored_time(micros: int, calendar: Calendar) -> int:

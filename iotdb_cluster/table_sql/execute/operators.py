@@ -32,6 +32,7 @@ from iotdb_cluster.table_sql.plan.operators import (
     WindowSeconds,
     WindowStart,
 )
+from iotdb_cluster.table_sql.plan.scans import StateColumns
 from iotdb_cluster.tables.arrays import array_of, column_of, integer_array, to_int64
 from iotdb_cluster.tables.scans.value_tests import passing_rows
 
@@ -84,7 +85,9 @@ def _streams(operator: PhysicalOperator, opened: OpenInput) -> bool:
         return isinstance(operator, FilterRows)
     scan = opened.plan
     for source in operator.columns.values():
-        if not isinstance(source, str) and (scan.partials is None or isinstance(source, RepeatedConstant)):
+        if not isinstance(source, str) and (
+            not isinstance(scan.form, StateColumns) or isinstance(source, RepeatedConstant)
+        ):
             return False
         if isinstance(source, WindowStart) and _may_overflow(source, scan.low, scan.high):
             return False

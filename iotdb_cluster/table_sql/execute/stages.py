@@ -18,6 +18,7 @@ from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineInput
 from iotdb_cluster.table_sql.execute.footprint import Footprint
 from iotdb_cluster.table_sql.execute.inputs import ClusterRead, DeviceParts, OpenInput, Read
 from iotdb_cluster.table_sql.generate.queries import StagedSql, StageSql
+from iotdb_cluster.table_sql.plan.scans import AllRows, ScanPlan
 from iotdb_cluster.table_sql.plan.stages import Division
 from iotdb_cluster.tables.scans.interface import label_groups
 
@@ -72,7 +73,10 @@ class StageRunner:
         starts = offsets_of(np.array([len(each.devices) for each in parts.values()]))
         labels = ([each.devices.labels[label] for label in division[name]] for name, each in parts.items())
         keys = label_groups(map(pa.concat_arrays, zip(*labels, strict=True)), int(starts[-1]))
-        sizes = [_row_bytes(self.inputs[name]) * self.read(ClusterRead(each.rows())) for name, each in parts.items()]
+        sizes = [
+            _row_bytes(each.plan, self.inputs[name]) * self.read(ClusterRead(each.rows()))
+            for name, each in parts.items()
+        ]
         bytes_max = min(scale_to_budget(BATCH_BYTES), self.connection.memory_bytes // SORT_COPIES)
         types = [_STRING_TYPES.get(kind, ClientType.INT64) for kind in schema.types]
         for batch in batch_devices(keys, np.concatenate(sizes), bytes_max):
@@ -93,9 +97,8 @@ class StageRunner:
         return opened.batches_of(parts.open(positions, fits), self.read) if len(positions) else iter(())
 
 
-def _row_bytes(opened: OpenInput) -> int:
+def _row_bytes(plan: ScanPlan, opened: OpenInput) -> int:
     """Estimate the size of a row. Unordered rows are only grouped, so their labels are not kept."""
-    plan = opened.plan
-    if plan.is_unordered:
+    if isinstance(plan.form, AllRows) and plan.form.is_unordered:
         return 4 + 8 * sum(not plan.is_label(name) for name in plan.columns)
     return 8 * len(opened.schema)

@@ -15,7 +15,7 @@ from iotdb_cluster.table_sql.generate.expressions import ExpressionWriter
 from iotdb_cluster.table_sql.generate.string_sizes import StringSizes
 from iotdb_cluster.table_sql.parse.literals import QueryText
 from iotdb_cluster.table_sql.plan.nodes import expressions_of
-from iotdb_cluster.table_sql.plan.scans import NeighborPlan, ScanPlan
+from iotdb_cluster.table_sql.plan.scans import AllRows, LimitedRows, Reduction, RowsWithNeighbors, ScanPlan, TopRows
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.scans.fragments import DEVICE, INPUT, ROW, TIME, Fragment, Neighbors, column_fields
 
@@ -24,21 +24,24 @@ SAMPLED_LENGTHS = (0, *(4**power for power in range(2, 16)))
 
 def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: QueryText) -> Late[Fragment] | None:
     """Return the scan's fragment, if it needs one. `used` are the columns that the coordinator reads."""
-    reduction = scan.reduction
-    if reduction is None and scan.top is None and not scan.filters and not scan.is_unordered:
+    form = scan.form
+    is_unordered = isinstance(form, AllRows) and form.is_unordered
+    if not (scan.filters or is_unordered or isinstance(form, Reduction | RowsWithNeighbors | TopRows)):
         return None
+    reduction = form if isinstance(form, Reduction) else None
+    row_filter = form.row_filter if isinstance(form, AllRows | LimitedRows) else None
     writer = ExpressionWriter(defers=True)
     test = joined(scan.filters, " AND ")
     body = f"FROM {INPUT}" + (f" WHERE {writer.expression(test)}" if test else "")
     if reduction is None:
         fields = {name: column.type for name, column in used.items() if column.category is Category.FIELD}
-        time = [] if scan.is_unordered and fields and scan.time not in used else [scan.time]
+        time = [] if is_unordered and fields and scan.time not in used else [scan.time]
         sql = f"SELECT {', '.join((DEVICE, *time, *fields))} {body}"
         outputs = {TIME: TIMESTAMP, **fields} if time else fields
         read = [*time, *fields, *test.columns]
-        if scan.top is not None:
-            order = order_by(scan.top.order)
-            sql += f"{writer.expression(order)} LIMIT {scan.top.rows}"
+        if isinstance(form, TopRows):
+            order = order_by(form.order)
+            sql += f"{writer.expression(order)} LIMIT {form.rows}"
             read += order.columns
     else:
         keys = [DEVICE, *(f"{writer.expression(key)} AS {name}" for key, name in reduction.keys.items())]
@@ -71,14 +74,14 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Quer
         late_dict(bounds),
         built if any(built.values()) else {},
         has_keys,
-        UNSET if scan.row_filter is None else scan.row_filter,
+        UNSET if row_filter is None else row_filter,
         neighbors,
         {name: rules_of(name) for name in sorted(writer.regions)} or UNSET,
     )
 
 
 def _neighbors(
-    scan: ScanPlan, plan: NeighborPlan, read: Sequence[str], writer: ExpressionWriter
+    scan: ScanPlan, plan: RowsWithNeighbors, read: Sequence[str], writer: ExpressionWriter
 ) -> tuple[Late[Neighbors], list[str]]:
     """Return the neighbor columns that a fragment reads, and all columns of the table that it then needs."""
     columns = [column for column in plan.columns if column.name in read]

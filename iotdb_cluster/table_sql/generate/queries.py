@@ -43,6 +43,7 @@ from iotdb_cluster.table_sql.plan.nodes import (
 )
 from iotdb_cluster.table_sql.plan.probes import PROBED, PROBED_VALUES_MAX, Probe
 from iotdb_cluster.table_sql.plan.query import QueryPlan
+from iotdb_cluster.table_sql.plan.scans import Reduction
 from iotdb_cluster.table_sql.plan.stages import Stage
 from iotdb_cluster.table_sql.plan.subqueries import Subquery
 from iotdb_cluster.tables.catalog import Category
@@ -171,9 +172,9 @@ class _Writer(ExpressionWriter):
 
     def table_read(self, node: TableRead) -> str:
         scan = node.scan
-        if scan.reduction is None or not scan.reduction.sent_as_text:
+        if not isinstance(scan.form, Reduction) or not scan.form.sent_as_text:
             return scan.name
-        decoded = (f"CAST({name} AS {kind}) AS {name}" for name, kind in scan.reduction.sent_as_text.items())
+        decoded = (f"CAST({name} AS {kind}) AS {name}" for name, kind in scan.form.sent_as_text.items())
         return f"(SELECT * REPLACE ({', '.join(decoded)}) FROM {scan.name})"
 
     def values(self, node: Values) -> str:

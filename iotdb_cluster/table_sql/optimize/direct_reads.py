@@ -44,7 +44,17 @@ from iotdb_cluster.table_sql.plan.operators import (
 )
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.table_sql.plan.row_filters import plain_constant, row_filter, unwrapped
-from iotdb_cluster.table_sql.plan.scans import ScanPlan
+from iotdb_cluster.table_sql.plan.scans import (
+    AllRows,
+    AnyRows,
+    EndRows,
+    LimitedRows,
+    Reduction,
+    RowsWithNeighbors,
+    ScanPlan,
+    StateColumns,
+    SystemRows,
+)
 from iotdb_cluster.tables.scans.value_tests import ALL_ROWS, ValueTest
 
 NODES_MAX = 12
@@ -60,10 +70,11 @@ class _NoOperatorError(Exception):
 def filter_without_engine(plan: QueryPlan) -> None:
     """Let the data groups apply a filter without DuckDB, if it only compares columns with constants."""
     for scan in plan.scans():
-        if scan.reduction is None and scan.top is None and scan.neighbors is None:
-            scan.row_filter = row_filter([condition.sql for condition in scan.filters])
-            if scan.is_unordered and not scan.filters:
-                scan.row_filter = ALL_ROWS
+        match scan.form:
+            case AllRows(is_unordered=True) if not scan.filters:
+                scan.form.row_filter = ALL_ROWS
+            case AllRows() | LimitedRows():
+                scan.form.row_filter = row_filter([condition.sql for condition in scan.filters])
 
 
 def bypass_engine(plan: QueryPlan) -> None:
@@ -73,9 +84,10 @@ def bypass_engine(plan: QueryPlan) -> None:
         chain.append(chain[-1].input)
     source = chain.pop()
     scan = source.scan if isinstance(source, TableRead) else None
-    if not (isinstance(source, SingleRow) if scan is None else scan.is_stored and scan.reduction is None):
+    if scan is None and not isinstance(source, SingleRow):
         return
-    if scan is not None and scan.neighbors is not None:  # the engine computes the edges
+    # Only the engine merges the groups of a fragment, and computes the edges of neighbor columns.
+    if scan is not None and isinstance(scan.form, SystemRows | Reduction | RowsWithNeighbors):
         return
     builder = _Builder(plan, scan)
     try:
@@ -93,7 +105,7 @@ class _Builder:
         self.operators: list[Late[PhysicalOperator]] = []
         self._plan = plan
         self._scan = scan
-        self._states = {} if scan is None or scan.partials is None else scan.partials.columns
+        self._states = scan.form.columns if scan is not None and isinstance(scan.form, StateColumns) else {}
         self._seconds: dict[Sql, WindowSeconds] = {}  # by their expressions over a grouping key
 
     def add(self, node: PlanNode) -> None:
@@ -175,7 +187,7 @@ class _Builder:
     def _is_device_order(self, key: SortColumn) -> bool:
         """Return whether the next operator gets the rows of each device in the order of this key."""
         scan = self._scan
-        if scan is None or self.operators or scan.filters or scan.top or scan.limit or scan.partials:
+        if scan is None or self.operators or scan.filters or not isinstance(scan.form, AllRows | AnyRows | EndRows):
             return False
         return scan.is_time(key.name) and not key.descending
 

@@ -8,7 +8,7 @@ from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.table_sql.expressions.values import SqlValue
 from iotdb_cluster.table_sql.plan.nodes import Aggregate, PlanNode, Select
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.table_sql.plan.scans import StateScanPlan
+from iotdb_cluster.table_sql.plan.scans import LatestValues
 from iotdb_cluster.table_sql.plan.table_rows import table_rows, without_computed_columns
 from iotdb_cluster.tables.catalog import Category
 
@@ -29,7 +29,7 @@ def push_distinct(plan: QueryPlan) -> None:
         expressions = {value.sql for value in values.values()}
         identity = {name for name, column in scan.columns.items() if column.category in (Category.TAG, Category.TIME)}
         if rows.keeps_whole_devices and all(map(scan.is_per_device, expressions)):
-            scan.partials = StateScanPlan(scan.time, None, ends=("last",))
+            scan.form = LatestValues(scan.time, ends=("last",))
         elif identity <= {sql.name for sql in expressions}:  # all rows differ
             continue
         elif all(map(scan.is_local, expressions)) and all(key.sql in values for key in node.order):

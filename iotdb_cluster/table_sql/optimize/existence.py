@@ -9,7 +9,7 @@ from iotdb_cluster.table_sql.optimize.states import read_end_row
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import Filter, Join, JoinKind, PlanNode, Select, TableRead
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.table_sql.plan.scans import ScanPlan
+from iotdb_cluster.table_sql.plan.scans import AllRows, ScanPlan
 from iotdb_cluster.table_sql.plan.subqueries import subqueries_in
 from iotdb_cluster.table_sql.plan.table_rows import TableRows
 
@@ -56,7 +56,9 @@ def _reduce_anti_join(plan: QueryPlan, join: Join, condition: Condition) -> None
 
 
 def _unfiltered_scan(node: PlanNode) -> ScanPlan | None:
-    return node.scan if isinstance(node, TableRead) and node.scan.returns_plain_rows and not node.scan.filters else None
+    if isinstance(node, TableRead) and isinstance(node.scan.form, AllRows) and not node.scan.filters:
+        return node.scan
+    return None
 
 
 def _deciding_end(rows: TableRows) -> bool | None:

@@ -2,12 +2,24 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, order_by
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.optimize.states import read_end_row
 from iotdb_cluster.table_sql.plan.nodes import Aggregate, Compute, Join, JoinKind, PlanNode, Select
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.table_sql.plan.scans import END_SPAN_S, FRAGMENT_CHARS_MAX, ROWS_EACH_MAX, TimeLimit, TopRows
+from iotdb_cluster.table_sql.plan.scans import (
+    FRAGMENT_CHARS_MAX,
+    ROWS_EACH_MAX,
+    AnyRows,
+    EndRows,
+    LimitedRows,
+    Reduction,
+    TimeLimit,
+    TopRows,
+    WindowStates,
+)
 from iotdb_cluster.table_sql.plan.table_rows import TableRows, table_rows
 from iotdb_cluster.tables.scans.fragments import TIME
 
@@ -46,19 +58,17 @@ def _limit_rows(plan: QueryPlan, node: Select, rows: TableRows, count: int) -> N
         terms = [term for term in order if not term.sql.is_fixed]  # a constant would be read as a position
         is_small = count <= TOP_ROWS_MAX and order_by(terms).size <= FRAGMENT_CHARS_MAX
         if is_portable and is_small and not rows.remaining:
-            scan.top = TopRows(terms, count)
+            scan.form = TopRows(terms, count)
         return
     newest = key is not None and key.descending
     is_correlated = not all(scan.is_local(test.sql) for test in rows.remaining)
+    limits_devices = count <= ROWS_EACH_MAX and rows.keeps_whole_devices
     if count == 1 and key is not None and is_correlated:  # as in LATERAL
         node.input = read_end_row(plan, node.input, rows, newest=newest)
-    elif count <= ROWS_EACH_MAX and rows.keeps_whole_devices:
-        scan.rows_each = -count if newest else count
-        scan.rows_max = 0 if order or rows.remaining else count
-    if order and key is order[0] and not rows.remaining:
-        scan.limit = TimeLimit(count, newest, plan.calendar.per_second)
-    elif scan.rows_each and not scan.rows_max:
-        scan.end_span = END_SPAN_S * plan.calendar.per_second
+    elif order and key is order[0] and not rows.remaining:
+        scan.form = LimitedRows(TimeLimit(count, newest, plan.calendar.per_second), limits_devices)
+    elif limits_devices:
+        scan.form = EndRows(count, newest, plan.calendar.per_second) if order or rows.remaining else AnyRows(count)
 
 
 def _limit_groups(plan: QueryPlan, node: Aggregate, order: OrderTerm, count: int) -> None:
@@ -70,7 +80,10 @@ def _limit_groups(plan: QueryPlan, node: Aggregate, order: OrderTerm, count: int
     bins = plan.time_keys.bins.get(key, Bins(plan.calendar, key, width=1))
     if not scan.is_time(bins.source.name):
         return
-    if (scan.partials is not None and scan.partials.key == key) or (scan.reduction is not None and bins.width):
-        window = TIME if scan.reduction is None else scan.reduction.keys[key]
-        labels = tuple(scan.columns[each.name].name for each in node.keys.values() if scan.is_label(each.name))
-        scan.limit = TimeLimit(count, order.descending, plan.calendar.per_second, bins, window, labels)
+    labels = tuple(scan.columns[each.name].name for each in node.keys.values() if scan.is_label(each.name))
+    limit = TimeLimit(count, order.descending, plan.calendar.per_second, bins, TIME, labels)
+    match scan.form:
+        case WindowStates() as states if states.key == key:
+            states.limit = limit
+        case Reduction() as reduction if bins.width:
+            reduction.source = replace(limit, window=reduction.keys[key])

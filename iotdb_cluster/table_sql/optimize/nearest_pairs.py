@@ -22,7 +22,7 @@ from iotdb_cluster.table_sql.plan.nodes import (
 )
 from iotdb_cluster.table_sql.plan.passages import matched_sides, source_column
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.table_sql.plan.scans import END_SPAN_S, ROWS_EACH_MAX, NearestRows
+from iotdb_cluster.table_sql.plan.scans import ROWS_EACH_MAX, AllRows, EndRows, NearestRows
 from iotdb_cluster.table_sql.plan.table_rows import TableRows, joined_parts
 from iotdb_cluster.tables.catalog import Category
 
@@ -48,7 +48,9 @@ def read_nearest_pairs(plan: QueryPlan) -> None:
         if not isinstance(node, Aggregate | Select | Window) or not isinstance(node.input, Filter | Join):
             continue
         parts = list(joined_parts(node.input))
-        for scan in (part.scan for part in parts if isinstance(part, TableRead) and part.scan.returns_plain_rows):
+        for scan in (
+            part.scan for part in parts if isinstance(part, TableRead) and isinstance(part.scan.form, AllRows)
+        ):
             rows = TableRows(scan, ())
             choice = None
             if isinstance(node, Aggregate):
@@ -66,10 +68,14 @@ def read_nearest_pairs(plan: QueryPlan) -> None:
             if near_bounds == 1 and choice.rows == 1:
                 plan.lookups[scan, choice.newest] = choice.field
             elif not (near_bounds or choice.field or scan.filters) and choice.rows <= ROWS_EACH_MAX:
-                scan.rows_each = -choice.rows if choice.newest else choice.rows
-                scan.end_span = END_SPAN_S * plan.calendar.per_second
-                if choice.rows == 1:  # latest values are cheaper to read than rows
-                    scan.nearest = NearestRows([INT64_MAX if choice.newest else INT64_MIN], choice.newest, are_all=True)
+                scan.form = _end_rows(plan, choice)
+
+
+def _end_rows(plan: QueryPlan, choice: _Choice) -> EndRows | NearestRows:
+    """Return the form for the chosen rows. A single one is looked up, since latest values are cheaper than rows."""
+    rows = EndRows(choice.rows, choice.newest, plan.calendar.per_second)
+    end = INT64_MAX if choice.newest else INT64_MIN
+    return NearestRows(rows, [end], choice.newest, are_all=True) if choice.rows == 1 else rows
 
 
 def _of_order(rows: TableRows, order: Sequence[OrderTerm], count: int) -> _Choice | None:

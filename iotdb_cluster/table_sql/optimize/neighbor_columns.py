@@ -18,7 +18,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     client_type,
 )
 from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue, column_value
-from iotdb_cluster.table_sql.plan.scans import FRAGMENT_CHARS_MAX, NeighborPlan, ScanPlan
+from iotdb_cluster.table_sql.plan.scans import FRAGMENT_CHARS_MAX, RowsWithNeighbors, ScanPlan
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.scans.fragments import NeighborColumn, NeighborFunction
 
@@ -33,8 +33,8 @@ class NeighborScan:
     """
 
     def __init__(self, scan: ScanPlan, names: ColumnNames) -> None:
-        self.neighbors = NeighborPlan(list(scan.filters))
-        self.scan = scan.changed(columns=dict(scan.columns), filters=[], neighbors=self.neighbors)
+        self.neighbors = RowsWithNeighbors(list(scan.filters))
+        self.scan = scan.changed(columns=dict(scan.columns), filters=[], form=self.neighbors)
         self.definitions: dict[str, Sql] = {}
         self._stored = scan
         self._names = names

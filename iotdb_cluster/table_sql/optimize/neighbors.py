@@ -26,7 +26,7 @@ from iotdb_cluster.table_sql.plan.nodes import (
 )
 from iotdb_cluster.table_sql.plan.probes import Probe
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.table_sql.plan.scans import ScanPlan
+from iotdb_cluster.table_sql.plan.scans import AllRows, ScanPlan
 from iotdb_cluster.table_sql.plan.table_rows import TableRows
 
 CHAIN_NODES_MAX = 16
@@ -85,7 +85,9 @@ def _inline_chain(plan: QueryPlan, top: Aggregate | Filter) -> NeighborScan:
         node = node.input
     if len(chain) > CHAIN_NODES_MAX or not (has_readings or any(isinstance(each, Window) for each in chain)):
         raise NeedsSortError
-    if not isinstance(node, TableRead) or not node.scan.returns_all_rows or node.scan.name in plan.fallbacks.unreduced:
+    if not isinstance(node, TableRead) or not isinstance(node.scan.form, AllRows):
+        raise NeedsSortError
+    if node.scan.name in plan.fallbacks.unreduced:
         raise NeedsSortError
     is_looked_up = any(probe.finds_nearest and probe.target == node.scan.name for probe in plan.probes)
     if is_looked_up or any(probe.is_exact or probe.finds_nearest for probe in _probes_below(plan, top, node.scan)):

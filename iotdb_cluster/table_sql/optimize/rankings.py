@@ -9,7 +9,7 @@ from iotdb_cluster.table_sql.optimize.states import read_end_row
 from iotdb_cluster.table_sql.plan.nodes import Window
 from iotdb_cluster.table_sql.plan.passages import reached_nodes, tested_inputs
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.table_sql.plan.scans import END_SPAN_S, ROWS_EACH_MAX
+from iotdb_cluster.table_sql.plan.scans import ROWS_EACH_MAX, EndRows
 from iotdb_cluster.table_sql.plan.table_rows import table_rows, without_computed_columns
 
 
@@ -57,5 +57,4 @@ def _limit_ranks(plan: QueryPlan, window: Window, highest: int) -> None:
     if highest == 1:
         window.input = read_end_row(plan, window.input, rows, newest=newest)
     elif rows.keeps_whole_devices:
-        scan.rows_each = -highest if newest else highest
-        scan.end_span = END_SPAN_S * plan.calendar.per_second
+        scan.form = EndRows(highest, newest, plan.calendar.per_second)

@@ -33,7 +33,7 @@ def aggregate_in_fragments(plan: QueryPlan) -> None:
     for node in plan.top_down():
         if isinstance(node, Aggregate) and (rows := table_rows(node.input)) is not None:
             push_reduction(plan, node, rows)
-            if rows.scan.reduction is not None:
+            if isinstance(rows.scan.form, Reduction):
                 node.input = TableRead(rows.scan)
 
 
@@ -58,7 +58,7 @@ def push_reduction(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
     merged = [call.pick or call.sql if ignores_repeats(call, rows) else splitter.split(call) for call in node.calls]
     if None in merged or len(splitter.reduction.types) > PARTIAL_COLUMNS_MAX:
         return
-    scan.reduction = splitter.reduction
+    scan.form = replace(splitter.reduction, source=scan.neighbors)
     scan.filters += rows.remaining
     node.key_sql = key_sql
     node.columns = dict(zip(node.columns, filter(None, merged), strict=True))

@@ -22,7 +22,7 @@ from iotdb_cluster.table_sql.plan.nodes import Aggregate, AsofJoin, Filter, Join
 from iotdb_cluster.table_sql.plan.passages import passages, scanned_columns, tested_inputs
 from iotdb_cluster.table_sql.plan.probes import PROBED, Probe
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.table_sql.plan.scans import ScanPlan
+from iotdb_cluster.table_sql.plan.scans import AllRows, LatestValues, Reduction, ScanPlan, WindowStates
 from iotdb_cluster.table_sql.plan.subqueries import Subquery, subqueries_in
 from iotdb_cluster.tables.catalog import Category
 
@@ -130,7 +130,8 @@ def _with_chosen_time(tested: PlanNode, column: str, symbol: str, subquery: Subq
     if not isinstance(rows, Filter) or (read := row_source(rows)) is None or not read.scan.is_time(name):
         return
     # Other partial aggregates lack the time of each row.
-    if read.scan.reduction is None and (read.scan.partials is None or len(read.scan.partials.ends) == 1):
+    form = read.scan.form
+    if not _aggregates(read.scan) and not (isinstance(form, LatestValues) and len(form.ends) > 1):
         yield _Comparison(tested, column, symbol, column_value(name, TIMESTAMP), (rows.input,), is_subquery=True)
         yield from _correlations(tested, subquery, rows)
 
@@ -153,7 +154,7 @@ def _looked_up_field(plan: QueryPlan, comparison: _Comparison, scan: ScanPlan) -
         field = "" if is_precise else None
     else:
         field = "" if comparison.is_asof else plan.lookups.get((scan, comparison.symbol[0] == "<"))
-    if field is None or not scan.returns_plain_rows:
+    if field is None or not isinstance(scan.form, AllRows):
         return None
     field = required_field(scan) if scan.filters else field
     if not field:
@@ -207,8 +208,8 @@ def _is_costlier(scan: ScanPlan, sources: Sequence[ScanPlan]) -> bool:
     is_selective = any(source.filters or source.device_tests for source in sources)
     if any(map(_aggregates, sources)):
         return _aggregates(scan) and is_selective and not scan.filters
-    return _aggregates(scan) or (scan.partials is not None and is_selective)
+    return _aggregates(scan) or (isinstance(scan.form, LatestValues) and is_selective)
 
 
 def _aggregates(scan: ScanPlan) -> bool:
-    return scan.reduction is not None or (scan.partials is not None and not scan.partials.ends)
+    return isinstance(scan.form, Reduction | WindowStates)

@@ -27,6 +27,7 @@ from iotdb_cluster.table_sql.plan.nodes import (
     subtree,
 )
 from iotdb_cluster.table_sql.plan.query import QueryPlan
+from iotdb_cluster.table_sql.plan.scans import AllRows, LatestValues, Reduction, ScanForm, WindowStates
 from iotdb_cluster.table_sql.plan.stages import Division, Stage
 from iotdb_cluster.table_sql.plan.table_rows import table_rows
 
@@ -57,8 +58,8 @@ def run_by_devices(plan: QueryPlan) -> None:
             columns = sorted({*defined_columns(root), *_partial_columns(root)} & plan.columns_read_above(root))
             plan.stages[root] = Stage(f"stage{len(plan.stages)}", scans_of(plan, root), columns, divisions)
             _keep_labels(root, divisions)
-            if isinstance(node, Aggregate) and (rows := table_rows(node.input)) is not None:
-                rows.scan.is_unordered = rows.scan.returns_all_rows and all(map(_ignores_order, node.calls))
+            if isinstance(node, Aggregate) and (rows := table_rows(node.input)) and isinstance(rows.scan.form, AllRows):
+                rows.scan.form.is_unordered = all(map(_ignores_order, node.calls))
         elif not isinstance(node, Recursion):
             pending += node.inputs()
 
@@ -72,10 +73,18 @@ def _keep_labels(root: PlanNode, divisions: Sequence[Division]) -> None:
 def _partial_columns(root: PlanNode) -> Iterator[str]:
     """Yield the columns in which the scans of a subtree return partial aggregates."""
     for scan in (node.scan for node in subtree(root) if isinstance(node, TableRead)):
-        if scan.partials is not None:
-            yield from (*scan.partials.columns, scan.partials.label)
-        if scan.reduction is not None:
-            yield from scan.reduction.types
+        match scan.form:
+            case Reduction(types=types):
+                yield from types
+            case LatestValues(columns=columns):
+                yield from columns
+            case WindowStates(columns=columns, label=label):
+                yield from (*columns, label)
+
+
+def _is_divisible(form: ScanForm) -> bool:
+    """Return whether a scan is cheap to read a few devices at a time, and then gives the same rows."""
+    return isinstance(form, AllRows) or (isinstance(form, WindowStates) and form.limit is None)
 
 
 def _sorts(node: PlanNode) -> bool:
@@ -119,7 +128,7 @@ def _find_keys(node: PlanNode, later: Sequence[Condition], keys: dict[PlanNode, 
     for source in node.inputs():
         _find_keys(source, (*node.conditions, *later) if isinstance(node, Filter) else (), keys)
     own: Iterable[_Key] = ()
-    if isinstance(node, TableRead) and node.scan.is_divisible:
+    if isinstance(node, TableRead) and _is_divisible(node.scan.form):
         scan = node.scan
         labels = filter(scan.is_label, scan.columns)
         own = (_Key({scan.name: scan.columns[name].name}, frozenset([name])) for name in labels)

@@ -14,7 +14,7 @@ from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue, co
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import Aggregate, AggregateStep, Compute, Filter, PlanNode, TableRead
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.table_sql.plan.scans import ScanPlan, StateScanPlan
+from iotdb_cluster.table_sql.plan.scans import LatestValues, ScanPlan, StateColumns, WindowStates
 from iotdb_cluster.table_sql.plan.table_rows import TableRows, table_rows
 from iotdb_cluster.tables.catalog import Category
 
@@ -43,14 +43,15 @@ def push_states(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
     if merged is None or counts_view_rows:
         return
     ends = {column.partition("_")[0] for column in partials.columns.values()} or {"last"}
+    form: LatestValues | WindowStates = partials
     if ends <= {"first", "last"} and not windows:
-        partials.ends = tuple(sorted(ends))
+        form = LatestValues(scan.time, partials.fields, partials.columns, ends=tuple(sorted(ends)))
     node.step = AggregateStep.MERGE
-    if (partials.key or not windows) and _scan_forms_groups(node, rows, partials):
+    if (partials.key or not windows) and _scan_forms_groups(node, rows, form):
         node.step = AggregateStep.NONE
-        partials = replace(partials, fields={}, columns={})
-        merged = _States(plan.names, rows, partials, are_merged=False).aggregates(node.calls) or {}
-    scan.partials = partials
+        form = replace(form, fields={}, columns={})
+        merged = _States(plan.names, rows, form, are_merged=False).aggregates(node.calls) or {}
+    scan.form = form
     node.columns = merged
     if partials.label:
         label = ColumnRef(partials.label)
@@ -59,24 +60,24 @@ def push_states(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
 
 def ends_read(plan: QueryPlan, node: Aggregate, rows: TableRows) -> set[str]:
     """Return "first", "last" or both if an aggregation depends only on those values of a table, or else nothing."""
-    partials = StateScanPlan(rows.scan.time, None)
+    partials = StateColumns(rows.scan.time)
     if node.windows or _States(plan.names, rows, partials, are_merged=True).aggregates(node.calls) is None:
         return set()
     ends = {column.partition("_")[0] for column in partials.columns.values()}
     return ends if ends <= {"first", "last"} else set()
 
 
-def _windowed_plan(plan: QueryPlan, rows: TableRows, keys: Sequence[Sql]) -> StateScanPlan | None:
+def _windowed_plan(plan: QueryPlan, rows: TableRows, keys: Sequence[Sql]) -> WindowStates | None:
     """Return a plan with windows within which the keys are constant for each device, or None if there are none."""
     time = rows.scan.time
     bins = plan.time_keys.bins.get(keys[0]) if len(keys) == 1 else None
     if bins is not None and bins.source.name == time:
-        return StateScanPlan(time, bins, key=keys[0], label="" if bins.width else plan.names.new())
+        return WindowStates(time, bins=bins, key=keys[0], label="" if bins.width else plan.names.new())
     bins, rest = plan.time_keys.common_windows(joined(keys, " "), time)
-    return StateScanPlan(time, bins) if rows.is_per_device(rest) else None
+    return WindowStates(time, bins=bins) if rows.is_per_device(rest) else None
 
 
-def _scan_forms_groups(node: Aggregate, rows: TableRows, partials: StateScanPlan) -> bool:
+def _scan_forms_groups(node: Aggregate, rows: TableRows, form: StateColumns) -> bool:
     """Return whether the scan has one row for each window of each of the query's groups of devices."""
     scan, keys = rows.scan, {key.sql for key in node.keys.values()}
     if not keys or node.has_subtotals or rows.joined or any(ignores_repeats(call, rows) for call in node.calls):
@@ -86,7 +87,8 @@ def _scan_forms_groups(node: Aggregate, rows: TableRows, partials: StateScanPlan
     # The scan merges the devices that agree in all labels that the query reads, so those must be exactly the keys.
     reads_labels = any(scan.is_label(name) for call in node.calls for name in call.sql.columns)
     has_plain_keys = all(key.name in scan.columns for key in keys if rows.is_per_device(key))
-    return partials.merges_devices and has_plain_keys and not reads_labels and not rows.remaining
+    merges_devices = isinstance(form, WindowStates) and form.merges_devices
+    return merges_devices and has_plain_keys and not reads_labels and not rows.remaining
 
 
 def read_end_row(plan: QueryPlan, node: PlanNode, rows: TableRows, *, newest: bool) -> PlanNode:
@@ -110,8 +112,8 @@ def read_end_row(plan: QueryPlan, node: PlanNode, rows: TableRows, *, newest: bo
     if any(rows.varies_within_devices(test.sql) for test in rows.remaining):
         return node
     end = "last" if newest else "first"
-    scan.partials = StateScanPlan(scan.time if required is None else plan.names.new(), None, ends=(end,))
-    states = _States(plan.names, rows, scan.partials, are_merged=False)
+    scan.form = LatestValues(scan.time if required is None else plan.names.new(), ends=(end,))
+    states = _States(plan.names, rows, scan.form, are_merged=False)
     if required is not None:
         field = column_value(required, scan.columns[required].type)
         time, value = (states.column(part, field, Needs.ENDS) for part in (f"{end}_time", end))
@@ -130,11 +132,11 @@ def required_field(scan: ScanPlan) -> str | None:
 
 def unmerged_aggregates(plan: QueryPlan, scan: ScanPlan, node: Aggregate) -> dict[str, Sql | RowPick] | None:
     """Return the columns of a merge of states for groups that have a single row, if the scan has what they read."""
-    if scan.partials is None:
+    if not isinstance(scan.form, StateColumns):
         return None
-    partials = replace(scan.partials, fields=dict(scan.partials.fields), columns=dict(scan.partials.columns))
+    partials = replace(scan.form, fields=dict(scan.form.fields), columns=dict(scan.form.columns))
     columns = _States(plan.names, TableRows(scan, ()), partials, are_merged=False).aggregates(node.calls)
-    return columns if partials == scan.partials else None
+    return columns if partials == scan.form else None
 
 
 def ignores_repeats(aggregate: SqlAggregate, rows: TableRows) -> bool:
@@ -145,7 +147,7 @@ def ignores_repeats(aggregate: SqlAggregate, rows: TableRows) -> bool:
 class _States:
     """The `States` of one scan. Each column that an aggregate requests is added to `partials`."""
 
-    def __init__(self, names: ColumnNames, rows: TableRows, partials: StateScanPlan, *, are_merged: bool) -> None:
+    def __init__(self, names: ColumnNames, rows: TableRows, partials: StateColumns, *, are_merged: bool) -> None:
         self.are_merged = are_merged
         self._names = names
         self._rows = rows

@@ -16,7 +16,7 @@ from iotdb_cluster.table_sql.expressions.values import column_value
 from iotdb_cluster.table_sql.expressions.variables import assume
 from iotdb_cluster.table_sql.plan.nodes import expressions_of
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.table_sql.plan.scans import FRAGMENT_CHARS_MAX, ScanPlan
+from iotdb_cluster.table_sql.plan.scans import FRAGMENT_CHARS_MAX, Reduction, ScanPlan
 
 STEP_US = 61 * DAY_US  # time ranges are widened to whole steps, so that one that moves keeps its plan
 STEPS_MAX = 6 * UNROLLED_YEARS_MAX
@@ -66,8 +66,8 @@ def _local_time(calendar: Calendar, time: Sql, first: int, end: int, general: Sq
 
 def _fragment_expressions(scan: ScanPlan) -> Sql:
     expressions = [condition.sql for condition in scan.filters]
-    if scan.reduction is not None:
-        expressions += *scan.reduction.keys, *expressions_of(scan.reduction.aggregates)
+    if isinstance(scan.form, Reduction):
+        expressions += *scan.form.keys, *expressions_of(scan.form.aggregates)
     if scan.neighbors is not None:
         expressions += *scan.neighbors.operands, *(condition.sql for condition in scan.neighbors.filters)
     return joined(expressions)
@@ -78,7 +78,7 @@ def _replace_in_fragment(scan: ScanPlan, replacements: Mapping[Sql, Sql]) -> Non
         return sql.replaced(replacements)
 
     scan.filters = [replace(condition, sql=rewrite(condition.sql)) for condition in scan.filters]
-    if (reduction := scan.reduction) is not None:
+    if isinstance(reduction := scan.form, Reduction):
         reduction.keys = {rewrite(sql): name for sql, name in reduction.keys.items()}
         reduction.aggregates = {
             rewrite(sql) if isinstance(sql, Sql) else sql.rewritten(rewrite): name

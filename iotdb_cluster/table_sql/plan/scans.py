@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeAlias
 
 import pyarrow as pa
 
@@ -22,7 +22,6 @@ from iotdb_cluster.tables.scans.fragments import Fragment, NeighborColumn
 from iotdb_cluster.tables.scans.value_tests import RowFilter
 
 FRAGMENT_CHARS_MAX = 65_536  # limits conditions and aggregates separately; DuckDB parses them for each run
-END_SPAN_S = 86_400
 ROWS_EACH_MAX = 100_000  # a larger limit is not applied to each device
 
 
@@ -37,29 +36,6 @@ class DevicePredicate:
     labels: dict[str, str]
     is_optional: bool = False
     sql: str = ""
-
-
-@dataclass(slots=True)
-class Reduction:
-    """The GROUP BY that a fragment applies per group of devices. `keys` and `aggregates` map SQL to column names."""
-
-    keys: dict[Sql, str] = field(default_factory=dict)
-    aggregates: dict[Sql | RowPick, str] = field(default_factory=dict)
-    types: dict[str, ClientType] = field(default_factory=dict)
-    sent_as_text: dict[str, str] = field(default_factory=dict)  # the DuckDB types of columns that cannot be stored
-
-
-@dataclass(slots=True)
-class NeighborPlan:
-    """The `columns` that a fragment reads from neighboring rows with the same `partition` labels.
-
-    Only rows that pass `filters` take part. `operands` maps the expressions that they read to column names.
-    """
-
-    filters: list[Condition]
-    partition: list[str] = field(default_factory=list)
-    operands: dict[Sql, str] = field(default_factory=dict)
-    columns: list[NeighborColumn] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,9 +53,55 @@ class TimeLimit:
     labels: tuple[str, ...] = ()
 
 
+@dataclass(slots=True)
+class SystemRows:
+    """All rows of a system table. For one of PostgreSQL's, `compute` returns the columns with the given names."""
+
+    compute: Callable[[Sequence[str]], pa.Table] | None = None
+
+
+@dataclass(slots=True)
+class AllRows:
+    """Each stored row that passes the conditions. If it `is_unordered`, in storage's order, which is cheaper for many.
+
+    A `row_filter` equals the scan's `filters`, and needs no engine.
+    """
+
+    is_unordered: bool = False
+    row_filter: Late[RowFilter] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class AnyRows:
+    """At least this many `rows`, whichever are read first."""
+
+    rows: int
+
+
+@dataclass(frozen=True, slots=True)
+class EndRows:
+    """At least the `newest` or oldest few `rows` of each device."""
+
+    rows: int
+    newest: bool
+    per_second: int
+
+
+@dataclass(slots=True)
+class LimitedRows:
+    """The rows from one end of the time range until a `limit` is reached, which also `limits_devices` if possible.
+
+    For `row_filter`, see `AllRows`.
+    """
+
+    limit: TimeLimit
+    limits_devices: bool
+    row_filter: Late[RowFilter] | None = None
+
+
 @dataclass(frozen=True, slots=True)
 class TopRows:
-    """A LIMIT pushed into a fragment: each run returns its first `rows` rows in this order."""
+    """The first `rows` rows in this `order`, from each run of a fragment."""
 
     order: Sequence[OrderTerm]
     rows: int
@@ -91,9 +113,10 @@ class NearestRows:
 
     `times` ascend. Unless they `are_all`, they are only the first and the last. `labels` has, by tag or attribute, the
     value of the devices to look up at each time. With a `field`, the nearest row in which that is not null is needed
-    too. If the lookup `is_equal`, only rows at these very times are.
+    too. If the lookup `is_equal`, only rows at these very times are. Too many lookups read the `fallback` instead.
     """
 
+    fallback: AllRows | EndRows
     times: Sequence[int]
     newest: bool
     are_all: bool
@@ -103,23 +126,60 @@ class NearestRows:
 
 
 @dataclass(slots=True)
-class StateScanPlan:
-    """A scan that returns the aggregation states of plain columns, by group of devices and window.
+class RowsWithNeighbors:
+    """The rows that pass `filters`, with `columns` from neighboring ones that have the same `partition` labels.
 
-    `columns` maps names in the SQL to the columns of an `AggregateScan`, or of a `LatestScan` if it has `ends`. The
-    time column is named `time`, and holds any time within the row's window and the scan's range.
-
-    `key` is the SQL of the windows' label, if that is the query's only time key. For calendar windows, the scan then
-    returns the label in the column `label`.
+    `operands` maps the expressions that the columns read to names. The scan's own `filters` are applied afterwards.
     """
 
-    time: str
-    bins: Bins | None
+    filters: list[Condition]
+    partition: list[str] = field(default_factory=list)
+    operands: dict[Sql, str] = field(default_factory=dict)
+    columns: list[NeighborColumn] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class Reduction:
+    """The results of a GROUP BY that a fragment applies per group of devices. `keys` and `aggregates` map SQL to names.
+
+    Its `source` is the rows with neighbor columns, only those until a limit is reached, or else all rows.
+    """
+
+    source: RowsWithNeighbors | TimeLimit | None = None
+    keys: dict[Sql, str] = field(default_factory=dict)
+    aggregates: dict[Sql | RowPick, str] = field(default_factory=dict)
+    types: dict[str, ClientType] = field(default_factory=dict)
+    sent_as_text: dict[str, str] = field(default_factory=dict)  # the DuckDB types of columns that cannot be stored
+
+
+@dataclass(slots=True)
+class StateColumns:
+    """The aggregation states of plain `fields`. `columns` maps names in the SQL to those in the scan's response."""
+
+    time: str  # the name of the time column
     fields: dict[str, Needs] = field(default_factory=dict)
     columns: dict[str, str] = field(default_factory=dict)
-    ends: tuple[str, ...] = ()
+
+
+@dataclass(slots=True, kw_only=True)
+class LatestValues(StateColumns):
+    """One row for each device, with its values at these `ends`: the columns of a `LatestScan`."""
+
+    ends: tuple[str, ...]
+
+
+@dataclass(slots=True, kw_only=True)
+class WindowStates(StateColumns):
+    """One row for each group of devices and window, until any `limit` is reached: the columns of an `AggregateScan`.
+
+    The time column holds any time within the row's window and the scan's range. `key` is the SQL of the windows' label,
+    if that is the query's only time key. For calendar windows, the scan then returns the label in the column `label`.
+    """
+
+    bins: Bins | None
     key: Sql = EMPTY
     label: str = ""
+    limit: TimeLimit | None = None
 
     @property
     def merges_devices(self) -> bool:
@@ -127,7 +187,12 @@ class StateScanPlan:
 
         The query breaks ties between the first or last values of devices by value, which aggregation states do not.
         """
-        return not self.ends and not any(Needs.ENDS in needs for needs in self.fields.values())
+        return not any(Needs.ENDS in needs for needs in self.fields.values())
+
+
+RowForm: TypeAlias = AllRows | AnyRows | EndRows | LimitedRows | TopRows | NearestRows | RowsWithNeighbors
+ScanForm: TypeAlias = SystemRows | RowForm | Reduction | LatestValues | WindowStates
+"""What a scan returns of the rows that pass its conditions."""
 
 
 @dataclass(eq=False)
@@ -135,36 +200,24 @@ class ScanPlan:
     """The scan for one table reference. It must apply the time range, `choices`, `device_tests` and `filters` exactly.
 
     `columns` are by their names in the plan. `choices` are the possible values of tags and attributes, and
-    `device_tests` other conditions on them. For `rows_each` and `rows_max`, see `scans.RowScan`.
-    A scan that `precedes_range` reads the rows before the time range of an execution, instead of those within it.
-    `fragment` is built last, from `neighbors`, `filters`, `bounds`, `top` and `reduction`; it excludes `partials`.
+    `device_tests` other conditions on them. A scan that `precedes_range` reads the rows before the time range of an
+    execution, instead of those within it. No rule sets `fragment`, which is generated from the `form` and `filters`.
     """
 
     number: int
     table: Table
     columns: dict[str, TableColumn]
+    form: ScanForm
     low: LateField[int] = LateField(lambda: INT64_MIN)  # noqa: RUF009
     high: LateField[int] = LateField(lambda: INT64_MAX)  # noqa: RUF009
+    precedes_range: bool = False
     choices: LateField[Mapping[str, frozenset[str]]] = LateField(dict)  # noqa: RUF009
     device_tests: list[DevicePredicate] = field(default_factory=list)
-    precedes_range: bool = False
-    nearest: NearestRows | None = None
-    rows_each: int = 0
-    end_span: int = 0  # if set, the length of the time range in which to look for those rows first
-    rows_max: int = 0
-    limit: TimeLimit | None = None
-    top: TopRows | None = None
-    bounds: dict[str, Late[tuple[float, float]]] = field(default_factory=dict)
     filters: list[Condition] = field(default_factory=list)
-    row_filter: Late[RowFilter] | None = None  # equals `filters`, if the fragment does nothing else
-    partials: StateScanPlan | None = None
-    is_unordered: bool = False  # the rows may come in storage's order, which is cheaper for many
+    bounds: dict[str, Late[tuple[float, float]]] = field(default_factory=dict)
     batch_labels: frozenset[str] = frozenset()  # by which a stage may divide the devices, even if nothing reads them
     required_labels: Sequence[str] = ()  # the scan is declined if any is null for one of its devices
-    neighbors: NeighborPlan | None = None
-    reduction: Reduction | None = None
     fragment: Fragment | None = None
-    compute_rows: Callable[[Sequence[str]], pa.Table] | None = None  # returns columns of a PostgreSQL system table
 
     @property
     def name(self) -> str:
@@ -173,24 +226,22 @@ class ScanPlan:
 
     @property
     def is_stored(self) -> bool:
-        """Whether the rows come from the data groups. No work can be pushed into the scan of a system table."""
-        return not self.table.is_system and self.compute_rows is None
+        """Whether the rows come from the data groups."""
+        return not isinstance(self.form, SystemRows)
 
     @property
-    def returns_plain_rows(self) -> bool:
-        """Whether it returns stored rows, and neither aggregates nor limits them."""
-        return self.is_stored and not (self.partials or self.reduction or self.rows_each or self.limit or self.top)
+    def limit(self) -> TimeLimit | None:
+        """The limit at which the scan stops early, if its form has one."""
+        match self.form:
+            case LimitedRows(limit=limit) | WindowStates(limit=limit) | Reduction(source=TimeLimit() as limit):
+                return limit
+        return None
 
     @property
-    def is_divisible(self) -> bool:
-        """Whether it is cheap to read a few devices at a time, and gives the same rows."""
-        is_limited = self.rows_each or self.rows_max or self.limit or self.top or (self.partials and self.partials.ends)
-        return self.is_stored and not (is_limited or self.nearest or self.neighbors or self.reduction)
-
-    @property
-    def returns_all_rows(self) -> bool:
-        """Whether it returns each stored row that passes its conditions."""
-        return self.is_divisible and self.partials is None
+    def neighbors(self) -> RowsWithNeighbors | None:
+        """The rows with neighbor columns that the scan returns or groups, if there are any."""
+        rows = self.form.source if isinstance(self.form, Reduction) else self.form
+        return rows if isinstance(rows, RowsWithNeighbors) else None
 
     @property
     def time(self) -> str:

@@ -140,7 +140,7 @@ def test_only_the_latest_values_of_the_selected_devices_are_read_before_a_range(
     scans = translate(options.workspace(split_statement(query)), tables.table, extension=with_previous_readings).scans
     rows, *earlier = (scan.for_range(HOUR, WEEK) for scan in scans)
     assert (rows.low, rows.high) == (HOUR, WEEK)
-    assert [(scan.high, scan.partials and scan.partials.ends) for scan in earlier] == [(HOUR - 1, ("last",))] * 2
+    assert [(scan.high, scan.form.ends) for scan in earlier] == [(HOUR - 1, ("last",))] * 2
     assert [scan.choices for scan in scans] == [{"meter": {"a"}}] * 3
 
 

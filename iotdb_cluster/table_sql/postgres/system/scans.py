@@ -26,6 +26,7 @@ from iotdb_cluster.table_sql.expressions.types import (
 from iotdb_cluster.table_sql.expressions.values import SqlValue
 from iotdb_cluster.table_sql.parse.parser import allow_only
 from iotdb_cluster.table_sql.plan.nodes import TableRead
+from iotdb_cluster.table_sql.plan.scans import SystemRows
 from iotdb_cluster.table_sql.postgres.type_names import type_of_oid
 from iotdb_cluster.tables.arrays import ARROW_TYPES, array_of
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
@@ -81,7 +82,7 @@ def _scan(workspace: Workspace, relation: CatalogRelation) -> Relation:
         )
     table = Table(relation.schema, relation.name, tuple(columns.values()))
     scan = workspace.add_scan(table, columns)
-    scan.compute_rows = partial(_read, workspace.rules.system.read_catalog(), relation, table)
+    scan.form = SystemRows(partial(_read, workspace.rules.system.read_catalog(), relation, table))
     return Relation(TableRead(scan), fields)
 
 
