@@ -5,8 +5,9 @@ from dataclasses import replace
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.table_sql.bind.expressions import BoundFunction
 from iotdb_cluster.table_sql.bind.table_dialect import TABLE_DIALECT
-from iotdb_cluster.table_sql.expressions.calls import Dialects, SqlFunctionKind
+from iotdb_cluster.table_sql.expressions.calls import Dialects, SqlAggregateFunction, SqlWindowFunction
 from iotdb_cluster.table_sql.functions.records import functions_by_name
 from iotdb_cluster.table_sql.generate.string_sizes import StringSizes
 from iotdb_cluster.table_sql.postgres.dialect import POSTGRES_DIALECT
@@ -52,9 +53,9 @@ def test_a_condition_with_floor_is_pushed_below_a_join(db):
 def test_both_dialects_push_a_function_down_alike(db, name):
     call = SHARED[name]
     function = FUNCTIONS[name]
-    if function.kind is SqlFunctionKind.AGGREGATE:
+    if isinstance(function, SqlAggregateFunction):
         queries = [f"SELECT k, {call} FROM t GROUP BY k"]
-    elif function.kind is SqlFunctionKind.WINDOW or function.is_per_device:
+    elif isinstance(function, SqlWindowFunction) or function.is_per_device:
         queries = [f"SELECT * FROM (SELECT k, {call} AS w FROM t) r WHERE k = 'a'"]
     else:
         sources = ["t"] if name in STRICTER_IN_POSTGRES else ["t", "t JOIN u USING (time)"]
@@ -69,7 +70,7 @@ def test_a_binder_handles_every_number_of_arguments_that_its_signature_allows(db
     run = db.query if dialect is TABLE_DIALECT else db.postgres_query
     messages = []
     for name, function in dialect.functions.items():
-        if function.binder is not None:
+        if isinstance(function, BoundFunction):
             required = sum(not parameter.optional for parameter in function.parameters)
             for count in range(required, len(function.parameters) + 1):
                 try:

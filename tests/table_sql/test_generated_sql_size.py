@@ -9,7 +9,7 @@ import pytest
 
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.bind.table_dialect import TABLE_DIALECT
-from iotdb_cluster.table_sql.expressions.calls import SqlFunctionKind
+from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction, SqlWindowFunction
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.types import BLOB, DOUBLE, SQL_TYPES
 from iotdb_cluster.table_sql.optimize.calendar_windows import unroll_calendar_windows
@@ -61,8 +61,9 @@ def calls():
     """Yield a call of each function for each of its parameters, with a placeholder for that argument."""
     for function in FUNCTIONS.values():
         parameters = function.parameters * (1 + function.variadic)
+        fills_gaps = isinstance(function, SqlScalarFunction) and function.fills_gaps
         for position, nested in enumerate(parameters):
-            if nested.name in CONSTANT_ARGUMENTS or function.fills_gaps:  # a query can have only one
+            if nested.name in CONSTANT_ARGUMENTS or fills_gaps:  # a query can have only one
                 continue
             arguments = [
                 CONSTANT_ARGUMENTS.get(parameter.name)
@@ -72,8 +73,8 @@ def calls():
             call = f"{function.name}({', '.join(arguments).replace('CAST(x AS TEXT)', 'k')})"
             call = call.replace("{} AS BLOB", "CAST({} AS TEXT) AS BLOB")
             call = f"length({call})" if function.returns is BLOB else call
-            over = " OVER ()" * (function.kind is SqlFunctionKind.WINDOW)
-            yield call if function.kind is SqlFunctionKind.SCALAR else f"(SELECT {call}{over} FROM t)"
+            over = " OVER ()" * isinstance(function, SqlWindowFunction)
+            yield call if isinstance(function, SqlScalarFunction) else f"(SELECT {call}{over} FROM t)"
 
 
 def nested(template, innermost, depth):

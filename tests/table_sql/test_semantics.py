@@ -10,6 +10,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.table_sql.expressions.calls import SqlAggregateFunction
 from tests.support.memory_tables import MemoryTables
 from tests.table_sql.described_functions import FUNCTIONS
 
@@ -37,14 +38,14 @@ def shown(cell):
 @pytest.mark.parametrize("name", [name for name, function in FUNCTIONS.items() if function.example])
 def test_function_examples_return_documented_results(db: MemoryTables, name):
     call, expected = FUNCTIONS[name].example.split(" -> ")
-    order = "" if FUNCTIONS[name].kind.name == "AGGREGATE" else " ORDER BY time"
+    order = "" if isinstance(FUNCTIONS[name], SqlAggregateFunction) else " ORDER BY time"
     header, rows = db.query(f"SELECT {call} FROM sample{order}")
     assert ", ".join(shown(cell) for (cell,) in rows) == expected
     assert FUNCTIONS[name].returns is None or header == [f"_col0:{FUNCTIONS[name].returns.name}"]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", [name for name, function in FUNCTIONS.items() if function.kind.name == "AGGREGATE"])
+@pytest.mark.parametrize("name", [name for name in FUNCTIONS if isinstance(FUNCTIONS[name], SqlAggregateFunction)])
 def test_aggregates_work_as_windows_and_with_filters(db: MemoryTables, name):
     call = FUNCTIONS[name].example.split(" -> ")[0]
     ((whole,),) = db.query(f"SELECT {call} FROM sample")[1]

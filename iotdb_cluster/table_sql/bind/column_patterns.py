@@ -22,7 +22,7 @@ EXPANDED_NODES_MAX = 200_000  # syntax nodes of an expression times its columns
 
 
 def is_columns_call(node: exp.Expr, compiler: SqlCompiler) -> bool:
-    return (function := compiler.workspace.dialect.function_of(node)) is not None and function.expands_columns
+    return (function := compiler.workspace.dialect.scalar_of(node)) is not None and function.expands_columns
 
 
 def matching_columns(node: exp.Expr, compiler: SqlCompiler, alias: str = "") -> list[tuple[RelationField, str]]:

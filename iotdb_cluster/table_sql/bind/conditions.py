@@ -9,6 +9,7 @@ from sqlglot import exp
 from iotdb_cluster.table_sql.bind.constants import literal_of
 from iotdb_cluster.table_sql.bind.expressions import COMPARISONS
 from iotdb_cluster.table_sql.bind.scopes import RelationField, Workspace
+from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction
 from iotdb_cluster.table_sql.expressions.values import SqlValue
 from iotdb_cluster.table_sql.parse.parser import Conversion, Operator
 from iotdb_cluster.table_sql.plan.conditions import Condition
@@ -55,7 +56,7 @@ def _is_infallible(node: exp.Expr, workspace: Workspace) -> bool:
         return literal.kind not in ("time", "typed")  # a tag is parsed if it is compared with a time
     if isinstance(node, exp.Anonymous):
         function = workspace.dialect.function_of(node)
-        return function is not None and not function.fallible
+        return function is not None and not (isinstance(function, SqlScalarFunction) and function.fallible)
     if isinstance(node, exp.Any | exp.All | exp.Array):  # a subquery within them is a node of its own
         return True
     if isinstance(node, exp.Neg):

@@ -9,7 +9,7 @@ from typing import Any
 
 from sqlglot import exp
 
-from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction
+from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction, TableSqlFunction
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.values import SqlValue
 from iotdb_cluster.table_sql.parse.literals import QueryText
@@ -62,6 +62,11 @@ class SqlDialect:
     def function_of(self, node: exp.Expr | None) -> TableSqlFunction | None:
         """Return the function that a syntax node calls, if any."""
         return self.functions.get(node.name.lower()) if isinstance(node, exp.Anonymous) else None
+
+    def scalar_of(self, node: exp.Expr) -> SqlScalarFunction | None:
+        """Return the scalar function that a syntax node calls, if any."""
+        function = self.function_of(node)
+        return function if isinstance(function, SqlScalarFunction) else None
 
     def functions_in(self, statement: QueryText) -> list[TableSqlFunction]:
         """Return the functions whose names precede a parenthesis, which is faster than a search of the syntax tree."""

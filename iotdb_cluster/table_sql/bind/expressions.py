@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial, reduce
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from sqlglot import exp
 
@@ -17,7 +18,15 @@ from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationF
 from iotdb_cluster.table_sql.bind.windows import Over, leading_row, ordering, over_clause
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions import operators
-from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlCall, SqlFunctionKind, TableSqlFunction
+from iotdb_cluster.table_sql.expressions.calls import (
+    Parameter,
+    SqlAggregate,
+    SqlAggregateFunction,
+    SqlCall,
+    SqlScalarFunction,
+    SqlWindowFunction,
+    TableSqlFunction,
+)
 from iotdb_cluster.table_sql.expressions.casts import cast, type_named
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.neighbor_rows import NeighborForm
@@ -50,12 +59,9 @@ from iotdb_cluster.table_sql.expressions.values import (
     evaluate_once,
 )
 from iotdb_cluster.table_sql.expressions.variables import Late
-from iotdb_cluster.table_sql.functions.aggregates.strings import (
-    is_result_column,
-    limit_length,
-)
+from iotdb_cluster.table_sql.functions.aggregates.strings import is_result_column, limit_length
 from iotdb_cluster.table_sql.functions.arrays import concatenate_arrays
-from iotdb_cluster.table_sql.functions.registry import FUNCTIONS, VALUE_FUNCTIONS
+from iotdb_cluster.table_sql.functions.registry import SCALARS, VALUE_FUNCTIONS
 from iotdb_cluster.table_sql.parse.parser import Conversion, Operator, allow_only, operands, unsupported_node
 from iotdb_cluster.table_sql.plan.nodes import WindowColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
@@ -177,7 +183,7 @@ class SqlCompiler:
             return source.sql if (source.sql, source.type) == (converted.sql, converted.type) else None
         if (function := self.workspace.dialect.function_of(node)) is None or not isinstance(node, exp.Anonymous):
             return None
-        if function.expands_columns and self.matched_column is not None:
+        if isinstance(function, SqlScalarFunction) and function.expands_columns and self.matched_column is not None:
             return self.matched_column.sql
         return node.name.lower(), *map(self.spelling, node.expressions)
 
@@ -237,6 +243,37 @@ class SqlCompiler:
         return relation.columns[0], relation.sql
 
 
+class Binder(Protocol):
+    """Translates a call from its syntax, and checks the types of its arguments. Their number is already checked."""
+
+    def __call__(self, compiler: SqlCompiler, node: exp.Anonymous, /) -> SqlValue: ...
+
+
+@dataclass(frozen=True, kw_only=True)
+class BoundFunction(SqlScalarFunction):
+    """A scalar function that has a binder instead of `build`."""
+
+    binder: Binder
+
+
+def bound_function(signature: str, binder: Binder, **traits: Any) -> BoundFunction:
+    """Define a function by a signature such as `f(a [, b], ...)`. It is `fallible` unless the traits say otherwise."""
+    name, _, rest = signature.partition("(")
+    parameters = tuple(Parameter(word, optional=bool(bracket)) for bracket, word in re.findall(r"(\[,? ?)?(\w+)", rest))
+    function = BoundFunction(name, parameters, None, variadic="..." in rest, fallible=True, binder=binder)
+    return replace(function, **traits)
+
+
+def value_function(signature: str, build: Callable[..., SqlValue], **traits: Any) -> BoundFunction:
+    """Define a function whose `build` takes the type rules and the arguments, and checks their types."""
+    return bound_function(signature, lambda compiler, node: build(compiler.rules, *compiler.arguments(node)), **traits)
+
+
+def with_binder(name: str, binder: Binder) -> BoundFunction:
+    """Return the record of a shared scalar function with another translation."""
+    return BoundFunction(**vars(SCALARS[name]), binder=binder)
+
+
 def _structure(part: Any, workspace: Workspace, key_of: Callable[[exp.Expr], Hashable] = lambda _: None) -> Hashable:
     """Return a key that is equal for syntax trees with the same nodes and literals, unless `key_of` returns one."""
     if isinstance(part, list):
@@ -261,7 +298,7 @@ def has_aggregate(node: exp.Expr, dialect: SqlDialect) -> bool:
     if isinstance(node, exp.Column):  # the usual entry of a select list needs no walk
         return False
     return any(
-        function.kind is SqlFunctionKind.AGGREGATE and not _has_over(call) for function, call in calls_in(node, dialect)
+        isinstance(function, SqlAggregateFunction) and not _has_over(call) for function, call in calls_in(node, dialect)
     )
 
 
@@ -425,9 +462,7 @@ def _scalar_subquery(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
 
 def _position(compiler: SqlCompiler, node: exp.StrPosition) -> SqlValue:
     allow_only(node, "this", "substr")
-    return call_function(
-        compiler, FUNCTIONS["strpos"], [compiler.value(node.this), compiler.value(node.args["substr"])]
-    )
+    return call_function(compiler, SCALARS["strpos"], [compiler.value(node.this), compiler.value(node.args["substr"])])
 
 
 def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
@@ -439,7 +474,7 @@ def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
     name, arguments = node.name.lower(), list(node.expressions)
     if (function := compiler.workspace.dialect.function_of(node)) is None:
         raise compiler.rules.unknown_function(node.name)
-    if function.binder is not None and not modifiers:
+    if isinstance(function, BoundFunction) and not modifiers:
         function.check_count(len(arguments))
         return function.binder(compiler, node)
     if arguments and isinstance(arguments[-1], exp.IgnoreNulls | exp.RespectNulls):
@@ -449,13 +484,14 @@ def _call(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
     if distinct:
         allow_only(arguments[0], "expressions")
         arguments = arguments[0].expressions
-    if (distinct or exp.Filter in modifiers) and function.kind is not SqlFunctionKind.AGGREGATE:
+    if (distinct or exp.Filter in modifiers) and not isinstance(function, SqlAggregateFunction):
         raise semantic_error(f"{name} is not an aggregate function, so it takes neither DISTINCT nor FILTER")
     if modifiers.keys() & {exp.IgnoreNulls, exp.RespectNulls} and "IGNORE NULLS" not in function.accepts:
         raise semantic_error(f"{name} does not take IGNORE NULLS or RESPECT NULLS")
-    if function.kind is not SqlFunctionKind.SCALAR:
+    if not isinstance(function, SqlScalarFunction):
         value = _aggregate_or_window(compiler, function, arguments, modifiers, distinct)
-        return limit_length(name, value) if function.joins_strings and not is_result_column(node) else value
+        joins_strings = isinstance(function, SqlAggregateFunction) and function.joins_strings
+        return limit_length(name, value) if joins_strings and not is_result_column(node) else value
     if modifiers:
         raise semantic_error(f"{name} is not an aggregate or window function, so it does not take OVER")
     if function.reads_previous_row:
@@ -470,7 +506,8 @@ def _without_order(
 ) -> list[exp.Expr]:
     """Move a call's ORDER BY into `modifiers`, and make the key of WITHIN GROUP the first argument."""
     if arguments and isinstance(order := arguments[-1], exp.Order):
-        if function.kind is not SqlFunctionKind.AGGREGATE or function.pick or exp.Window in modifiers or not order.this:
+        takes_order = isinstance(function, SqlAggregateFunction) and function.pick is None
+        if not takes_order or exp.Window in modifiers or not order.this:
             raise unsupported(f"ORDER BY inside this call of {function.name}")
         modifiers[exp.Order], arguments = order, [*arguments[:-1], order.this]
     if (within := modifiers.get(exp.WithinGroup)) is None:
@@ -482,7 +519,7 @@ def _without_order(
     return [keys[0].this, *arguments]
 
 
-def call_function(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[SqlValue]) -> SqlValue:
+def call_function(compiler: SqlCompiler, function: SqlScalarFunction, arguments: Sequence[SqlValue]) -> SqlValue:
     values = function.check_arguments(compiler.rules.arguments(function, arguments))
     return function.translate(SqlCall(values, compiler.workspace.calendar))
 
@@ -510,59 +547,61 @@ def _aggregate_or_window(
 ) -> SqlValue:
     """Translate a call of an aggregate or window function."""
     name, window = function.name, modifiers.get(exp.Window)
-    over = None
     for modifier, is_used in (("DISTINCT", distinct), ("OVER", window is not None)):
-        if is_used and modifier in function.refuses:
+        if is_used and isinstance(function, SqlAggregateFunction) and modifier in function.refuses:
             raise unsupported(f"{name} with {modifier}")
-    if window is not None:
-        if compiler.windows is None:
-            raise semantic_error(f"the window function {name} is not allowed in {compiler.clause}", "42P20")
-        inner = replace(compiler, windows=None, clause="a window function")
-        over = over_clause(window, compiler.windows, inner.window_key, compiler.rules)
-        compiler.select_state.has_window = True
-    elif function.kind is SqlFunctionKind.WINDOW:
-        raise semantic_error(f"the window function {name} needs OVER", "42809")
-    elif compiler.rows is None:
-        if visible_fields(compiler.scope.outer):
-            _check_aggregate_level(compiler, [compiler.value(node) for node in arguments if not node.is_star])
-        raise semantic_error(f"the aggregate function {name} is not allowed in {compiler.clause}", "42803")
-    else:
-        inner = compiler.rows
-    if (
-        "*" in function.accepts
-        and not distinct
-        and all(isinstance(node, exp.Star) for node in arguments)
-        and len(arguments) < 2
-    ):
+    if window is None:
+        if not isinstance(function, SqlAggregateFunction):
+            raise semantic_error(f"the window function {name} needs OVER", "42809")
+        if compiler.rows is None:
+            if visible_fields(compiler.scope.outer):
+                _check_aggregate_level(compiler, [compiler.value(node) for node in arguments if not node.is_star])
+            raise semantic_error(f"the aggregate function {name} is not allowed in {compiler.clause}", "42803")
+        call = _modified_call(compiler, compiler.rows, function, arguments, modifiers, distinct)
+        return _apply_aggregate(compiler, call, None, function, *call.values)
+    if compiler.windows is None:
+        raise semantic_error(f"the window function {name} is not allowed in {compiler.clause}", "42P20")
+    inner = replace(compiler, windows=None, clause="a window function")
+    over = over_clause(window, compiler.windows, inner.window_key, compiler.rules)
+    compiler.select_state.has_window = True
+    call = replace(_modified_call(compiler, inner, function, arguments, modifiers, distinct), over=over.sql)
+    if isinstance(function, SqlAggregateFunction):
+        return _apply_aggregate(compiler, call, over, function, *call.values)
+    return _window_column(compiler, function, replace(call, values=function.check_arguments(call.values)), over)
+
+
+def _modified_call(
+    compiler: SqlCompiler,
+    inner: SqlCompiler,
+    function: TableSqlFunction,
+    arguments: list[exp.Expr],
+    modifiers: dict[type, exp.Expr],
+    distinct: bool,
+) -> SqlCall:
+    """Translate the arguments of a call with `inner`, and its modifiers except OVER."""
+    is_star = len(arguments) < 2 and all(isinstance(node, exp.Star) for node in arguments)
+    if is_star and "*" in function.accepts and not distinct:
         values = [constant(1, INT32)]
     else:
         values = [inner.row_operand(argument) for argument in arguments]
-    if window is None:
+    if exp.Window not in modifiers:
         _check_aggregate_level(inner, values)
     values = _with_time(inner, function, values)
-    clause = modifiers.get(exp.Filter)
-    where = (
-        EMPTY if clause is None else compiler.rules.condition(inner.row_operand(clause.expression.this), "FILTER").sql
-    )
-    call = SqlCall(
-        (),
-        compiler.workspace.calendar,
-        distinct,
-        where,
-        exp.IgnoreNulls in modifiers,
-        EMPTY if over is None else over.sql,
-        window=compiler.group_window,
-    )
+    where = EMPTY
+    if exp.Filter in modifiers:
+        where = compiler.rules.condition(inner.row_operand(modifiers[exp.Filter].expression.this), "FILTER").sql
+    ignore_nulls = exp.IgnoreNulls in modifiers
+    call = SqlCall((), compiler.workspace.calendar, distinct, where, ignore_nulls, window=compiler.group_window)
     if exp.Order in modifiers:
         keys = [ordering(key, inner.row_operand(key.this)) for key in modifiers[exp.Order].expressions]
         if distinct and not {key.sql for key in keys} <= {value.sql for value in values}:
-            raise semantic_error(f"with DISTINCT, {name} can only be ordered by its argument", "42P10")
+            raise semantic_error(f"with DISTINCT, {function.name} can only be ordered by its argument", "42P10")
         call = replace(call, order=order_by(keys))
     if exp.WithinGroup in modifiers:
         call = replace(call, descending=bool(modifiers[exp.WithinGroup].expression.expressions[0].args.get("desc")))
     if function.is_per_device:
         call = replace(call, device=tuple(map(ColumnRef, compiler.workspace.device_of(joined(values)))))
-    return _apply_aggregate(compiler, call, over, function, *compiler.rules.arguments(function, values))
+    return replace(call, values=compiler.rules.arguments(function, values))
 
 
 def visible_fields(scope: ColumnScope | None) -> list[RelationField]:
@@ -581,7 +620,7 @@ def _check_aggregate_level(compiler: SqlCompiler, values: Sequence[SqlValue]) ->
         raise unsupported("an aggregate of only the columns of an enclosing query")
 
 
-def _has_volatile_window(function: TableSqlFunction, call: SqlCall) -> bool:
+def _has_volatile_window(function: SqlAggregateFunction, call: SqlCall) -> bool:
     """Return whether an aggregate would sort its group by an expression that `window_key` turns into a column."""
     keys: list[Sql] = []
 
@@ -595,15 +634,17 @@ def _has_volatile_window(function: TableSqlFunction, call: SqlCall) -> bool:
 
 
 def _apply_aggregate(
-    compiler: SqlCompiler, call: SqlCall, over: Over | None, function: TableSqlFunction, *values: SqlValue
+    compiler: SqlCompiler, call: SqlCall, over: Over | None, function: SqlAggregateFunction, *values: SqlValue
 ) -> SqlValue:
-    """Apply an aggregate or window function to values, with the modifiers of `call`."""
+    """Apply an aggregate function to values, with the modifiers of `call`."""
     call = replace(call, values=function.check_arguments(values))
     if call.distinct or function.compares_values:
         check_comparable(*(value.type for value in values))
     if function.compose is not None:
         return function.compose(compiler.rules, values, partial(_apply_aggregate, compiler, call, over))
-    if compiler.rows and not call.over and _has_volatile_window(function, call):
+    if over is not None:
+        return _window_column(compiler, function, call, over, function.pick(call) if function.pick else None)
+    if compiler.rows and _has_volatile_window(function, call):
         values = tuple(
             value
             if value.is_constant
@@ -613,11 +654,8 @@ def _apply_aggregate(
         call = replace(
             call, values=values, filter=call.filter and compiler.rows.as_column(SqlValue(call.filter, BOOLEAN)).sql
         )
-    value, pick = function.translate(call), function.pick(call) if function.pick else None
-    if over is not None:
-        from_neighbors = function.neighbor_form(call, value.type)
-        window = WindowColumn(pick or value.sql, over.partition, function.ranks, over.order, over.frame, from_neighbors)
-        return _window_column(compiler, value, window._replace(leading=leading_row(function, call, over)))
+    value = function.translate(call)
+    pick = function.pick(call) if function.pick else None
     aggregates = compiler.select_state.aggregates
     if value.sql not in aggregates:
         # Pushdown looks for columns among the arguments, so it gets them before their conversion.
@@ -627,17 +665,25 @@ def _apply_aggregate(
     return aggregates[value.sql].column
 
 
-def _window_column(compiler: SqlCompiler, value: SqlValue, call: WindowColumn) -> SqlValue:
+def _window_column(
+    compiler: SqlCompiler, function: TableSqlFunction, call: SqlCall, over: Over, pick: RowPick | None = None
+) -> SqlValue:
     """Return the column that holds the result of a call with OVER."""
     workspace, calls = compiler.workspace, compiler.select_state.window_calls
-    if call.sql not in calls:
+    value = function.translate(call)
+    sql = pick or value.sql
+    if sql not in calls:
         column = workspace.new_column(value.type)
         workspace.device_keys[column.name] = workspace.device_of(value.sql)
-        calls[call.sql] = column, call
-    return calls[call.sql][0]
+        ranks = function.ranks if isinstance(function, SqlWindowFunction) else None
+        window = WindowColumn(
+            sql, over.partition, ranks, over.order, over.frame, function.neighbor_form(call, value.type)
+        )
+        calls[sql] = column, window._replace(leading=leading_row(function, call, over))
+    return calls[sql][0]
 
 
-def _counter_diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[exp.Expr]) -> SqlValue:
+def _counter_diff(compiler: SqlCompiler, function: SqlScalarFunction, arguments: Sequence[exp.Expr]) -> SqlValue:
     if compiler.order is None or compiler.rows is not None or compiler.clause == "WHERE":
         raise semantic_error(
             "counter_diff is only allowed inside an aggregate function, or in a select list without any"
@@ -654,7 +700,7 @@ def _counter_diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: 
     return column
 
 
-def _diff(compiler: SqlCompiler, function: TableSqlFunction, arguments: Sequence[exp.Expr]) -> SqlValue:
+def _diff(compiler: SqlCompiler, function: SqlScalarFunction, arguments: Sequence[exp.Expr]) -> SqlValue:
     if compiler.order is None or (compiler.rows is not None and compiler.windows is None):
         raise semantic_error(f"diff is not allowed in {compiler.clause}")
     if any(_has_over(call) for argument in arguments for _, call in calls_in(argument, compiler.workspace.dialect)):
@@ -686,7 +732,7 @@ def _operator(compiler: SqlCompiler, node: Operator) -> SqlValue:
 def _concatenation(compiler: SqlCompiler, node: exp.DPipe) -> SqlValue:
     values = _operand_values(compiler, node)
     if not any(isinstance(value.type, ArrayType) for value in values):
-        return call_function(compiler, FUNCTIONS["concat"], values)
+        return call_function(compiler, SCALARS["concat"], values)
     if len(values) > 2 and not all(isinstance(value.type, ArrayType) for value in values):
         raise unsupported("a chain of || with both arrays and single values")
     return reduce(partial(concatenate_arrays, compiler.rules), values)

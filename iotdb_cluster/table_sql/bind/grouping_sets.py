@@ -9,10 +9,9 @@ from typing import NamedTuple
 
 from sqlglot import exp
 
-from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
+from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, bound_function
 from iotdb_cluster.table_sql.expressions.types import INT32
 from iotdb_cluster.table_sql.expressions.values import SqlValue
-from iotdb_cluster.table_sql.functions.records import bound_function
 from iotdb_cluster.table_sql.parse.parser import operands
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 

@@ -99,8 +99,8 @@ class _Binder:
     @cached_property
     def _needs_order(self) -> bool:
         """Whether the statement has FILL or a function that sees the row order or the devices of subqueries."""
-        functions = self._workspace.functions
-        return any(each.reads_previous_row or each.is_per_device for each in functions) or bool(self._tree.find(Fill))
+        is_per_device = any(function.is_per_device for function in self._workspace.functions)
+        return is_per_device or self._workspace.has_diff or bool(self._tree.find(Fill))
 
     def query(self, node: exp.Expr, context: _Context, *, derived: bool) -> Relation:
         self._queries += 1
@@ -374,7 +374,7 @@ def _inline_projection(source: Relation, node: exp.Select, dialect: SqlDialect) 
     clauses = [child for child in node.iter_expressions() if child.arg_key not in ("from_", "with_")]
     # Gap filling needs the bounds of a column, and subqueries can refer only to the keys that are columns.
     for part in (part for clause in clauses for part in clause.find_all(exp.Query, exp.Anonymous)):
-        if isinstance(part, exp.Query) or ((function := dialect.function_of(part)) and function.fills_gaps):
+        if isinstance(part, exp.Query) or ((function := dialect.scalar_of(part)) and function.fills_gaps):
             return source
     return _with_names_of(source, source.inlined)
 

@@ -9,7 +9,7 @@ from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, order_by
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.table_sql.expressions.values import ConditionFacts, SqlValue, comparison_key
-from iotdb_cluster.table_sql.functions.registry import FUNCTIONS
+from iotdb_cluster.table_sql.functions.registry import WINDOWS
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import Compute, Filter, PlanNode, Window, WindowColumn
 
@@ -50,7 +50,7 @@ def _lowest_ranks(
     sql = GroupWindow(Sql("{}()", function), order_by(order)).sql(
         [comparison_key(key.sql, key.type) for key in partition]
     )
-    ranked = Window(node, {rank: WindowColumn(sql, partition, FUNCTIONS[function].ranks, order)})
+    ranked = Window(node, {rank: WindowColumn(sql, partition, WINDOWS[function].ranks, order)})
     # DuckDB finds the rows with `row_number() = 1` without sorting.
     test = Sql("({} {} {})", ColumnRef(rank), "=" if highest == 1 else "<=", highest)
     return Filter(ranked, [Condition(test, ConditionFacts({rank: (1, highest)}))])

@@ -13,7 +13,7 @@ from sqlglot import exp
 from iotdb_cluster.common.postgres.queries import PostgresSession
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
 from iotdb_cluster.table_sql.errors import shorten
-from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction
+from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction, TableSqlFunction
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
@@ -170,6 +170,7 @@ class Workspace:
     uses_session: bool = False
     rules: TypeRules = field(init=False)
     functions: Sequence[TableSqlFunction] = field(init=False)  # those that the statement may call
+    has_diff: bool = field(init=False)  # one of them reads the previous row
     call_numbers: Iterator[int] = field(default_factory=count)  # tell the calls of random() apart
     names: ColumnNames = field(default_factory=ColumnNames)
     subqueries: Subqueries = field(default_factory=Subqueries)
@@ -178,8 +179,10 @@ class Workspace:
         self.rules = self.dialect.rules(self.calendar)
         self.rules.system.catalog = self.catalog
         self.functions = self.dialect.functions_in(self.statement)
-        self.time_keys.needs_exact_ranges = any(function.fills_gaps for function in self.functions)
-        self.has_column_patterns = any(function.expands_columns for function in self.functions)
+        scalars = [function for function in self.functions if isinstance(function, SqlScalarFunction)]
+        self.time_keys.needs_exact_ranges = any(function.fills_gaps for function in scalars)
+        self.has_diff = any(function.reads_previous_row for function in scalars)
+        self.has_column_patterns = any(function.expands_columns for function in scalars)
 
     def device_of(self, sql: Sql) -> tuple[str, ...]:
         """Return the columns that identify the device, or the devices, whose values an expression reads."""

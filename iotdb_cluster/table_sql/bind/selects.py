@@ -22,17 +22,11 @@ from iotdb_cluster.table_sql.bind.row_choice import first_of_each, first_with_ti
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, only_field, qualifier_of
 from iotdb_cluster.table_sql.bind.windows import named_windows, ordering
 from iotdb_cluster.table_sql.errors import shorten, unsupported
-from iotdb_cluster.table_sql.expressions.calls import SqlFunctionKind
+from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, as_sql, joined
 from iotdb_cluster.table_sql.expressions.types import INT64, NUMERIC, STRING_TYPES
-from iotdb_cluster.table_sql.expressions.values import (
-    NULL,
-    SqlValue,
-    check_comparable,
-    column_value,
-    widen,
-)
+from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue, check_comparable, column_value, widen
 from iotdb_cluster.table_sql.parse.parser import Fill, allow_only, operands
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import (
@@ -298,8 +292,8 @@ class SelectBinder:
         ]
         self._conditions = [test for _, test in tests]
         conditions = bound_conditions(tests, self._source.fields, self._workspace)
-        has_diff = any(function.reads_previous_row for function in self._workspace.functions)
-        if has_diff and any(function.reads_previous_row for function, _ in calls_in(where, self._workspace.dialect)):
+        calls = calls_in(where, self._workspace.dialect) if self._workspace.has_diff else ()
+        if any(isinstance(function, SqlScalarFunction) and function.reads_previous_row for function, _ in calls):
             # diff sees all rows of the selected devices.
             by_device = [condition for condition in conditions if selects_devices(rows, condition)]
             rows = self._with_row_columns(Filter(rows, by_device) if by_device else rows)
@@ -365,7 +359,7 @@ class SelectBinder:
 
     def _reads_other_rows(self, item: _Item) -> bool:
         calls = () if isinstance(item.source, RelationField) else calls_in(item.source, self._workspace.dialect)
-        return any(function.kind is not SqlFunctionKind.SCALAR for function, _ in calls)
+        return any(not isinstance(function, SqlScalarFunction) for function, _ in calls)
 
     def _key(self, node: exp.Expr, items: Sequence[_Item], compiler: SqlCompiler) -> GroupKey:
         """Translate a key of GROUP BY. A name is an input column if there is one, and otherwise an alias."""

@@ -11,7 +11,7 @@ from sqlglot import exp
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
 from iotdb_cluster.table_sql.bind.scopes import Relation, RelationField, Workspace
 from iotdb_cluster.table_sql.errors import unsupported
-from iotdb_cluster.table_sql.expressions.calls import SqlFunctionKind, Volatility
+from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction, Volatility
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.table_sql.expressions.types import (
     MICRO_TIMESTAMP,
@@ -23,14 +23,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     is_numeric,
 )
 from iotdb_cluster.table_sql.expressions.values import SqlValue, comparison_key
-from iotdb_cluster.table_sql.plan.nodes import (
-    PlanNode,
-    Recursion,
-    SetOperation,
-    SharedRead,
-    SingleRow,
-    With,
-)
+from iotdb_cluster.table_sql.plan.nodes import PlanNode, Recursion, SetOperation, SharedRead, SingleRow, With
 from iotdb_cluster.tables.errors import semantic_error
 
 
@@ -74,7 +67,7 @@ def may_vary(query: exp.Expr, dialect: SqlDialect, varying_ctes: Collection[str]
     """Return whether two runs of a query over the same rows can differ, as sums of floats and choices among ties do."""
     for call in query.find_all(exp.Anonymous):
         function = dialect.function_of(call)
-        if function and (function.volatility is Volatility.VOLATILE or function.kind is not SqlFunctionKind.SCALAR):
+        if function and (not isinstance(function, SqlScalarFunction) or function.volatility is Volatility.VOLATILE):
             return True
     chooses_rows = query.find(exp.Limit, exp.Fetch, exp.Offset, exp.Distinct) is not None
     return chooses_rows or any(name in varying_ctes for name in table_references(query))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 
 from sqlglot import exp
@@ -10,12 +9,18 @@ from sqlglot import exp
 from iotdb_cluster.table_sql.bind.arrays.syntax import with_arrays
 from iotdb_cluster.table_sql.bind.column_patterns import matched_column
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
-from iotdb_cluster.table_sql.bind.expressions import COMMON_NODES, SqlCompiler, call_function
+from iotdb_cluster.table_sql.bind.expressions import (
+    COMMON_NODES,
+    SqlCompiler,
+    bound_function,
+    call_function,
+    with_binder,
+)
 from iotdb_cluster.table_sql.bind.functions import COMMON_FUNCTIONS
 from iotdb_cluster.table_sql.bind.row_comparisons import with_row_comparisons
 from iotdb_cluster.table_sql.bind.temporal.fields import named_field
 from iotdb_cluster.table_sql.bind.temporal.translations import TIME_NODES
-from iotdb_cluster.table_sql.expressions.calls import Dialects, TableSqlFunction
+from iotdb_cluster.table_sql.expressions.calls import Dialects, SqlScalarFunction
 from iotdb_cluster.table_sql.expressions.operators import regex_search
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.temporal.table_rules import TableRules
@@ -23,8 +28,8 @@ from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import BLOB, DATE, INT64, STRING
 from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value, constant
 from iotdb_cluster.table_sql.functions.binary import codec_template
-from iotdb_cluster.table_sql.functions.records import bound_function, functions_by_name, with_traits
-from iotdb_cluster.table_sql.functions.registry import FUNCTIONS
+from iotdb_cluster.table_sql.functions.records import functions_by_name, with_traits
+from iotdb_cluster.table_sql.functions.registry import SCALARS
 from iotdb_cluster.table_sql.parse.literals import split_statement
 from iotdb_cluster.table_sql.parse.parser import operands
 
@@ -43,10 +48,10 @@ def _reverse(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     (value,) = compiler.arguments(node)
     if value.type is BLOB:
         return computed_value(Sql(codec_template("reverse", "{}"), value), BLOB)
-    return call_function(compiler, FUNCTIONS["reverse"], [value])
+    return call_function(compiler, SCALARS["reverse"], [value])
 
 
-def _pad(function: TableSqlFunction, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
+def _pad(function: SqlScalarFunction, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     """Translate `lpad` or `rpad`, which work on the bytes of a BLOB."""
     values = compiler.arguments(node)
     kinds = [value.type for value in values]
@@ -63,8 +68,8 @@ def _search(symbol: str, _rules: TypeRules, value: SqlValue, pattern: SqlValue) 
 
 _FIELDS = ("year", "quarter", "month", "week", "day", "hour", "minute", "second")
 _OWN = (
-    *(replace(FUNCTIONS[name], binder=partial(_pad, FUNCTIONS[name])) for name in ("lpad", "rpad")),
-    replace(FUNCTIONS["reverse"], binder=_reverse),
+    *(with_binder(name, partial(_pad, SCALARS[name])) for name in ("lpad", "rpad")),
+    with_binder("reverse", _reverse),
     *(bound_function(f"{name}(time)", named_field) for name in _FIELDS),
     bound_function("columns(pattern)", matched_column, expands_columns=True),
     bound_function("date(time)", _date),

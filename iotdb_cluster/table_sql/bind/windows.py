@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from sqlglot import exp
 
 from iotdb_cluster.table_sql.errors import shorten, unsupported
-from iotdb_cluster.table_sql.expressions.calls import SqlCall, TableSqlFunction
+from iotdb_cluster.table_sql.expressions.calls import SqlAggregateFunction, SqlCall, SqlWindowFunction, TableSqlFunction
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, order_by
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.temporal.arithmetic import POINTS, add_interval, negate_interval
@@ -55,17 +55,18 @@ class Over(NamedTuple):
 
 def leading_row(function: TableSqlFunction, call: SqlCall, over: Over) -> LeadingRow | None:
     """Return the one row of each partition from which a call takes its result, or None if there is no such row."""
-    if not function.end or call.filter or call.ignore_nulls or call.order:
+    if call.filter or call.ignore_nulls or call.order:
         return None
-    (value,) = call.values
-    is_last = function.end == "last"
-    if function.is_extreme:
-        is_whole = over.has_first_row and over.has_last_row
-        return LeadingRow([OrderTerm(value.sql, value.type, descending=is_last)], value.sql) if is_whole else None
-    if not is_last:
-        return LeadingRow(over.order, value.sql) if over.has_first_row else None
-    reverse = [key._replace(descending=not key.descending, nulls_first=not key.nulls_first) for key in over.order]
-    return LeadingRow(reverse, value.sql) if over.has_last_row else None
+    match function:
+        case SqlAggregateFunction(extreme="min" | "max" as side) if over.has_first_row and over.has_last_row:
+            (value,) = call.values
+            return LeadingRow([OrderTerm(value.sql, value.type, descending=side == "max")], value.sql)
+        case SqlWindowFunction(end="first") if over.has_first_row:
+            return LeadingRow(over.order, call.sql[0])
+        case SqlWindowFunction(end="last") if over.has_last_row:
+            order = [key._replace(descending=not key.descending, nulls_first=not key.nulls_first) for key in over.order]
+            return LeadingRow(order, call.sql[0])
+    return None
 
 
 def ordering(key: exp.Ordered, value: SqlValue) -> OrderTerm:

@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, Flag, auto
-from functools import partial
-from typing import Any, Protocol
+from typing import Any, Literal, Protocol
 
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.neighbor_rows import NeighborForm, NeighborRows
 from iotdb_cluster.table_sql.expressions.picks import Ranking, RowPick
-from iotdb_cluster.table_sql.expressions.result_sizes import SizeEstimate, copied_size
+from iotdb_cluster.table_sql.expressions.result_sizes import SizeEstimate, chosen_size, copied_size
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import EMPTY, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import (
@@ -29,12 +28,6 @@ from iotdb_cluster.table_sql.expressions.types import (
 )
 from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value, evaluate_once, widen
 from iotdb_cluster.tables.errors import semantic_error
-
-
-class SqlFunctionKind(Enum):
-    SCALAR = "Scalar"
-    AGGREGATE = "Aggregate"
-    WINDOW = "Window"
 
 
 class Dialects(Flag):
@@ -207,63 +200,30 @@ class States(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class TableSqlFunction:
-    """Everything that the planner knows about a SQL function.
+    """What the planner knows about a SQL function of any kind. Every record belongs to a subclass.
 
-    `returns` None means the type of x. `build` returns DuckDB's SQL; a string is the name of a DuckDB
-    function with the same arguments, or a template if it has braces; with a `binder` instead, the function
-    translates its own call. `example` is "call -> results" over the sample table of the reference. With `variadic`, the
-    last parameter repeats. A `fallible` function can fail for some values. If `build` writes an argument of a scalar
-    function twice, the entry must set `repeats`. An aggregate that returns a value of one row has `pick` instead.
-
-    An aggregate with `compose` is an expression over other aggregates. It is passed the type rules, the arguments, and
-    a callback that applies an aggregate to values with the modifiers of the call.
-
-    `split` requests partial aggregates from the data groups and returns the SQL that merges them. `from_states`
-    computes the aggregate from stored states; its arguments are not yet converted. Without either, the coordinator gets
-    the rows, unless there is a `pick` or DISTINCT.
+    `returns` None means the type of x. `build` returns DuckDB's SQL; a string is the name of a DuckDB function with
+    the same arguments, or a template if it has braces. `example` is "call -> results" over the sample table of the
+    reference.
     """
 
     name: str
     parameters: tuple[Parameter, ...]
     returns: Type
-    build: str | Callable[[SqlCall], Sql] | None
-    description: str
-    example: str
-    kind: SqlFunctionKind = SqlFunctionKind.SCALAR
-    variadic: bool = False
-    fallible: bool = False
-    repeats: bool = False
-    pick: Callable[[SqlCall], RowPick] | None = None
-    compose: Callable[[Any, Sequence[SqlValue], Callable[..., SqlValue]], SqlValue] | None = None
-    refuses: tuple[str, ...] = ()  # of the modifiers "DISTINCT" and "OVER"
+    build: str | Callable[[SqlCall], Sql] | None = None
+    description: str = ""
+    example: str = ""
+    variadic: bool = False  # the last parameter repeats
     accepts: tuple[str, ...] = ()  # of "IGNORE NULLS", "WITHIN GROUP", and the arguments "*", "ROW" and "JSON ROW"
-    split: Callable[[SqlCall, Partials], Sql] | None = None
-    from_states: Callable[[SqlCall, States], Sql | RowPick | None] | None = None
-    from_neighbors: Callable[[SqlCall, NeighborRows], Sql] | None = None  # its window function without a sort
-    from_counts: Callable[[SqlCall, Partials], Sql] | None = None  # a `split` with a part for each distinct value
-    in_memory: Callable[[SqlCall], Sql | None] | None = None  # a faster aggregate for groups that need not spill
-    ignores_repeats: bool = False  # an aggregate whose result depends only on the distinct values
-    keeps_nulls: bool = False  # an aggregate that does not skip them
-    compares_values: bool = False  # its arguments must have an order
-    is_per_device: bool = False  # it follows each device through time, and gets `SqlCall.device`
+    coercion: Coercion = Coercion.BY_PARAMETER
     dialects: Dialects = Dialects.BOTH  # a record for one dialect takes precedence over a record for both
     aliases: tuple[str, ...] = ()
     table_aliases: tuple[str, ...] = ()  # further names that only table sessions have
-    subject: str = "General"  # the heading of a scalar function in the PostgreSQL reference
-    volatility: Volatility = Volatility.IMMUTABLE
     result_size: SizeEstimate = copied_size
-    binder: Callable[[Any, Any], SqlValue] | None = None  # takes a `SqlCompiler` and the syntax node of the call
-    coercion: Coercion = Coercion.BY_PARAMETER
-    has_longer_forms: bool = False  # PostgreSQL takes further arguments, which are refused as unsupported
-    joins_strings: bool = False  # an aggregate whose result grows with its group
-    is_extreme: bool = False  # an aggregate that returns the least or greatest of its values
-    end: str = ""  # "first" or "last" if it returns that value of its frame, or of its sorted values if it `is_extreme`
-    ranks: Ranks | None = None
-    reads_previous_row: bool = False
-    fills_gaps: bool = False
-    expands_columns: bool = False
+    is_per_device: bool = False  # it follows each device through time, and gets `SqlCall.device`
+    from_neighbors: Callable[[SqlCall, NeighborRows], Sql] | None = None  # its window function without a sort
 
     @property
     def has_default_time(self) -> bool:
@@ -278,8 +238,6 @@ class TableSqlFunction:
     def check_count(self, count: int) -> None:
         """Raise CallerError unless the function takes this many arguments."""
         is_too_many = count > len(self.parameters) and not self.variadic
-        if is_too_many and self.has_longer_forms:
-            raise unsupported(f"{self.name} with {count} arguments")
         if is_too_many or count < sum(not parameter.optional for parameter in self.parameters):
             raise semantic_error(f"wrong number of arguments for {self.signature}: {count}", "42883")
 
@@ -297,10 +255,7 @@ class TableSqlFunction:
         return [widen(value, _target(parameter, value, shared)) for parameter, value in pairs]
 
     def translate(self, call: SqlCall) -> SqlValue:
-        if self.repeats:
-            sql = evaluate_once(call.values, lambda *values: self._sql(replace(call, values=values)))
-        else:
-            sql = self._sql(call)
+        sql = self._sql(call)
         if self.returns is not None:
             return computed_value(sql, self.returns)
         return computed_value(sql, call.values[[parameter.name for parameter in self.parameters].index("x")].type)
@@ -312,13 +267,81 @@ class TableSqlFunction:
         return lambda rows: Sql("(CAST({} AS {}))", build(call, rows), SQL_TYPES[kind])
 
     def _sql(self, call: SqlCall) -> Sql:
-        if self.pick is not None:
-            ranking, value = self.pick(call)
-            return ranking.sql([value])
         build = self.build or self.name
         if not isinstance(build, str):
             return build(call)
         return Sql(build, *call.values) if "{" in build else call.apply(build, *call.sql)
+
+
+@dataclass(frozen=True)
+class SqlScalarFunction(TableSqlFunction):
+    """A function that returns a value for each row, without OVER."""
+
+    fallible: bool = False  # it fails for some values
+    repeats: bool = False  # `build` writes an argument twice
+    volatility: Volatility = Volatility.IMMUTABLE
+    subject: str = "General"  # its heading in the PostgreSQL reference
+    has_longer_forms: bool = False  # PostgreSQL takes further arguments, which are refused as unsupported
+    reads_previous_row: bool = False
+    fills_gaps: bool = False
+    expands_columns: bool = False
+
+    def check_count(self, count: int) -> None:
+        if self.has_longer_forms and count > len(self.parameters):
+            raise unsupported(f"{self.name} with {count} arguments")
+        super().check_count(count)
+
+    def _sql(self, call: SqlCall) -> Sql:
+        build = super()._sql
+        if self.repeats:
+            return evaluate_once(call.values, lambda *values: build(replace(call, values=values)))
+        return build(call)
+
+
+@dataclass(frozen=True)
+class SqlAggregateFunction(TableSqlFunction):
+    """A function of the rows of a group or frame.
+
+    One that returns a value of one row has `pick` instead of `build`. One with `compose` is an expression over other
+    aggregates. It is passed the type rules, the arguments, and a callback that applies an aggregate to values with the
+    modifiers of the call.
+
+    `split` requests partial aggregates from the data groups and returns the SQL that merges them. `from_states`
+    computes the aggregate from stored states; its arguments are not yet converted. Without either, the coordinator gets
+    the rows, unless there is a `pick` or DISTINCT.
+    """
+
+    pick: Callable[[SqlCall], RowPick] | None = None
+    compose: Callable[[Any, Sequence[SqlValue], Callable[..., SqlValue]], SqlValue] | None = None
+    refuses: tuple[str, ...] = ()  # of the modifiers "DISTINCT" and "OVER"
+    split: Callable[[SqlCall, Partials], Sql] | None = None
+    from_states: Callable[[SqlCall, States], Sql | RowPick | None] | None = None
+    from_counts: Callable[[SqlCall, Partials], Sql] | None = None  # a `split` with a part for each distinct value
+    in_memory: Callable[[SqlCall], Sql | None] | None = None  # a faster aggregate for groups that need not spill
+    ignores_repeats: bool = False  # its result depends only on the distinct values
+    keeps_nulls: bool = False
+    compares_values: bool = False  # its arguments must have an order
+    joins_strings: bool = False  # its result grows with its group
+    extreme: Literal["min", "max"] | None = None  # it returns the least or greatest of its values
+
+    @property
+    def is_extreme(self) -> bool:
+        return self.extreme is not None
+
+    def _sql(self, call: SqlCall) -> Sql:
+        if self.pick is None:
+            return super()._sql(call)
+        ranking, value = self.pick(call)
+        return ranking.sql([value])
+
+
+@dataclass(frozen=True)
+class SqlWindowFunction(TableSqlFunction):
+    """A function that needs OVER."""
+
+    result_size: SizeEstimate = chosen_size
+    ranks: Ranks | None = None
+    end: Literal["first", "last"] | None = None  # it returns the value of that row of its frame
 
 
 @dataclass(frozen=True, slots=True)
@@ -329,15 +352,12 @@ class SqlAggregate:
     sql: Sql
     column: SqlValue
     pick: RowPick | None
-    function: TableSqlFunction
+    function: SqlAggregateFunction
 
 
-aggregate_function = partial(TableSqlFunction, kind=SqlFunctionKind.AGGREGATE)
-
-
-def internal_aggregate(name: str, returns: Type, build: Callable[[SqlCall], Sql] | None = None) -> TableSqlFunction:
+def internal_aggregate(name: str, returns: Type, build: Callable[[SqlCall], Sql] | None = None) -> SqlAggregateFunction:
     """Define an aggregate for use by `compose`, with unchecked arguments."""
-    return TableSqlFunction(name, (Parameter("x"),), returns, build, "", "", SqlFunctionKind.AGGREGATE, variadic=True)
+    return SqlAggregateFunction(name, (X,), returns, build, variadic=True)
 
 
 def _target(parameter: Parameter, value: SqlValue, shared: Type) -> Type:

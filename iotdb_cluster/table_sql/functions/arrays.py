@@ -16,7 +16,7 @@ from iotdb_cluster.table_sql.expressions.arrays import (
     reserve_copy,
     with_reservation,
 )
-from iotdb_cluster.table_sql.expressions.calls import Parameter, SqlCall, SqlFunctionKind, TableSqlFunction
+from iotdb_cluster.table_sql.expressions.calls import SqlAggregateFunction, SqlCall, X
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.tree import Sql, joined
 from iotdb_cluster.table_sql.expressions.types import (
@@ -41,7 +41,6 @@ from iotdb_cluster.table_sql.expressions.values import (
     failure,
     widen,
 )
-from iotdb_cluster.table_sql.functions.records import bound_function
 from iotdb_cluster.tables.errors import semantic_error
 
 ELEMENTS_MAX = 1_000_000  # in the result of a concatenation, which could otherwise double at each level of a query
@@ -147,10 +146,6 @@ def _set_test(body: str, rules: TypeRules, left: SqlValue, right: SqlValue) -> S
     )
 
 
-def _function(signature: str, build: Callable[..., SqlValue]) -> TableSqlFunction:
-    return bound_function(signature, lambda compiler, node: build(compiler.rules, *compiler.arguments(node)))
-
-
 def _collect(call: SqlCall) -> Sql:
     if call.over:  # its result is quadratic in the size of a partition, and outside DuckDB's memory limit
         raise unsupported("array_agg with OVER")
@@ -160,34 +155,24 @@ def _collect(call: SqlCall) -> Sql:
     return call.collect("list")
 
 
-_COLLECT = TableSqlFunction(
-    "array_agg",
-    (Parameter("x"),),
-    None,
-    _collect,
-    "",
-    "",
-    SqlFunctionKind.AGGREGATE,
-    keeps_nulls=True,
-)
+_COLLECT = SqlAggregateFunction("array_agg", (X,), None, _collect, keeps_nulls=True)
 ARRAY_AGG = replace(
     _COLLECT, compose=lambda _, values, apply: apply(replace(_COLLECT, returns=array_type(values[0].type)), *values)
 )
-ARRAY_FUNCTIONS = (
-    ARRAY_AGG,
-    _function("array_append(a, x)", _append),
-    _function("array_cat(a, b)", _array_cat),
-    _function("array_length(a, dimension)", array_length),
-    _function("array_lower(a, dimension)", partial(_dimension, "1")),
-    _function("array_ndims(a)", partial(_dimension, "1")),
-    _function("array_position(a, x)", _position),
-    _function("array_prepend(x, a)", _prepend),
-    _function("array_remove(a, x)", _remove),
-    _function("array_to_string(a, separator [, null_text])", array_to_string),
-    _function("array_upper(a, dimension)", array_length),
-    _function("cardinality(a)", _cardinality),
-    _function("string_to_array(s, separator [, null_text])", string_to_array),
-)
+ARRAY_FUNCTIONS: dict[str, Callable[..., SqlValue]] = {
+    "array_append(a, x)": _append,
+    "array_cat(a, b)": _array_cat,
+    "array_length(a, dimension)": array_length,
+    "array_lower(a, dimension)": partial(_dimension, "1"),
+    "array_ndims(a)": partial(_dimension, "1"),
+    "array_position(a, x)": _position,
+    "array_prepend(x, a)": _prepend,
+    "array_remove(a, x)": _remove,
+    "array_to_string(a, separator [, null_text])": array_to_string,
+    "array_upper(a, dimension)": array_length,
+    "cardinality(a)": _cardinality,
+    "string_to_array(s, separator [, null_text])": string_to_array,
+}
 ARRAY_OPERATORS = {
     "@>": partial(_set_test, "list_has_all(l, r) AND list_count(r) = len(r)"),
     "<@": partial(_set_test, "list_has_all(r, l) AND list_count(l) = len(l)"),

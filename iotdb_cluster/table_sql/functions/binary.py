@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from iotdb_cluster.table_sql.expressions.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.table_sql.expressions.calls import Parameter, SqlCall, SqlScalarFunction
 from iotdb_cluster.table_sql.expressions.casts import cast
 from iotdb_cluster.table_sql.expressions.result_sizes import copied_size, expanded_size
 from iotdb_cluster.table_sql.expressions.tree import Sql
@@ -28,14 +28,14 @@ from iotdb_cluster.table_sql.functions.strings import string_parameter
 
 _DATA, _TEXT, _BYTES = Parameter("data", (*STRING_TYPES, BLOB)), string_parameter("s"), Parameter("data", (BLOB,))
 _SHIFT = (Parameter("x", INTEGERS), Parameter("shift", INTEGERS, INT64))
-_function = partial(TableSqlFunction, fallible=True)
+_function = partial(SqlScalarFunction, fallible=True)
 
 
 def codec_template(name: str, data: str, key: str = "''") -> str:
     return f"convert_bytes('{name}', {data}, encode({key}))"
 
 
-def _of_bytes(name: str, returns: Type, template: str, description: str, example: str = "") -> TableSqlFunction:
+def _of_bytes(name: str, returns: Type, template: str, description: str, example: str = "") -> SqlScalarFunction:
     """Define a function of a BLOB or of the UTF-8 bytes of a string."""
 
     def build(call: SqlCall) -> Sql:
@@ -46,7 +46,7 @@ def _of_bytes(name: str, returns: Type, template: str, description: str, example
     return _function(name, parameters, returns, build, description, example, result_size=size)
 
 
-def _decoder(name: str, pattern: str, decoded: str) -> TableSqlFunction:
+def _decoder(name: str, pattern: str, decoded: str) -> SqlScalarFunction:
     refusal = failure(f"from_{name} cannot decode this string: ", "v")
     body = Sql("CASE WHEN NOT regexp_full_match(v, '{}') THEN {} ELSE {} END", pattern, refusal, decoded)
     return _function(
@@ -54,13 +54,13 @@ def _decoder(name: str, pattern: str, decoded: str) -> TableSqlFunction:
     )
 
 
-def _base64_decoder(name: str, symbols: str) -> TableSqlFunction:
+def _base64_decoder(name: str, symbols: str) -> SqlScalarFunction:
     digit = f"[{symbols}A-Za-z0-9]"
     decoded = "from_base64(translate(v, '-_', '+/') || repeat('=', 3 - (strlen(v) + 3) % 4))"
     return _decoder(name, f"({digit}{{4}})*({digit}{{2}}(==)?|{digit}{{3}}=?)?", decoded)
 
 
-def _number_codecs(encoding: str, bits: int, kind: Type) -> tuple[TableSqlFunction, TableSqlFunction]:
+def _number_codecs(encoding: str, bits: int, kind: Type) -> tuple[SqlScalarFunction, SqlScalarFunction]:
     name, size = f"{encoding}_{bits}", bits // 8
     order = codec_template("reverse", "{0}") if encoding == "little_endian" else "{0}"
     refusal = failure(f"from_{name} needs exactly {size} bytes")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from functools import partial
 
-from iotdb_cluster.table_sql.expressions.calls import Coercion, Dialects, Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.table_sql.expressions.calls import Coercion, Dialects, Parameter, SqlCall, SqlScalarFunction
 from iotdb_cluster.table_sql.expressions.result_sizes import (
     STRING_GROWTH_BYTES_MAX,
     padded_size,
@@ -106,41 +106,39 @@ def _regexp_replace(call: SqlCall) -> Sql:
 
 _S, _N = string_parameter("s"), Parameter("n", INTEGERS, INT64)
 _PADDING = (_S, _N, string_parameter("fill", optional=True))
-_guarded = partial(TableSqlFunction, fallible=True, repeats=True)
+_guarded = partial(SqlScalarFunction, fallible=True, repeats=True)
 
 # fmt: off
 STRING_FUNCTIONS = (
-    TableSqlFunction("left", (_S, _N), STRING, "left", "The first n characters, or all but the last -n.",
-                     "left(s, 2) -> 'pu', 'Fa', null", fallible=True),
-    TableSqlFunction("right", (_S, _N), STRING, "right", "The last n characters, or all but the first -n.",
-                     "right(s, -1) -> 'ump', 'an', null", fallible=True),
+    SqlScalarFunction("left", (_S, _N), STRING, "left", "The first n characters, or all but the last -n.",
+        "left(s, 2) -> 'pu', 'Fa', null", fallible=True),
+    SqlScalarFunction("right", (_S, _N), STRING, "right", "The last n characters, or all but the first -n.",
+        "right(s, -1) -> 'ump', 'an', null", fallible=True),
     _guarded("lpad", _PADDING, STRING, partial(_pad, "lpad"), "Pads on the left, or truncates, to n characters.",
-             "lpad(s, 5, '0') -> '0pump', '00Fan', null", result_size=padded_size),
+        "lpad(s, 5, '0') -> '0pump', '00Fan', null", result_size=padded_size),
     _guarded("rpad", _PADDING, STRING, partial(_pad, "rpad"), "Pads on the right, or truncates, to n characters.",
-             "rpad(s, 5, '.') -> 'pump.', 'Fan..', null", result_size=padded_size),
+        "rpad(s, 5, '.') -> 'pump.', 'Fan..', null", result_size=padded_size),
     _guarded("repeat", (_S, _N), STRING, _repeat, "n copies of s.", "repeat(s, 2) -> 'pumppump', 'FanFan', null",
-             result_size=repeated_size),
+        result_size=repeated_size),
     _guarded("split_part", (_S, string_parameter("delimiter"), _N), STRING, _split_part,
-             "Part n, counted from 1, or from the end if negative; empty if there is none.",
-             "split_part(s, 'u', 2) -> 'mp', '', null"),
+        "Part n, counted from 1, or from the end if negative; empty if there is none.",
+        "split_part(s, 'u', 2) -> 'mp', '', null"),
     _guarded("concat_ws", (string_parameter("separator"), _S), STRING, _concat_ws,
-             "Joins the strings that are not null with a separator.",
-             "concat_ws('/', 'a', s) -> 'a/pump', 'a/Fan', 'a'", variadic=True,
-             result_size=separated_size, coercion=Coercion.TO_TEXT),
-    _guarded("regexp_replace",
-             (_S, string_parameter("pattern"), string_parameter("replacement"),
-              string_parameter("flags", optional=True)), STRING, _regexp_replace,
-             r"Replaces the first match, or all with the flag `g`; `i` ignores case. `\1` inserts the first group.",
-             "regexp_replace(s, '[pn]', '-', 'g') -> '-um-', 'Fa-', null", result_size=replaced_size),
-    TableSqlFunction("translate", (_S, string_parameter("old"), string_parameter("new")), STRING, "translate",
-                     "Replaces each character of old with the corresponding one of new, or removes it.",
-                     "translate(s, 'pa', 'b') -> 'bumb', 'Fn', null"),
-    TableSqlFunction("reverse", (_S,), STRING, "array_to_string(list_reverse(string_split({0}, '')), '')",
-                     "Reverses the characters.", "reverse(s) -> 'pmup', 'naF', null", repeats=True),
-    TableSqlFunction("initcap", (_S,), STRING, _initcap, "Capitalizes each word.",
-                     "initcap(s) -> 'Pump', 'Fan', null", repeats=True),
-    TableSqlFunction("ascii", (_S,), INT32, "ascii", "The first code point, or 0.", "ascii(s) -> 112, 70, null"),
-    TableSqlFunction("md5", (Parameter("s", (*STRING_TYPES, BLOB)),), STRING, "md5", "The MD5 hash in hexadecimal.",
-                     "left(md5(s), 4) -> 'cf82', 'add0', null", dialects=Dialects.POSTGRES),
+        "Joins the strings that are not null with a separator.", "concat_ws('/', 'a', s) -> 'a/pump', 'a/Fan', 'a'",
+        variadic=True, result_size=separated_size, coercion=Coercion.TO_TEXT),
+    _guarded("regexp_replace", (_S, string_parameter("pattern"), string_parameter("replacement"),
+        string_parameter("flags", optional=True)), STRING, _regexp_replace,
+        r"Replaces the first match, or all with the flag `g`; `i` ignores case. `\1` inserts the first group.",
+        "regexp_replace(s, '[pn]', '-', 'g') -> '-um-', 'Fa-', null", result_size=replaced_size),
+    SqlScalarFunction("translate", (_S, string_parameter("old"), string_parameter("new")), STRING, "translate",
+        "Replaces each character of old with the corresponding one of new, or removes it.",
+        "translate(s, 'pa', 'b') -> 'bumb', 'Fn', null"),
+    SqlScalarFunction("reverse", (_S,), STRING, "array_to_string(list_reverse(string_split({0}, '')), '')",
+        "Reverses the characters.", "reverse(s) -> 'pmup', 'naF', null", repeats=True),
+    SqlScalarFunction("initcap", (_S,), STRING, _initcap, "Capitalizes each word.", "initcap(s) -> 'Pump', 'Fan', null",
+        repeats=True),
+    SqlScalarFunction("ascii", (_S,), INT32, "ascii", "The first code point, or 0.", "ascii(s) -> 112, 70, null"),
+    SqlScalarFunction("md5", (Parameter("s", (*STRING_TYPES, BLOB)),), STRING, "md5", "The MD5 hash in hexadecimal.",
+        "left(md5(s), 4) -> 'cf82', 'add0', null", dialects=Dialects.POSTGRES),
 )
 # fmt: on

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from sqlglot import exp
 
 from iotdb_cluster.sql.times import integer_of
-from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction
+from iotdb_cluster.table_sql.expressions.calls import SqlAggregateFunction, SqlScalarFunction, TableSqlFunction
 from iotdb_cluster.table_sql.expressions.result_sizes import (
     FORMATTED_BYTES,
     STRING_GROWTH_BYTES_MAX,
@@ -84,7 +84,7 @@ class StringSizes:
         return self._functions.get(node.name.lower()) if isinstance(node, exp.Anonymous) else None
 
     def _expands_columns(self, node: exp.Expr) -> bool:
-        return (function := self._function(node)) is not None and function.expands_columns
+        return isinstance(function := self._function(node), SqlScalarFunction) and function.expands_columns
 
     def _result_size(self, node: exp.Expr, operands: Sequence[int]) -> ResultSize:
         if isinstance(node, Conversion):
@@ -95,7 +95,7 @@ class StringSizes:
             return (concatenated_size if isinstance(node, exp.DPipe) else chosen_size)(ArgumentSizes(operands))
         if not operands:
             return ResultSize(0, is_built=False)
-        if function.joins_strings and not is_result_column(node):
+        if isinstance(function, SqlAggregateFunction) and function.joins_strings and not is_result_column(node):
             return ResultSize(STRING_GROWTH_BYTES_MAX, is_built=False)
         return function.result_size(ArgumentSizes(operands, self._repetitions(node)))
 

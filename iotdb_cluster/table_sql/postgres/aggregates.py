@@ -17,9 +17,9 @@ from iotdb_cluster.table_sql.expressions.calls import (
     Dialects,
     Parameter,
     Partials,
+    SqlAggregateFunction,
     SqlCall,
     States,
-    TableSqlFunction,
     X,
     internal_aggregate,
 )
@@ -51,7 +51,7 @@ from iotdb_cluster.table_sql.expressions.values import (
     failure,
 )
 from iotdb_cluster.table_sql.functions.records import with_traits
-from iotdb_cluster.table_sql.functions.registry import FUNCTIONS
+from iotdb_cluster.table_sql.functions.registry import AGGREGATES, WINDOWS
 from iotdb_cluster.table_sql.postgres.casts import is_number
 from iotdb_cluster.table_sql.postgres.numerics import (
     WHOLE,
@@ -70,7 +70,7 @@ PART_DIGITS = 24
 _SHORT = DecimalType(20)
 _SHORT_WHOLE_DIGITS = 7  # leaves room for the sum of 10^11 values
 _Apply: TypeAlias = Callable[..., SqlValue]
-_COUNT = FUNCTIONS["count"]
+_COUNT = AGGREGATES["count"]
 
 
 def _exact_sum(apply: _Apply, value: SqlValue, *, is_derived: bool = False) -> SqlValue:
@@ -115,11 +115,11 @@ def _varying_sum(apply: _Apply, value: SqlValue) -> SqlValue:
         2 * PART_DIGITS,
         too_long,
     )
-    largest_scale = apply(FUNCTIONS["max"], argument(Sql("if(t IS NULL, NULL, {})", checked_scale), INT64))
+    largest_scale = apply(AGGREGATES["max"], argument(Sql("if(t IS NULL, NULL, {})", checked_scale), INT64))
     special = argument("if(ends_with(t, 'N') OR ends_with(t, 'y'), CAST(t AS DOUBLE), NULL)", DOUBLE)
     is_long = f"({whole_digits} > {_SHORT_WHOLE_DIGITS} OR {scale} > {_SHORT.scale})"
     terms = [
-        apply(FUNCTIONS["sum"], special).sql,
+        apply(AGGREGATES["sum"], special).sql,
         total(f"NOT {is_long}", "t", _SHORT),
         total(is_long, "split_part(t, '.', 1)"),
     ]
@@ -143,24 +143,24 @@ def _interval_sum(apply: _Apply, value: SqlValue) -> SqlValue:
     )
 
 
-def _percentile(name: str, accepts: tuple[Type, ...]) -> TableSqlFunction:
+def _percentile(name: str, accepts: tuple[Type, ...]) -> SqlAggregateFunction:
     """Adapt a percentile to take an array of fractions too."""
     return replace(
-        FUNCTIONS[name], parameters=(Parameter("x", accepts), Parameter("fraction", (DOUBLE, ArrayType(DOUBLE))))
+        AGGREGATES[name], parameters=(Parameter("x", accepts), Parameter("fraction", (DOUBLE, ArrayType(DOUBLE))))
     )
 
 
 def _sum(rules: PostgresRules, value: SqlValue, apply: _Apply) -> SqlValue:
     if value.type is INTERVAL:
         return _interval_sum(apply, value)
-    return rules.cast(apply(FUNCTIONS["sum"], value), value.type) if value.type in FLOATS else _exact_sum(apply, value)
+    return rules.cast(apply(AGGREGATES["sum"], value), value.type) if value.type in FLOATS else _exact_sum(apply, value)
 
 
 def _avg(rules: PostgresRules, value: SqlValue, apply: _Apply) -> SqlValue:
     if value.type is INTERVAL:
         return rules.arithmetic("/", _interval_sum(apply, value), apply(_COUNT, value))
     if value.type in FLOATS:
-        return apply(FUNCTIONS["avg"], value)
+        return apply(AGGREGATES["avg"], value)
     return numeric_operation("/", _exact_sum(apply, value), apply(_COUNT, value))
 
 
@@ -171,7 +171,7 @@ def _variance(name: str, _rules: PostgresRules, value: SqlValue, apply: _Apply) 
         finite = computed_value(evaluate_once([value], lambda x: Sql("if(isfinite({x}), {x}, NULL)", x)), value.type)
         has_others = Sql("{} < {} AND {} > 0", apply(_COUNT, finite), count, freedom)
         return computed_value(
-            Sql("if({}, CAST('nan' AS DOUBLE), {})", has_others, apply(FUNCTIONS[name], finite)), DOUBLE
+            Sql("if({}, CAST('nan' AS DOUBLE), {})", has_others, apply(AGGREGATES[name], finite)), DOUBLE
         )
     total = _exact_sum(apply, value)
     squares = _exact_sum(apply, numeric_operation("*", value, value), is_derived=True)
@@ -182,20 +182,20 @@ def _variance(name: str, _rules: PostgresRules, value: SqlValue, apply: _Apply) 
 
 def _of_number(
     name: str, build: Callable[[PostgresRules, SqlValue, _Apply], SqlValue], *other_types: Type
-) -> TableSqlFunction:
+) -> SqlAggregateFunction:
     def compose(rules: PostgresRules, values: Sequence[SqlValue], apply: _Apply) -> SqlValue:
         if not is_number(values[0].type) and values[0].type not in other_types:
             raise no_function(name, values)
         return build(rules, values[0], apply)
 
-    return replace(FUNCTIONS[name], parameters=(X,), compose=compose)
+    return replace(AGGREGATES[name], parameters=(X,), compose=compose)
 
 
 def _extreme(name: str, rules: PostgresRules, values: Sequence[SqlValue], apply: _Apply) -> SqlValue:
     (value,) = values
     if value.type in (BOOLEAN, BLOB):
         raise no_function(name, values)
-    return apply(FUNCTIONS[name], rules.cast(value, STRING) if value.type in STRING_TYPES else value)
+    return apply(AGGREGATES[name], rules.cast(value, STRING) if value.type in STRING_TYPES else value)
 
 
 def _count(_rules: PostgresRules, values: Sequence[SqlValue], apply: _Apply) -> SqlValue:
@@ -208,9 +208,9 @@ def _correlation(_rules: PostgresRules, values: Sequence[SqlValue], apply: _Appl
     y, x = values
     special = computed_value(Sql("CAST(NOT isfinite({}) AS INTEGER) + CAST(NOT isfinite({}) AS INTEGER)", y, x), INT32)
     finite = (computed_value(Sql("if(isfinite({side}), {side}, NULL)", side), side.type) for side in values)
-    nan, result = "CAST('nan' AS DOUBLE)", apply(FUNCTIONS["corr"], *finite)
+    nan, result = "CAST('nan' AS DOUBLE)", apply(AGGREGATES["corr"], *finite)
     return computed_value(
-        Sql("if({} > 0, {nan}, nullif({result}, {nan}))", apply(FUNCTIONS["max"], special), nan, result), DOUBLE
+        Sql("if({} > 0, {nan}, nullif({result}, {nan}))", apply(AGGREGATES["max"], special), nan, result), DOUBLE
     )
 
 
@@ -232,8 +232,8 @@ def _nth_value(call: SqlCall) -> Sql:
 
 _BITS = (Parameter("x", (INT16, INT32, INT64)),)
 _AGGREGATES = (
-    *(replace(FUNCTIONS[name], compose=partial(_extreme, name)) for name in ("min", "max")),
-    *(replace(FUNCTIONS[name], build=name) for name in ("lag", "lead")),  # the offset may be negative
+    *(replace(AGGREGATES[name], compose=partial(_extreme, name)) for name in ("min", "max")),
+    *(replace(WINDOWS[name], build=name) for name in ("lag", "lead")),  # the offset may be negative
     *(_of_number(name, partial(_variance, name)) for name in ("variance", "var_pop", "stddev", "stddev_pop")),
     *(
         replace(internal_aggregate(name, None), parameters=_BITS, variadic=False)
@@ -244,8 +244,8 @@ _AGGREGATES = (
     replace(_COUNT, compose=_count),
     _of_number("sum", _sum, INTERVAL),
     _of_number("avg", _avg, INTERVAL),
-    replace(FUNCTIONS["corr"], compose=_correlation),
-    replace(FUNCTIONS["ntile"], returns=INT32, build=_ntile),
-    replace(FUNCTIONS["nth_value"], build=_nth_value),
+    replace(AGGREGATES["corr"], compose=_correlation),
+    replace(WINDOWS["ntile"], returns=INT32, build=_ntile),
+    replace(WINDOWS["nth_value"], build=_nth_value),
 )
 POSTGRES_AGGREGATES = with_traits(_AGGREGATES, dialects=Dialects.POSTGRES)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from iotdb_cluster.table_sql.errors import unsupported
-from iotdb_cluster.table_sql.expressions.calls import Parameter, SqlCall, TableSqlFunction
+from iotdb_cluster.table_sql.expressions.calls import Parameter, SqlCall, SqlScalarFunction
 from iotdb_cluster.table_sql.expressions.result_sizes import expanded_size
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import BLOB, INT32, STRING
@@ -67,7 +67,7 @@ def _get_byte(call: SqlCall) -> Sql:
     )
 
 
-_function = partial(TableSqlFunction, description="", example="", fallible=True)
+_function = partial(SqlScalarFunction, fallible=True)
 _DATA, _TEXT, _FORMAT = Parameter("data", (BLOB,)), string_parameter("s"), string_parameter("format")
 BYTEA_FUNCTIONS = postgres_functions(
     "Bytes",

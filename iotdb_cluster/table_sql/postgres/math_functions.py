@@ -11,10 +11,9 @@ from typing import Any
 
 from sqlglot import exp
 
-from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
+from iotdb_cluster.table_sql.bind.expressions import BoundFunction, SqlCompiler, bound_function
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.arrays import constant_elements
-from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction
 from iotdb_cluster.table_sql.expressions.tree import Sql, SqlText, joined
 from iotdb_cluster.table_sql.expressions.types import (
     DOUBLE,
@@ -27,15 +26,8 @@ from iotdb_cluster.table_sql.expressions.types import (
     Type,
     is_numeric,
 )
-from iotdb_cluster.table_sql.expressions.values import (
-    SqlValue,
-    bind,
-    computed_value,
-    constant,
-    evaluate_once,
-    failure,
-)
-from iotdb_cluster.table_sql.functions.records import bound_function, postgres_functions
+from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, computed_value, constant, evaluate_once, failure
+from iotdb_cluster.table_sql.functions.records import postgres_functions
 from iotdb_cluster.table_sql.postgres.arithmetic import FLOAT_RANGE_FAILURE
 from iotdb_cluster.table_sql.postgres.casts import is_number
 from iotdb_cluster.table_sql.postgres.numerics import numeric_operation, numeric_text, scale_sql
@@ -105,7 +97,7 @@ def _apply(name: str, rules: PostgresRules, *values: SqlValue) -> SqlValue:
     return computed_value(bind(of_doubles[name], **doubles), DOUBLE)
 
 
-def _function(signature: str, *aliases: str, fallible: bool = True) -> TableSqlFunction:
+def _function(signature: str, *aliases: str, fallible: bool = True) -> BoundFunction:
     name = signature.partition("(")[0]
 
     def translate(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:

@@ -17,8 +17,10 @@ from iotdb_cluster.table_sql.bind.expressions import (
     COMMON_NODES,
     COMPARISONS,
     SqlCompiler,
+    bound_function,
     call_function,
     visible_fields,
+    with_binder,
 )
 from iotdb_cluster.table_sql.errors import shorten, unsupported
 from iotdb_cluster.table_sql.expressions import operators
@@ -51,8 +53,8 @@ from iotdb_cluster.table_sql.expressions.values import (
 )
 from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive, pinned
 from iotdb_cluster.table_sql.functions.arrays import concatenate_arrays
-from iotdb_cluster.table_sql.functions.records import bound_function, postgres_functions
-from iotdb_cluster.table_sql.functions.registry import FUNCTIONS
+from iotdb_cluster.table_sql.functions.records import postgres_functions
+from iotdb_cluster.table_sql.functions.registry import SCALARS
 from iotdb_cluster.table_sql.parse.literals import string_content
 from iotdb_cluster.table_sql.parse.parser import Conversion, UnaryPlus, operands, unsupported_node
 from iotdb_cluster.table_sql.postgres.casts import DATE_TIMES, apply_modifiers, is_number
@@ -202,7 +204,7 @@ def _counted_row(compiler: SqlCompiler, node: exp.Tuple) -> SqlValue:
         raise unsupported_node(node)
     keys = (Sql("{} + 0", value) if value.type in FLOATS else comparison_key(value.sql, value.type) for value in values)
     return call_function(
-        compiler, FUNCTIONS["concat"], [computed_value(Sql("CAST([{}] AS VARCHAR)", key), STRING) for key in keys]
+        compiler, SCALARS["concat"], [computed_value(Sql("CAST([{}] AS VARCHAR)", key), STRING) for key in keys]
     )
 
 
@@ -317,7 +319,7 @@ def _greatest_or_least(of_list: str, compiler: SqlCompiler, node: exp.Anonymous)
     values = compiler.rules.unify(compiler.arguments(node), node.name.upper())
     check_comparable(*(value.type for value in values))
     if values[0].type is not NUMERIC:
-        return call_function(compiler, FUNCTIONS[node.name], values)
+        return call_function(compiler, SCALARS[node.name], values)
     extreme = comparison_key(of_list, NUMERIC)
     first = Sql("l[list_position(list_transform(l, lambda e: {}), {})]", comparison_key("e", NUMERIC), extreme)
     return computed_value(bind(first, l=Sql("[{}]", joined(values))), NUMERIC)
@@ -346,9 +348,9 @@ _CAST_NAMES = ("date", "text", "bool", "int2", "int4", "int8", "float4", "float8
 GENERAL_FUNCTIONS = postgres_functions(
     "General",
     *(bound_function(f"{name}(x)", _cast_call) for name in _CAST_NAMES),
-    replace(FUNCTIONS["greatest"], binder=partial(_greatest_or_least, "list_max(l)")),
-    replace(FUNCTIONS["least"], binder=partial(_greatest_or_least, "list_min(l)")),
-    replace(FUNCTIONS["nullif"], binder=_nullif),
+    with_binder("greatest", partial(_greatest_or_least, "list_max(l)")),
+    with_binder("least", partial(_greatest_or_least, "list_min(l)")),
+    with_binder("nullif", _nullif),
     bound_function("random()", _random, volatility=Volatility.VOLATILE),
     bound_function("num_nulls(x, ...)", partial(_count_nulls, "IS NULL"), fallible=False),
     bound_function("num_nonnulls(x, ...)", partial(_count_nulls, "IS NOT NULL"), fallible=False),

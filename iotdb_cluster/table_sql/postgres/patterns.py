@@ -11,7 +11,7 @@ from sqlglot import exp
 
 from iotdb_cluster.table_sql.bind.arrays.expansion import array_rows
 from iotdb_cluster.table_sql.bind.arrays.set_functions import set_function
-from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
+from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, bound_function
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.arrays import ELEMENT_BYTES, with_reservation
 from iotdb_cluster.table_sql.expressions.operators import all_of, any_of, like
@@ -28,7 +28,7 @@ from iotdb_cluster.table_sql.expressions.values import (
     evaluate_once,
     widen,
 )
-from iotdb_cluster.table_sql.functions.records import bound_function, postgres_functions
+from iotdb_cluster.table_sql.functions.records import postgres_functions
 from iotdb_cluster.table_sql.functions.strings import replace_matches
 from iotdb_cluster.table_sql.postgres.regexes import Regex, translate_regex
 from iotdb_cluster.table_sql.postgres.rules import converts_implicitly, no_function, no_operator

@@ -9,24 +9,17 @@ from functools import partial
 
 from sqlglot import exp
 
-from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, call_function
+from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, call_function, with_binder
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.arrays import output_text
-from iotdb_cluster.table_sql.expressions.calls import Parameter, SqlCall, TableSqlFunction
-from iotdb_cluster.table_sql.expressions.result_sizes import (
-    STRING_GROWTH_BYTES_MAX,
-    concatenated_size,
-    expanded_size,
-)
+from iotdb_cluster.table_sql.expressions.calls import Parameter, SqlCall, SqlScalarFunction
+from iotdb_cluster.table_sql.expressions.result_sizes import STRING_GROWTH_BYTES_MAX, concatenated_size, expanded_size
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import BLOB, INT32, INTEGERS, JSONB, STRING, STRING_TYPES
 from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, computed_value, constant, failure
 from iotdb_cluster.table_sql.functions.records import postgres_functions
-from iotdb_cluster.table_sql.functions.registry import FUNCTIONS
-from iotdb_cluster.table_sql.functions.strings import (
-    limit_growth,
-    string_parameter,
-)
+from iotdb_cluster.table_sql.functions.registry import SCALARS
+from iotdb_cluster.table_sql.functions.strings import limit_growth, string_parameter
 from iotdb_cluster.table_sql.postgres.patterns import matching_substring
 from iotdb_cluster.table_sql.postgres.rules import converts_implicitly, no_operator
 
@@ -38,7 +31,7 @@ def _join(compiler: SqlCompiler, strings: Sequence[SqlValue]) -> SqlValue:
     if all(text.is_constant for text in strings):
         joined = constant("".join(text.constant for text in strings), STRING)
         return replace(joined, placeholder=max((text.placeholder for text in strings), default=0))
-    return call_function(compiler, FUNCTIONS["concat"], [*strings, constant("", STRING)])
+    return call_function(compiler, SCALARS["concat"], [*strings, constant("", STRING)])
 
 
 def concatenate(compiler: SqlCompiler, left: SqlValue, right: SqlValue) -> SqlValue:
@@ -63,7 +56,7 @@ def _concat(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
 
 def _concat_ws(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     strings = [output_text(value, compiler.rules.cast) for value in compiler.arguments(node)]
-    return call_function(compiler, FUNCTIONS["concat_ws"], strings)
+    return call_function(compiler, SCALARS["concat_ws"], strings)
 
 
 def _substring(compiler: SqlCompiler, node: exp.Anonymous, *, takes_pattern: bool) -> SqlValue:
@@ -71,7 +64,7 @@ def _substring(compiler: SqlCompiler, node: exp.Anonymous, *, takes_pattern: boo
     if values[0].type is BLOB:
         raise unsupported("substring of bytea")
     if not takes_pattern or not all(converts_implicitly(value, STRING) for value in values):
-        return call_function(compiler, FUNCTIONS["substring"], values)
+        return call_function(compiler, SCALARS["substring"], values)
     if len(values) == 3:
         raise unsupported("substring with an escape character")
     return matching_substring(compiler.rules, *values)
@@ -120,14 +113,13 @@ def _to_hex(call: SqlCall) -> Sql:
     return Sql("lower(right(hex(CAST({} AS BIGINT)), {}))", call.sql[0], 8 if call.values[0].type is INT32 else 16)
 
 
-_function = partial(TableSqlFunction, description="", example="")
 POSTGRES_STRING_FUNCTIONS = postgres_functions(
     "Strings",
-    replace(FUNCTIONS["upper"], build=_upper, repeats=True),
-    _function("octet_length", _BYTES_OR_TEXT, INT32, partial(_size, 1)),
-    _function("bit_length", _BYTES_OR_TEXT, INT32, partial(_size, 8)),
-    _function("chr", (Parameter("code", (INT32,)),), STRING, _chr, fallible=True, repeats=True),
-    _function(
+    replace(SCALARS["upper"], build=_upper, repeats=True),
+    SqlScalarFunction("octet_length", _BYTES_OR_TEXT, INT32, partial(_size, 1)),
+    SqlScalarFunction("bit_length", _BYTES_OR_TEXT, INT32, partial(_size, 8)),
+    SqlScalarFunction("chr", (Parameter("code", (INT32,)),), STRING, _chr, fallible=True, repeats=True),
+    SqlScalarFunction(
         "overlay",
         (
             string_parameter("s"),
@@ -141,11 +133,11 @@ POSTGRES_STRING_FUNCTIONS = postgres_functions(
         fallible=True,
         repeats=True,
     ),
-    _function("to_hex", (Parameter("n", INTEGERS),), STRING, _to_hex, result_size=expanded_size(2)),
-    *(replace(FUNCTIONS[name], build=partial(_trim, name)) for name in ("ltrim", "rtrim")),
-    replace(FUNCTIONS["trim"], name="btrim", build=partial(_trim, "trim")),
-    replace(FUNCTIONS["concat"], binder=_concat),
-    replace(FUNCTIONS["concat_ws"], binder=_concat_ws),
-    replace(FUNCTIONS["substring"], aliases=(), binder=partial(_substring, takes_pattern=True)),
-    replace(FUNCTIONS["substring"], name="substr", aliases=(), binder=partial(_substring, takes_pattern=False)),
+    SqlScalarFunction("to_hex", (Parameter("n", INTEGERS),), STRING, _to_hex, result_size=expanded_size(2)),
+    *(replace(SCALARS[name], build=partial(_trim, name)) for name in ("ltrim", "rtrim")),
+    replace(SCALARS["trim"], name="btrim", build=partial(_trim, "trim")),
+    with_binder("concat", _concat),
+    with_binder("concat_ws", _concat_ws),
+    replace(with_binder("substring", partial(_substring, takes_pattern=True)), aliases=()),
+    replace(with_binder("substring", partial(_substring, takes_pattern=False)), name="substr", aliases=()),
 )

@@ -16,7 +16,7 @@ from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import BOOLEAN, INT64
 from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue, column_value, computed_value, constant, widen
-from iotdb_cluster.table_sql.functions.registry import FUNCTIONS
+from iotdb_cluster.table_sql.functions.registry import AGGREGATES
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import (
     Aggregate,
@@ -177,7 +177,7 @@ def _new_scan(
 
 
 def _aggregate(workspace: Workspace, name: str, *values: SqlValue) -> SqlAggregate:
-    function = FUNCTIONS[name]
+    function = AGGREGATES[name]
     call = SqlCall(values, workspace.calendar)
     value = function.translate(call)
     pick = function.pick(call) if function.pick else None

@@ -2,6 +2,7 @@
 
 import pytest
 
+from iotdb_cluster.table_sql.bind.expressions import BoundFunction
 from iotdb_cluster.table_sql.expressions.types import TIMESTAMP
 from iotdb_cluster.table_sql.postgres.dialect import POSTGRES_DIALECT
 from tests.support.memory_tables import MemoryTables
@@ -9,7 +10,9 @@ from tests.support.memory_tables import MemoryTables
 FUNCTIONS = [
     function
     for name, function in POSTGRES_DIALECT.functions.items()
-    if name == function.name and not function.binder and any(TIMESTAMP in each.accepts for each in function.parameters)
+    if name == function.name
+    and not isinstance(function, BoundFunction)
+    and any(TIMESTAMP in each.accepts for each in function.parameters)
 ]
 
 

@@ -9,15 +9,13 @@ from sqlglot import exp
 
 from iotdb_cluster.table_sql.bind.arrays.expansion import RowSet, array_rows, expand_rows
 from iotdb_cluster.table_sql.bind.arrays.series import generate_series
-from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
+from iotdb_cluster.table_sql.bind.expressions import BoundFunction, SqlCompiler, bound_function
 from iotdb_cluster.table_sql.bind.scopes import Relation, RelationField, Workspace
-from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction
 from iotdb_cluster.table_sql.expressions.ordering import ascending
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import INT32, INT64
 from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value, constant
 from iotdb_cluster.table_sql.functions.arrays import array_length, string_to_array
-from iotdb_cluster.table_sql.functions.records import bound_function
 from iotdb_cluster.table_sql.parse.parser import allow_only
 from iotdb_cluster.table_sql.plan.nodes import Select, SingleRow
 from iotdb_cluster.tables.errors import semantic_error
@@ -50,7 +48,7 @@ class SetFunction:
         return self.build(compiler.workspace, *values)
 
 
-def set_function(signature: str, build: Callable[..., RowSet], column_name: str = "") -> TableSqlFunction:
+def set_function(signature: str, build: Callable[..., RowSet], column_name: str = "") -> BoundFunction:
     """Define a function that returns rows."""
     return bound_function(signature, SetFunction(build, "..." in signature, column_name), subject="Rows")
 
@@ -74,7 +72,7 @@ def function_relation(compiler: SqlCompiler, node: exp.Expr) -> Relation | None:
     allow_only(node, "this", "db", "alias", "joins", "ordinality")
     compiler = replace(compiler, clause="FROM")
     function.check_count(len(call.expressions))
-    binder = function.binder
+    binder = function.binder if isinstance(function, BoundFunction) else None
     if not isinstance(binder, SetFunction):
         value = compiler.value(call)
         sets = [RowSet(workspace.new_column(value.type), [value], lambda _: Sql("1"), lambda _, result: result.sql)]

@@ -6,13 +6,14 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from iotdb_cluster.table_sql.bind.expressions import BoundFunction, bound_function
 from iotdb_cluster.table_sql.bind.temporal.binning import date_bin, date_trunc, time_bucket, time_bucket_gapfill
 from iotdb_cluster.table_sql.bind.temporal.constructors import current_date, current_time, make_date
 from iotdb_cluster.table_sql.bind.temporal.fields import date_part
 from iotdb_cluster.table_sql.bind.temporal.gap_values import interpolate, locf
 from iotdb_cluster.table_sql.bind.temporal.patterns import parse_time, to_char
 from iotdb_cluster.table_sql.bind.temporal.translations import timezone_call
-from iotdb_cluster.table_sql.expressions.calls import NUMBER, Parameter, TableSqlFunction, Volatility, X
+from iotdb_cluster.table_sql.expressions.calls import NUMBER, Parameter, Volatility, X
 from iotdb_cluster.table_sql.expressions.result_sizes import expanded_size
 from iotdb_cluster.table_sql.expressions.types import (
     AS_DURATION,
@@ -28,7 +29,6 @@ from iotdb_cluster.table_sql.expressions.types import (
     TIMESTAMP,
     Type,
 )
-from iotdb_cluster.table_sql.functions.records import bound_function
 from iotdb_cluster.table_sql.functions.strings import string_parameter
 
 _TIME, _WIDTH = Parameter("time", AS_TIME), Parameter("width", AS_DURATION)
@@ -41,10 +41,8 @@ _WINDOW = "[time window](table-time.md#time-windows)"
 
 def _entry(
     name: str, parameters: tuple[Parameter, ...], returns: Type, description: str, example: str = "", **traits: Any
-) -> TableSqlFunction:
-    return TableSqlFunction(
-        name, parameters, returns, None, description, example, fallible=True, subject="Time", **traits
-    )
+) -> BoundFunction:
+    return BoundFunction(name, parameters, returns, None, description, example, fallible=True, subject="Time", **traits)
 
 
 # fmt: off

@@ -2,15 +2,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.table_sql.expressions.calls import (
-    Parameter,
-    SqlCall,
-    States,
-    TableSqlFunction,
-    X,
-    Y,
-    aggregate_function,
-)
+from iotdb_cluster.table_sql.expressions.calls import Parameter, SqlAggregateFunction, SqlCall, States, X, Y
 from iotdb_cluster.table_sql.expressions.picks import RowPick
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import AS_TIME, MICRO_TIMESTAMP, TIMESTAMP
@@ -21,7 +13,7 @@ _ENDS = {"min": "first", "max": "last"}
 
 def _by_time(
     side: str, name: str, parameters: tuple[Parameter, ...], description: str, example: str
-) -> TableSqlFunction:
+) -> SqlAggregateFunction:
     def pick(call: SqlCall) -> RowPick:
         return call.pick(side, call.sql[0], call.sql[-1], call.sql[-2])
 
@@ -29,12 +21,12 @@ def _by_time(
         *values, time = call.values
         return states.end(_ENDS[side], values[0], values[-1], call) if states.is_time(time) else None
 
-    return aggregate_function(
+    return SqlAggregateFunction(
         name, (*parameters, _TIME), None, None, description, example, pick=pick, from_states=from_states
     )
 
 
-def _by_value(side: str, description: str, example: str) -> TableSqlFunction:
+def _by_value(side: str, description: str, example: str) -> SqlAggregateFunction:
     def pick(call: SqlCall) -> RowPick:
         return call.pick(side, *call.sql)
 
@@ -42,7 +34,7 @@ def _by_value(side: str, description: str, example: str) -> TableSqlFunction:
         value, key = call.values
         return states.end(_ENDS[side], value, key, call) if states.is_time(key) else None
 
-    return aggregate_function(
+    return SqlAggregateFunction(
         f"{side}_by", (X, Y), None, None, description, example, pick=pick, from_states=from_states
     )
 

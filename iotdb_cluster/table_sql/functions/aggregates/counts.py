@@ -11,9 +11,9 @@ from iotdb_cluster.table_sql.expressions.calls import (
     Dialects,
     Parameter,
     Partials,
+    SqlAggregateFunction,
     SqlCall,
     X,
-    aggregate_function,
 )
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.result_sizes import no_size
@@ -50,20 +50,20 @@ def _mode(call: SqlCall) -> Sql:
 
 
 # fmt: off
-COUNT = aggregate_function(
+COUNT = SqlAggregateFunction(
     "count", (X,), INT64, _count, "Number of values; `count(*)` counts rows.", "count(s) -> 2",
     split=partial(_split_count, _count), from_states=lambda call, states: states.count(call.values[0]),
     accepts=("*", "ROW"), result_size=no_size, from_neighbors=partial(moving_aggregate, "count"))
 COUNTS = (
     COUNT,
-    aggregate_function(
+    SqlAggregateFunction(
         "count_if", (TEST,), INT64, _count_if, "Number of rows where the condition is true.", "count_if(n = 4) -> 2",
         split=partial(_split_count, _count_if), dialects=Dialects.TABLE),
-    aggregate_function(
+    SqlAggregateFunction(
         "approx_count_distinct", (X, Parameter("error", FLOATS, optional=True)), INT64, _count_distinct,
         "Same as `count(DISTINCT x)`; the result is exact.", "approx_count_distinct(n) -> 2", ignores_repeats=True,
         dialects=Dialects.TABLE, result_size=no_size),
-    aggregate_function(
+    SqlAggregateFunction(
         "mode", (X,), None, _mode, "The most frequent value.", "mode(n) -> 4",
         accepts=("WITHIN GROUP",), compares_values=True),
 )

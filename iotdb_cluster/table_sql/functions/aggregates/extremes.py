@@ -12,11 +12,10 @@ from iotdb_cluster.table_sql.expressions.calls import (
     TEST,
     Dialects,
     Partials,
+    SqlAggregateFunction,
     SqlCall,
     States,
-    TableSqlFunction,
     X,
-    aggregate_function,
 )
 from iotdb_cluster.table_sql.expressions.result_sizes import chosen_size
 from iotdb_cluster.table_sql.expressions.tree import Sql
@@ -54,8 +53,8 @@ def _extreme_from_states(call: SqlCall, states: States) -> Sql | None:
     return _farthest(call, lowest, highest) if lowest and highest else None
 
 
-def _side(name: Literal["min", "max"], description: str, example: str, *table_aliases: str) -> TableSqlFunction:
-    return aggregate_function(
+def _side(name: Literal["min", "max"], description: str, example: str, *table_aliases: str) -> SqlAggregateFunction:
+    return SqlAggregateFunction(
         name,
         (X,),
         None,
@@ -68,14 +67,13 @@ def _side(name: Literal["min", "max"], description: str, example: str, *table_al
         ignores_repeats=True,
         compares_values=True,
         result_size=chosen_size,
-        is_extreme=True,
-        end="first" if name == "min" else "last",
+        extreme=name,
         table_aliases=table_aliases,
     )
 
 
 def _of_conditions(
-    side: TableSqlFunction, _rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlValue]
+    side: SqlAggregateFunction, _rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlValue]
 ) -> SqlValue:
     return apply(side, widen(values[0], BOOLEAN))
 
@@ -86,13 +84,13 @@ _MAX = _side("max", "Greatest value. NaN is greater than all numbers.", "max(n) 
 EXTREMES = (
     _MIN,
     _MAX,
-    aggregate_function(
+    SqlAggregateFunction(
         "extreme", (NUMBER,), None, _extreme, "The value farthest from 0; the positive one in a tie.",
         "extreme(x - 1) -> -1.5", split=_split_extreme, from_states=_extreme_from_states, dialects=Dialects.TABLE),
-    aggregate_function(
+    SqlAggregateFunction(
         "bool_and", (TEST,), BOOLEAN, None, "Whether all values are true. Also `every`.", "bool_and(n = 4) -> false",
         compose=partial(_of_conditions, _MIN), aliases=("every",)),
-    aggregate_function(
+    SqlAggregateFunction(
         "bool_or", (TEST,), BOOLEAN, None, "Whether any value is true.", "bool_or(n = 4) -> true",
         compose=partial(_of_conditions, _MAX)),
 )

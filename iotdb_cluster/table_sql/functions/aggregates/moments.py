@@ -5,12 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
-from iotdb_cluster.table_sql.expressions.calls import (
-    REAL,
-    Partials,
-    SqlCall,
-    aggregate_function,
-)
+from iotdb_cluster.table_sql.expressions.calls import REAL, Partials, SqlAggregateFunction, SqlCall
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import DOUBLE, INT64
@@ -70,26 +65,26 @@ def _correlation(call: SqlCall, partials: Partials) -> Sql:
 
 
 # fmt: off
-COVAR_POP = aggregate_function(
+COVAR_POP = SqlAggregateFunction(
     "covar_pop", _PAIR, DOUBLE, "covar_pop", "Population covariance.", "covar_pop(n, x) -> 1.667",
     split=partial(_covariance, 0))
 MOMENTS = (
-    aggregate_function(
+    SqlAggregateFunction(
         "stddev", (REAL,), DOUBLE, "stddev_samp", "Sample standard deviation. Also `stddev_samp`.",
         "stddev(n) -> 3.464", split=partial(_standard_deviation, 1), aliases=("stddev_samp",)),
-    aggregate_function(
+    SqlAggregateFunction(
         "stddev_pop", (REAL,), DOUBLE, "stddev_pop", "Population standard deviation.", "stddev_pop(n) -> 2.828",
         split=partial(_standard_deviation, 0)),
-    aggregate_function(
+    SqlAggregateFunction(
         "variance", (REAL,), DOUBLE, "var_samp", "Sample variance. Also `var_samp`.", "variance(n) -> 12.0",
         split=partial(_covariance, 1), aliases=("var_samp",)),
-    aggregate_function(
+    SqlAggregateFunction(
         "var_pop", (REAL,), DOUBLE, "var_pop", "Population variance.", "var_pop(n) -> 8.0",
         split=partial(_covariance, 0)),
-    aggregate_function(
+    SqlAggregateFunction(
         "corr", _PAIR, DOUBLE, "corr", "Pearson correlation coefficient.", "corr(n, x) -> 0.945", split=_correlation),
     COVAR_POP,
-    aggregate_function(
+    SqlAggregateFunction(
         "covar_samp", _PAIR, DOUBLE, "covar_samp", "Sample covariance.", "covar_samp(n, x) -> 2.5",
         split=partial(_covariance, 1)),
 )

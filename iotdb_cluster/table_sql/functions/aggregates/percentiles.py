@@ -13,8 +13,8 @@ from iotdb_cluster.table_sql.expressions.calls import (
     Dialects,
     Parameter,
     Partials,
+    SqlAggregateFunction,
     SqlCall,
-    aggregate_function,
     internal_aggregate,
 )
 from iotdb_cluster.table_sql.expressions.group_windows import WHOLE_PARTITION, GroupWindow
@@ -186,12 +186,12 @@ def _weighted(rules: Any, values: Sequence[SqlValue], apply: Callable[..., SqlVa
     return _percentiles(_continuous, rules, (widen(values[0], values[0].type or DOUBLE), *values[1:]), apply)
 
 
-_ordered_set = partial(aggregate_function, accepts=("WITHIN GROUP",), compares_values=True)
+_ordered_set = partial(SqlAggregateFunction, accepts=("WITHIN GROUP",), compares_values=True)
 _FRACTION = Parameter("fraction", (*NUMBERS, ArrayType(DOUBLE)))
 _WEIGHT = Parameter("weight", _FRACTION.accepts, optional=True)  # without one, the fraction is in this position
 # fmt: off
 PERCENTILES = (
-    aggregate_function(
+    SqlAggregateFunction(
         "median", (_VALUE,), DOUBLE, None, "Same as `percentile_cont(x, 0.5)`.", "median(n) -> 4.0",
         compose=_interpolated),
     _ordered_set(
@@ -205,7 +205,7 @@ PERCENTILES = (
         "The first value at or beyond this fraction of the sorted values. Also `quantile_disc`, and with "
         "`WITHIN GROUP`.",
         "percentile_disc(n, 0.75) -> 10", compose=partial(_percentiles, _discrete), table_aliases=("quantile_disc",)),
-    aggregate_function(
+    SqlAggregateFunction(
         "approx_percentile", (_VALUE, _WEIGHT, _FRACTION), None, None,
         "As `percentile_cont`, and just as exact, but rounded down for integers. A row counts `weight` times.",
         "approx_percentile(n, 0.75) -> 7", compose=_weighted, dialects=Dialects.TABLE),

@@ -8,9 +8,9 @@ from functools import partial
 from iotdb_cluster.table_sql.expressions.calls import (
     Parameter,
     Partials,
+    SqlAggregateFunction,
     SqlCall,
-    TableSqlFunction,
-    aggregate_function,
+    SqlScalarFunction,
 )
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.neighbor_rows import ReadingStep
@@ -109,9 +109,9 @@ def _total(function: str, value: Sql, partials: Partials | None) -> Sql:
     return sql if partials is None else Sql("sum({})", partials.aggregate(sql, DOUBLE if function == "sum" else INT64))
 
 
-_aggregate = partial(aggregate_function, refuses=("DISTINCT", "OVER"), is_per_device=True)
+_aggregate = partial(SqlAggregateFunction, refuses=("DISTINCT", "OVER"), is_per_device=True)
 # fmt: off
-READING_FUNCTIONS = (
+READING_AGGREGATES = (
     _aggregate("increase", (_VALUE, _TIME), DOUBLE, _increase,
                "The growth of a counter from the group's first reading to its last, added up over the devices. A "
                "decrease is a reset to 0. For periods that add up, see [daily energy](recipes.md#daily-energy).",
@@ -122,11 +122,11 @@ READING_FUNCTIONS = (
                "The mean over the time between each device's first and last reading in the group. The value changes "
                "evenly between readings, or is held with the method `'previous'` instead of `'linear'`.",
                "time_weighted_avg(n) -> 6.0", split=_time_weighted_average),
-    TableSqlFunction("counter_diff", (_VALUE, _TIME), DOUBLE, _counter_diff,
-                     "The growth of a counter since the device's previous reading among the rows that pass `WHERE`. "
-                     "A decrease is a reset to 0. All [copies of a row](table-queries.md#counters-and-gaps) get the "
-                     "same result.", "counter_diff(n) -> null, 0.0, 6.0", fallible=True,
-                     is_per_device=True,
-                     from_neighbors=lambda call, rows: _counter_diff(replace(call, neighbors=rows))),
 )
+COUNTER_DIFF = SqlScalarFunction(
+    "counter_diff", (_VALUE, _TIME), DOUBLE, _counter_diff,
+    "The growth of a counter since the device's previous reading among the rows that pass `WHERE`. A decrease is a "
+    "reset to 0. All [copies of a row](table-queries.md#counters-and-gaps) get the same result.",
+    "counter_diff(n) -> null, 0.0, 6.0", fallible=True, is_per_device=True,
+    from_neighbors=lambda call, rows: _counter_diff(replace(call, neighbors=rows)))
 # fmt: on

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from iotdb_cluster.table_sql.expressions.calls import Parameter, SqlFunctionKind, TableSqlFunction
+from iotdb_cluster.table_sql.expressions.calls import Parameter, SqlAggregateFunction
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import AS_NUMBER, DOUBLE, INT64, TIMESTAMP
 from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value, widen
@@ -37,16 +37,15 @@ def _regression(formula: str, _rules: Any, values: Sequence[SqlValue], apply: Ca
     return computed_value(Sql(formula, *map(term, labels)), DOUBLE)
 
 
-def _entry(name: str, formula: str, description: str, result: float) -> TableSqlFunction:
+def _entry(name: str, formula: str, description: str, result: float) -> SqlAggregateFunction:
     """Define an aggregate by a formula over the count `n`, the means `x` and `y`, and covariances such as `xy`."""
-    return TableSqlFunction(
+    return SqlAggregateFunction(
         f"regr_{name}",
         _PAIR,
         INT64 if name == "count" else DOUBLE,
         None,
         description,
         f"regr_{name}(n, x) -> {result}",
-        SqlFunctionKind.AGGREGATE,
         compose=partial(_regression, formula),
         refuses=("DISTINCT",),
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sqlglot import exp
 
-from iotdb_cluster.table_sql.expressions.calls import Coercion, Dialects, Parameter, SqlCall, aggregate_function
+from iotdb_cluster.table_sql.expressions.calls import Coercion, Dialects, Parameter, SqlAggregateFunction, SqlCall
 from iotdb_cluster.table_sql.expressions.casts import cast
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.result_sizes import STRING_GROWTH_BYTES_MAX
@@ -55,12 +55,12 @@ def limit_length(name: str, value: SqlValue) -> SqlValue:
 
 # fmt: off
 STRING_AGGREGATES = (
-    aggregate_function(
+    SqlAggregateFunction(
         "string_agg", (string_parameter("s"), string_parameter("glue")), STRING, _string_agg,
         "Joins the strings, in any order unless the call has `ORDER BY`.",
         "string_agg(s, '/' ORDER BY s) -> 'Fan/pump'", refuses=("OVER",),
         joins_strings=True, coercion=Coercion.TO_TEXT),
-    aggregate_function(
+    SqlAggregateFunction(
         "approx_most_frequent",
         (Parameter("x"), Parameter("k", INTEGERS), Parameter("capacity", INTEGERS, optional=True)), STRING,
         _most_frequent, "The k most frequent values with their exact counts, as JSON. `capacity` has no effect.",

@@ -8,13 +8,7 @@ from __future__ import annotations
 from functools import partial
 
 from iotdb_cluster.query.requests import Needs
-from iotdb_cluster.table_sql.expressions.calls import (
-    NUMBER,
-    Partials,
-    SqlCall,
-    States,
-    aggregate_function,
-)
+from iotdb_cluster.table_sql.expressions.calls import NUMBER, Partials, SqlAggregateFunction, SqlCall, States
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import DOUBLE, INT64, INTEGERS
 from iotdb_cluster.table_sql.expressions.values import widen
@@ -68,11 +62,11 @@ def _avg_from_states(call: SqlCall, states: States) -> Sql | None:
 
 
 # fmt: off
-AVG = aggregate_function(
+AVG = SqlAggregateFunction(
     "avg", (NUMBER,), DOUBLE, _avg, "Arithmetic mean.", "avg(n) -> 6.0", split=_split_avg, from_states=_avg_from_states,
     from_neighbors=moving_average)
 SUMS = (
-    aggregate_function(
+    SqlAggregateFunction(
         "sum", (NUMBER,), DOUBLE, _sum, "Sum.", "sum(n) -> 18.0", split=_split_sum, from_states=_sum_from_states,
         from_neighbors=partial(moving_aggregate, "sum")),
     AVG,

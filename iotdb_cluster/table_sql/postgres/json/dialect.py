@@ -12,11 +12,11 @@ from sqlglot import exp
 from iotdb_cluster.table_sql.bind.arrays.expansion import RowSet, array_rows
 from iotdb_cluster.table_sql.bind.arrays.set_functions import set_function
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
-from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
+from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, bound_function
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.arrays import build_array, constant_elements, map_elements
-from iotdb_cluster.table_sql.expressions.calls import Parameter, TableSqlFunction, X
+from iotdb_cluster.table_sql.expressions.calls import Dialects, Parameter, TableSqlFunction, X
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import (
@@ -33,7 +33,7 @@ from iotdb_cluster.table_sql.expressions.types import (
 )
 from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value, constant
 from iotdb_cluster.table_sql.functions.arrays import ARRAY_AGG, array_to_string, typed_argument
-from iotdb_cluster.table_sql.functions.records import bound_function, postgres_functions
+from iotdb_cluster.table_sql.functions.records import postgres_functions
 from iotdb_cluster.table_sql.postgres.casts import DATE_TIMES, is_number
 from iotdb_cluster.table_sql.postgres.json import documents
 from iotdb_cluster.table_sql.postgres.json.rules import JsonRules
@@ -191,8 +191,8 @@ def _object_keys(rules: JsonRules, document: SqlValue) -> SqlValue:
 
 
 def _functions(prefix: str, kind: Type, *conversion_aliases: str) -> tuple[TableSqlFunction, ...]:
-    aggregate = replace(ARRAY_AGG, compose=partial(_aggregate, kind))
-    return postgres_functions(
+    aggregate = replace(ARRAY_AGG, compose=partial(_aggregate, kind), dialects=Dialects.POSTGRES)
+    scalars = postgres_functions(
         "JSON",
         bound_function(
             f"to_{prefix}(x)", partial(_construct, _to_json, kind), aliases=conversion_aliases, accepts=("JSON ROW",)
@@ -203,6 +203,9 @@ def _functions(prefix: str, kind: Type, *conversion_aliases: str) -> tuple[Table
         set_function(f"{prefix}_array_elements(j)", partial(_expand, _elements, kind), "value"),
         set_function(f"{prefix}_array_elements_text(j)", partial(_expand, _element_texts, kind), "value"),
         set_function(f"{prefix}_object_keys(j)", partial(_expand, _object_keys, kind)),
+    )
+    return (
+        *scalars,
         replace(aggregate, name=f"{prefix}_agg", refuses=("OVER",), accepts=("JSON ROW",)),
         replace(aggregate, name=f"{prefix}_object_agg", parameters=(Parameter("key"), X), refuses=("DISTINCT", "OVER")),
     )

@@ -13,11 +13,11 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME
 from iotdb_cluster.table_sql.bind.arrays.expansion import RowSet, array_rows
 from iotdb_cluster.table_sql.bind.arrays.set_functions import set_function
-from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
+from iotdb_cluster.table_sql.bind.expressions import BoundFunction, SqlCompiler, bound_function
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.arrays import element_type, output_text
-from iotdb_cluster.table_sql.expressions.calls import Parameter, TableSqlFunction, Volatility
+from iotdb_cluster.table_sql.expressions.calls import Parameter, Volatility
 from iotdb_cluster.table_sql.expressions.result_sizes import copied_size, formatted_size
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import (
@@ -36,7 +36,7 @@ from iotdb_cluster.table_sql.expressions.types import (
 )
 from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue, computed_value, constant, failure, widen
 from iotdb_cluster.table_sql.functions.java_format import SPECIFIER_BYTES_MAX
-from iotdb_cluster.table_sql.functions.records import bound_function, postgres_functions
+from iotdb_cluster.table_sql.functions.records import postgres_functions
 from iotdb_cluster.table_sql.postgres.numerics import WHOLE
 from iotdb_cluster.table_sql.postgres.rules import converts_implicitly, is_unknown, no_function
 from iotdb_cluster.table_sql.postgres.system.rules import CatalogRules
@@ -141,7 +141,7 @@ def qualified_value(compiler: SqlCompiler, node: exp.Dot) -> SqlValue:
     raise unsupported(f"the field or function {node.name}")
 
 
-def _record(overloads: Sequence[SystemFunction]) -> TableSqlFunction:
+def _record(overloads: Sequence[SystemFunction]) -> BoundFunction:
     """Return the record of a system function. Its last overload may omit leading arguments of the first."""
     specs = overloads[0].parameters.split()
     omitted = len(specs) - len(overloads[-1].parameters.split())
