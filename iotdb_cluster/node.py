@@ -269,9 +269,9 @@ class ClusterNode:
         slot_moves = self.slot_moves = SlotMoveServices(node, maintenance)
         moves, peers = slot_moves.moves.cluster_progress, self._peers
         self.coordinator = Coordinator(node, maintenance, self._read_configuration, self._reconfigured)
-        change_rows = self.coordinator.writer.change_rows
+        create_driver = self.coordinator.create_driver
         membership = self.membership = Membership(
-            node, identity, peers, machine, self._replicas, moves, self._known_nodes, guard, change_rows
+            node, identity, peers, machine, self._replicas, moves, self._known_nodes, guard, create_driver
         )
         self._operations = Operations(
             node,

@@ -19,20 +19,36 @@ from iotdb_cluster.coordinator.admin.cluster_wide import ClusterMaintenance
 from iotdb_cluster.coordinator.admin.reloading import ConfigReloader
 from iotdb_cluster.coordinator.client_handler import CoordinatorHandler
 from iotdb_cluster.coordinator.client_port import ClientPort
+from iotdb_cluster.coordinator.corrections.device_statements import DeviceStatements
 from iotdb_cluster.coordinator.corrections.receipt_expiry import ReceiptExpiry
+from iotdb_cluster.coordinator.corrections.statement_driver import StatementDriver
 from iotdb_cluster.coordinator.jobs.continuous import ContinuousQueryRunner
 from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
+from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
+from iotdb_cluster.coordinator.lines.writer import LineWriter
 from iotdb_cluster.coordinator.mqtt.rule_statements import MqttStatements
+from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
 from iotdb_cluster.coordinator.read.fetch_metadata import MetadataFetcher
 from iotdb_cluster.coordinator.read.queries import QueryExecutor
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
-from iotdb_cluster.coordinator.table_statements import TableStatements
+from iotdb_cluster.coordinator.table_queries.execution import TableQueries
+from iotdb_cluster.coordinator.table_queries.inserts import TableInserts
+from iotdb_cluster.coordinator.table_statements import TableExecutors, TableStatements
+from iotdb_cluster.coordinator.tables.attributes import AttributeWriter
+from iotdb_cluster.coordinator.tables.definitions import DefinitionStatements
+from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
+from iotdb_cluster.coordinator.tables.writer import TableWriter
 from iotdb_cluster.coordinator.tree_statements import TreeStatements
+from iotdb_cluster.coordinator.views.creation import RollupStatements
+from iotdb_cluster.coordinator.views.history import HistoryStatements
+from iotdb_cluster.coordinator.views.jobs import RollupJobs
+from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.coordinator.views.source_changes import SourceChangeGuard
 from iotdb_cluster.coordinator.views.source_deletes import tree_delete_warning
+from iotdb_cluster.coordinator.views.widening import view_field_types
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.coordinator.write.writer import BlockWriter
 
@@ -51,10 +67,13 @@ class Coordinator:
         read_configuration: Callable[[], LoadedSettings],
         reconfigured: Callable[[], None],
     ) -> None:
-        catalog, checkpointer = SchemaCatalog(node), maintenance.checkpointer
+        self._node = node
+        catalog = SchemaCatalog(node)
+        checkpointer = maintenance.checkpointer
         self.privileges = privileges = PrivilegeChecker(node.meta)
         creation = AutoCreation(node, catalog, privileges)
         self.writer = writer = BlockWriter(node, catalog, creation)
+        self.create_driver = partial(StatementDriver, node, change_rows=writer.change_rows)
         writes = WriteService(node, privileges, creation, writer)
         services = ReadServices(
             node,
@@ -87,10 +106,7 @@ class Coordinator:
         statements = TreeStatements(
             node, writes, changes, queries, *executors, continuous, rollup_guard.before_tree_ttl, delete_warning, audit
         )
-        mqtt = MqttStatements(node, privileges, lambda: self.port.service.published)
-        self.tables = tables = TableStatements(
-            services, queries, changes, writes, statements, mqtt, privileges, audit, scheduler, self._next_query_id
-        )
+        tables = self._table_executors(services, writes, statements, scheduler, rollup_guard)
         self.backends = PostgresBackends(node)
         self.logins = Logins(node, audit)
         calls = CoordinatorHandler(
@@ -101,12 +117,54 @@ class Coordinator:
             changes,
             queries,
             statements,
-            tables,
+            TableStatements(node, tables, privileges, audit, self._next_query_id),
+            tables.influx,
+            LineWriter(node, privileges, tables.writer, writes),
+            RuleWriter(node, privileges, tables.writer, writes),
             privileges,
             self.logins,
         )
         self.port = ClientPort(node, calls, audit)
-        self.loops = [scheduler.run, tables.dropped_columns.run, ReceiptExpiry(node).run]
+        self.loops = [scheduler.run, self._dropped_columns.run, ReceiptExpiry(node).run]
+
+    def _table_executors(
+        self,
+        services: ReadServices,
+        writes: WriteService,
+        statements: TreeStatements,
+        scheduler: JobScheduler,
+        guard: SourceChangeGuard,
+    ) -> TableExecutors:
+        """Create the components of the table model."""
+        node = self._node
+        attributes = AttributeWriter(services.catalog, self.changes)
+        writer = TableWriter(services, self.privileges, writes, attributes)
+        self.table_queries = queries = TableQueries(services, self.queries)
+        self._dropped_columns = DroppedColumnPurger(node, services.catalog, self.changes, attributes)
+        refreshing = RefreshServices(
+            node, scheduler, self.queries, queries, services.catalog, self.changes, writes, self._next_query_id
+        )
+        self.rollup_jobs = RollupJobs(refreshing)
+        definitions = DefinitionStatements(
+            services,
+            writer.widenings,
+            self._dropped_columns,
+            guard.before_table_change,
+            partial(view_field_types, node, queries),
+            statements.update,
+        )
+        return TableExecutors(
+            tree=statements,
+            queries=queries,
+            inserts=TableInserts(node, writer, queries),
+            writer=writer,
+            devices=DeviceStatements(services, self.changes, queries, self.privileges),
+            definitions=definitions,
+            views=RollupStatements(refreshing),
+            history=HistoryStatements(refreshing),
+            mqtt=MqttStatements(node, self.privileges, lambda: self.port.service.published),
+            influx=InfluxStatements(node, self.privileges, self.audit),
+        )
 
     def _next_query_id(self) -> int:
         return self.port.service.next_query_id()

@@ -16,6 +16,7 @@ from iotdb_cluster.coordinator.access.logins import Logins
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.lines.catalog import LineCatalog
 from iotdb_cluster.coordinator.lines.check import LineCheck
+from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
 from iotdb_cluster.coordinator.lines.writer import LineWriter
 from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
 from iotdb_cluster.coordinator.read.fetch_metadata import MetadataFetcher
@@ -67,6 +68,9 @@ class CoordinatorHandler:
         queries: QueryExecutor,
         statements: TreeStatements,
         tables: TableStatements,
+        influx: InfluxStatements,
+        lines: LineWriter,
+        rules: RuleWriter,
         privileges: PrivilegeChecker,
         logins: Logins,
     ) -> None:
@@ -78,8 +82,9 @@ class CoordinatorHandler:
         self._queries = queries
         self._statements = statements
         self._tables = tables
-        self._lines = LineWriter(node, privileges, tables.writer, writes)
-        self._rules = RuleWriter(node, privileges, tables.writer, writes)
+        self._influx = influx
+        self._lines = lines
+        self._rules = rules
         self._privileges = privileges
         self._logins = logins
 
@@ -176,7 +181,7 @@ class CoordinatorHandler:
         await LineCheck(self._node, catalog, database).run(session.user, body, unit_ns)
 
     async def execute_influxql(self, session: Session, text: str, database: str) -> list[dict[str, Any]]:
-        return await self._tables.influx.execute(session, text, database)
+        return await self._influx.execute(session, text, database)
 
     async def insert_text(
         self, session: Session, rows: Sequence[TextRow], kind: InsertKind, *, aligned: bool = False

@@ -50,7 +50,7 @@ class Operations:
                 *await self.exposure.warnings(),
                 *backup_commands.warnings(),
                 *pending_expiry.warnings(),
-                *coordinator.tables.rollup_jobs.warnings(),
+                *coordinator.rollup_jobs.warnings(),
             ]
 
         certificates = CertificateWarnings(node)

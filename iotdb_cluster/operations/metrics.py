@@ -154,7 +154,7 @@ class MetricsCollector:
         yield _scalar("removed_devices_total", "Expired devices removed by this node", cleanup.removed_devices)
 
     def _rollup_metrics(self) -> Iterator[Metric]:
-        jobs, labels = self._coordinator.tables.rollup_jobs, ("view",)
+        jobs, labels = self._coordinator.rollup_jobs, ("view",)
         views = [((progress.view.full_name,), progress) for progress in jobs.progress.values()]
         statuses = [(name, jobs.status(progress)) for name, progress in views]
         lags = [(name, status.lag_ms / 1000) for name, status in statuses]

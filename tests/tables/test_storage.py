@@ -183,7 +183,7 @@ def test_drop_column_keeps_data_of_concurrently_renamed_column_or_table(concurre
         sql = SqlSession(trial)
         sql("CREATE DATABASE plant")
         sql.insert("m", COLUMNS, [(1, 7, "a", None, None)])
-        with patch("iotdb_cluster.coordinator.table_statements.change_catalog", overtaken):
+        with patch("iotdb_cluster.coordinator.tables.definitions.change_catalog", overtaken):
             sql("ALTER TABLE IF EXISTS m DROP COLUMN IF EXISTS v")
         assert sql(query) == [(7,)]
 

@@ -12,7 +12,7 @@ import pytest
 from iotdb_cluster.cluster.replicas import MetaAccess
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.coordinator import table_statements as statements
+from iotdb_cluster.coordinator.tables import definitions
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
 from iotdb_cluster.coordinator.write.service import WriteService
@@ -295,7 +295,7 @@ def test_node_that_lags_does_not_hide_its_overwrite_in_the_old_series(trial: Tri
     with (
         patch.object(MetaAccess, "state", property(lambda access: hidden.get(access) or applied.__get__(access))),
         patch.object(meta, "barrier", catch_up),
-        patch.object(statements, "change_catalog", propose_unseen),
+        patch.object(definitions, "change_catalog", propose_unseen),
     ):
         current(f"ALTER TABLE {name} ALTER COLUMN n TYPE DOUBLE")
         current(f"INSERT INTO {name} (time, id, n) VALUES (1, 'a', 0.5)")

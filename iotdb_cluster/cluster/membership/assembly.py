@@ -11,12 +11,11 @@ from iotdb_cluster.cluster.membership.admin_api import MembershipApi
 from iotdb_cluster.cluster.membership.controller import MembershipController
 from iotdb_cluster.cluster.membership.forced_meta_recovery import ForcedMetaRecovery
 from iotdb_cluster.cluster.membership.known_nodes import KnownNodes
-from iotdb_cluster.cluster.membership.reconcilers import Reconcilers
+from iotdb_cluster.cluster.membership.reconcilers import Reconcilers, TableDriver
 from iotdb_cluster.cluster.membership.reconfiguration import Reconfiguration
 from iotdb_cluster.cluster.membership.registration import Registration
 from iotdb_cluster.cluster.membership.remaining_work import RemainingWork
 from iotdb_cluster.cluster.membership.shard_recovery import ShardRecovery
-from iotdb_cluster.cluster.membership.statement_driver import RowChanger
 from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
 from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, Replicas
 from iotdb_cluster.cluster.transport import NodePeers
@@ -39,10 +38,10 @@ class Membership:
         moves: Callable[[], Awaitable[list[MoveProgress]]],
         known_nodes: KnownNodes,
         guard: UpgradeGuard,
-        change_rows: RowChanger,
+        create_driver: Callable[[int], TableDriver],
     ) -> None:
         self.reconfiguration = Reconfiguration(node)
-        self.reconcilers = Reconcilers(node, Registration(node, identity, guard), change_rows)
+        self.reconcilers = Reconcilers(node, Registration(node, identity, guard), create_driver)
         self.controller = MembershipController(node, peers)
         remaining = RemainingWork(node, self.controller.slot_usage, moves)
         api = MembershipApi(node, peers, self.controller, moves, remaining)

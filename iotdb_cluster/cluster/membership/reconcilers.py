@@ -11,11 +11,10 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 from iotdb_cluster.cluster.membership.registration import Registration
 from iotdb_cluster.cluster.membership.slot_reconciliation import pending_slot_decisions
-from iotdb_cluster.cluster.membership.statement_driver import RowChanger, StatementDriver
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -38,16 +37,28 @@ STEP_TIMEOUT_MS = 5_000
 ACTIONS_MAX = 64  # proposals for open deletes that a group's leader has in flight at once
 
 
-class Reconcilers:
-    """Runs a node's reconciliation steps: registration, slot decisions, deletes, drops and table statements."""
+class TableDriver(Protocol):
+    """Runs the queued statements of one table, at the leader of its schema slot."""
 
-    def __init__(self, node: NodeContext, registration: Registration, change_rows: RowChanger) -> None:
+    async def advance(self, group: RaftGroup) -> bool:
+        """Propose the entries that are due, and return whether work remains."""
+
+
+class Reconcilers:
+    """Runs a node's reconciliation steps: registration, slot decisions, deletes, drops and table statements.
+
+    `create_driver(database_id)` creates the driver of a table's statements.
+    """
+
+    def __init__(
+        self, node: NodeContext, registration: Registration, create_driver: Callable[[int], TableDriver]
+    ) -> None:
         self._node = node
         self._registration = registration
-        self._change_rows = change_rows
+        self._create_driver = create_driver
         self._changed = asyncio.Event()
         self._progress: dict[int, tuple[int, DeleteProgress]] = {}
-        self._statements: dict[int, StatementDriver] = {}  # by database id
+        self._statements: dict[int, TableDriver] = {}  # by database id
         self._running: dict[_Key, asyncio.Task[bool]] = {}
         self._due_again: set[_Key] = set()  # running steps that became due once more
         self._unfinished: set[_Key] = set()  # steps that ended with work left
@@ -99,15 +110,15 @@ class Reconcilers:
                 databases = self._node.meta.state.databases(dropping=True, hidden=True)
                 dropping = [database for database in databases if database.dropping]
                 steps += [(("drop", database.id), partial(self._drop, database)) for database in dropping]
-            drivers, self._statements = self._statements, {}
+            earlier = self._statements
+            self._statements = {}
             for group in [group for group in self._node.driver.groups.values() if group.id and group.leads_applied]:
                 if self._node.machines[group.id].slots_synced != self._slot_version(group):
                     steps.append((("slots", group.id), partial(self._reconcile_slots, group)))
                 steps.append((("deletes", group.id), partial(self._drive_deletes, group)))
                 for table in self._node.machines[group.id].data.tables_with_statements():
-                    driver = drivers.get(table) or StatementDriver(self._node, table, self._change_rows)
-                    self._statements[table] = driver
-                    steps.append((("statements", table), partial(driver.advance, group)))
+                    self._statements[table] = earlier.get(table) or self._create_driver(table)
+                    steps.append((("statements", table), partial(self._statements[table].advance, group)))
         return steps
 
     def _on_step_done(self, key: _Key, task: asyncio.Task[bool]) -> None:

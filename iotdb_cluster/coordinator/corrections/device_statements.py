@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec import structs
 
@@ -21,8 +21,8 @@ from iotdb_cluster.coordinator.buffered_result import BufferedResult, PagedResul
 from iotdb_cluster.coordinator.corrections.execution import CorrectionStatements
 from iotdb_cluster.coordinator.corrections.resends import ResendGuard
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
-from iotdb_cluster.coordinator.read.queries import StatementCall, advance
-from iotdb_cluster.coordinator.read.statement_reads import ReadServices, StatementReads
+from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.read.statement_reads import ReadServices, read_schema
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
@@ -35,7 +35,6 @@ from iotdb_cluster.coordinator.views.source_deletes import table_delete_warning
 from iotdb_cluster.data.entries import IntentKind
 from iotdb_cluster.data.statement_steps import StatementStep
 from iotdb_cluster.dialects.write_outcomes import outcome_of
-from iotdb_cluster.query import Steps
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.runtime.world import Pool
@@ -52,7 +51,6 @@ from iotdb_cluster.tables.writes.deletes import deleted_ranges, device_pattern
 if TYPE_CHECKING:
     from iotdb_cluster.tables.scans.interface import DeviceList
 
-T = TypeVar("T")
 DROP_CHECK_MS = 1_000  # to find out whether a statement failed because its table was dropped
 _ALL_TIMES = (INT64_MIN, INT64_MAX)
 _LISTING_MODULE = "iotdb_cluster.tables.scans.devices"
@@ -97,19 +95,6 @@ class DeviceStatements:
     def _deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms)
 
-    async def read_schema(self, call: StatementCall, steps: Steps[T], *, latest: bool = False) -> T:
-        """Run a computation that requests only the schema, as the statement's user."""
-        node, session = self._node, call.session
-        deadline = node.deadline(call.timeout_ms or node.settings.query_timeout_ms)
-        reads = StatementReads(self._services, deadline, node.world.clock.wall_ms(), session.client, session.user)
-        if latest:
-            reads.require_latest()
-        ended, value = await node.world.workers.run(advance, steps, None, pool=Pool.SHORT)
-        while not ended:
-            ended, value = await node.world.workers.run(advance, steps, await reads.execute(value), pool=Pool.LONG)
-        result: T = value
-        return result
-
     async def _load_listing_module(self, table: Table) -> Any:
         if table.is_system:
             raise semantic_error(f"'{table.full_name}' has no devices: use SELECT")
@@ -119,7 +104,9 @@ class DeviceStatements:
         """Yield all devices of a table page by page. An empty table yields one empty page."""
         listings, request = await self._load_listing_module(table), None
         while True:
-            devices, next_request = await self.read_schema(call, listings.device_page(table, request), latest=latest)
+            devices, next_request = await read_schema(
+                self._services, call.session, call.timeout_ms, listings.device_page(table, request), latest=latest
+            )
             if latest and table.attributes:
                 # An attribute that was dropped meanwhile reads as null, so a condition would select the wrong devices.
                 await self._node.meta.barrier(self._deadline())
@@ -145,11 +132,8 @@ class DeviceStatements:
 
     async def _count(self, call: StatementCall, table: Table, where: str | None, *, latest: bool) -> int:
         if where is None and table.view is None:
-            return int(
-                await self.read_schema(
-                    call, (await self._load_listing_module(table)).device_count(table), latest=latest
-                )
-            )
+            steps = (await self._load_listing_module(table)).device_count(table)
+            return int(await read_schema(self._services, call.session, call.timeout_ms, steps, latest=latest))
         return sum([len(devices) async for devices in self._select_devices(call, table, where, latest=latest)])
 
     async def show(self, call: StatementCall, statement: st.ShowTableDevices | st.CountTableDevices) -> BufferedResult:

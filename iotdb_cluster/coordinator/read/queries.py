@@ -26,7 +26,7 @@ from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.coordinator.read.remote_cursors import QueryInterrupted
 from iotdb_cluster.coordinator.read.series_listing import SeriesListing
 from iotdb_cluster.coordinator.read.slow_queries import SlowQueryLog
-from iotdb_cluster.coordinator.read.statement_reads import ReadServices, StatementReads
+from iotdb_cluster.coordinator.read.statement_reads import ReadServices, StatementReads, advance
 from iotdb_cluster.coordinator.read.statement_statistics import RowsRead, StatementStatistics
 from iotdb_cluster.coordinator.read.tracing import QueryTrace
 from iotdb_cluster.query import QueryContext, QueryPlan, Steps, prepare
@@ -58,7 +58,6 @@ from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import Pool, World
 from iotdb_cluster.sql.ast.queries import Explain, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime, Statement
-from iotdb_cluster.sql.times import too_deep
 
 T = TypeVar("T")
 _Submit = Callable[[Callable[[], Any]], Awaitable[tuple[bool, Any]]]
@@ -521,16 +520,6 @@ def _has_calendar_windows(statement: Statement) -> bool:
     """Return whether the query has calendar windows, whose bounds are slow to compute."""
     grouping = statement.grouping if isinstance(statement, Query) else None
     return isinstance(grouping, GroupByTime) and bool(grouping.interval.months or grouping.step.months)
-
-
-def advance(steps: Steps[T], result: Any) -> tuple[bool, Any]:
-    """Send a result into a generator. Return (True, its return value) or (False, its next request)."""
-    try:
-        return False, steps.send(result)
-    except StopIteration as stop:
-        return True, stop.value
-    except RecursionError:
-        raise too_deep() from None
 
 
 def _item_count(result: Any) -> int:

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -44,8 +44,14 @@ from iotdb_cluster.query.requests import (
     MergeTasks,
     Request,
     RunningQuery,
+    Steps,
     Write,
 )
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.sql.times import too_deep
+
+T = TypeVar("T")
 
 TABLE_LISTINGS_BYTES_MAX = 64 * MIB  # enough to cache about 300,000 devices of tables
 TABLE_LISTINGS_MAX = 4_096
@@ -179,3 +185,29 @@ async def _describe_cluster(node: NodeContext) -> ClusterInfo:
         tuple(members),
         tuple(groups),
     )
+
+
+def advance(steps: Steps[T], result: Any) -> tuple[bool, Any]:
+    """Send a result into a generator. Return (True, its return value) or (False, its next request)."""
+    try:
+        return False, steps.send(result)
+    except StopIteration as stop:
+        return True, stop.value
+    except RecursionError:
+        raise too_deep() from None
+
+
+async def read_schema(
+    services: ReadServices, session: Session, timeout_ms: int, steps: Steps[T], *, latest: bool = False
+) -> T:
+    """Run a computation that requests only the schema, as the session's user. A timeout of 0 means the default."""
+    node = services.node
+    deadline = node.deadline(timeout_ms or node.settings.query_timeout_ms)
+    reads = StatementReads(services, deadline, node.world.clock.wall_ms(), session.client, session.user)
+    if latest:
+        reads.require_latest()
+    ended, value = await node.world.workers.run(advance, steps, None, pool=Pool.SHORT)
+    while not ended:
+        ended, value = await node.world.workers.run(advance, steps, await reads.execute(value), pool=Pool.LONG)
+    result: T = value
+    return result

@@ -1,21 +1,149 @@
-"""Changes the table catalog, by commands of the meta group."""
+"""Changes the table catalog and the privileges on tables, by commands of the meta group."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from msgspec import structs
 
+from iotdb_cluster.auth.grouped_privileges import EVERYWHERE, detailed_code
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.maintenance import freeze_before_drop, freeze_erased_windows, without_erased_windows
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.read.statement_reads import ReadServices, read_schema
+from iotdb_cluster.coordinator.schema.ttl_notice import PendingTtlNotice
 from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
+from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
 from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.column_types import with_column_type
+from iotdb_cluster.rpc.handler import Completion, Session
+from iotdb_cluster.sql.ast import statements as tree
 from iotdb_cluster.tables import changes
-from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.errors import TableStatus, table_error
+from iotdb_cluster.tables import statements as st
+from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.errors import (
+    TableStatus,
+    semantic_error,
+    table_error,
+    unknown_database,
+    unknown_table,
+)
+from iotdb_cluster.tables.views import view_columns
+
+_NO_PERMISSION_TO_GRANT = 817
+
+
+class DefinitionStatements:
+    """Executes the CREATE, ALTER, DROP, GRANT and REVOKE statements of table sessions.
+
+    `before_change` prepares the materialized views of a table for its change, and returns a warning or "".
+    `view_field_types` returns the fields of those views that are widened together with a field of the table.
+    """
+
+    def __init__(
+        self,
+        services: ReadServices,
+        widenings: AnnouncedWidenings,
+        dropped_columns: DroppedColumnPurger,
+        before_change: Callable[[StatementCall, Table, changes.AnyChange], Awaitable[str]],
+        view_field_types: Callable[[Table], Awaitable[tuple[changes.ViewFieldType, ...]]],
+        update_tree: Callable[[Session, tree.ChangePrivileges], Awaitable[object]],
+    ) -> None:
+        self._services = services
+        self._node = services.node
+        self._widenings = widenings
+        self._dropped_columns = dropped_columns
+        self._before_change = before_change
+        self._view_field_types = view_field_types
+        self._update_tree = update_tree
+
+    async def define(self, call: StatementCall, statement: st.Define) -> Completion | None:
+        """Check and propose a CREATE, ALTER or DROP, and wait until all nodes have applied it."""
+        node = self._node
+        change = statement.change
+        access = TableAccess(node, call.session)
+        for privilege, scope in _needed_privileges(change, access):
+            access.require(privilege, scope)
+        if statement.partition_interval not in (None, node.partition_interval):
+            raise semantic_error(f"TIME_PARTITION_INTERVAL is {node.partition_interval} in this cluster: omit it")
+        warning = ""
+        if isinstance(change, changes.CreateTable | changes.AddColumns):
+            columns, warning = await self._columns(call, change, statement)
+            change = structs.replace(change, columns=columns)
+        before = node.meta.state.tables.get(change.database, getattr(change, "table", ""))
+        if before is not None:
+            st.check_kind(before, statement.kind)
+            if before.rollup is not None and isinstance(change, changes.AddColumns):
+                advice = "add the column to its query with CREATE OR REPLACE MATERIALIZED VIEW"
+                raise semantic_error(f"'{before.full_name}' is a materialized view: {advice}")
+            warning = await self._before_change(call, before, change) or warning
+        if isinstance(change, changes.SetColumnType) and before is not None:
+            widened = with_column_type(before, change.column, change.new_type)
+            change = structs.replace(change, view_fields=await self._view_field_types(widened))
+        deadline = node.deadline(node.settings.write_timeout_ms)
+        starts = []
+        if isinstance(change, changes.SetColumnType) and before is not None:
+            starts = await self._widenings.announce(change, deadline)
+        notice = PendingTtlNotice(node)
+        await change_catalog(node, change, deadline, starts)
+        await node.meta.settle(deadline)  # writes use their node's catalog without a barrier
+        if isinstance(change, changes.DropColumn) and before and not before.view:
+            await self._dropped_columns.purge(before, deadline)
+        return notice.completion(warning)
+
+    async def _columns(
+        self, call: StatementCall, change: changes.CreateTable | changes.AddColumns, statement: st.Define
+    ) -> tuple[tuple[TableColumn, ...], str]:
+        """Return the columns to create, and a warning for the user, which is usually empty."""
+        specs = statement.columns
+        tags = sum(spec.category is Category.TAG for spec in specs)
+        if isinstance(change, changes.CreateTable):
+            source, all_fields = change.view, all(spec.category is not Category.FIELD for spec in specs)
+        elif (table := self._node.meta.state.tables.get(change.database, change.table)) is None:
+            if change.if_exists:
+                return (), ""
+            if self._node.meta.state.tables.database(change.database) is None:
+                raise unknown_database(change.database)
+            raise unknown_table(change.database, change.table)
+        else:
+            source, all_fields, tags = table.view, False, tags + len(table.tags)
+        if source is None:
+            return tuple(spec.column() for spec in specs), ""
+        steps = view_columns(source, tags, specs, all_fields=all_fields)
+        return await read_schema(self._services, call.session, call.timeout_ms, steps)
+
+    async def grant(self, call: StatementCall, grant: st.Grant) -> None:
+        """Grant or revoke privileges. Global privileges are those of the tree model."""
+        meta = self._node.meta
+        session = call.session
+        deadline = self._node.deadline(self._node.settings.write_timeout_ms)
+        permits = partial(meta.state.auth.permits_table, session.user, scope=grant.scope, to_grant=True)
+        if not all(map(permits, grant.privileges)):
+            text = f"No permissions for this operation: you need these privileges ON {grant.scope} WITH GRANT OPTION"
+            raise CallerError(Status.NO_PERMISSION, text, detailed_code=_NO_PERMISSION_TO_GRANT)
+        if grant.global_names and grant.option and not grant.grant:
+            raise semantic_error("to remove the grant option of a global privilege, revoke it and grant it again")
+        names = grant.global_names
+        if not grant.grant and len(names) > 1:  # a group such as SYSTEM: revoke those of its members that are granted
+            rows = meta.state.auth.grouped_rows(grant.name, grant.is_role)
+            granted = {privilege for role, _, privilege, _ in rows if grant.is_role or not role}
+            names = tuple(name for name in names if name in granted)
+        if names:
+            change = tree.ChangePrivileges(grant.grant, grant.is_role, grant.name, names, (EVERYWHERE,), grant.option)
+            await self._update_tree(session, change)
+        if grant.privileges:
+            fields = grant.name, grant.is_role, grant.grant, grant.privileges, grant.scope, grant.option
+            try:
+                await meta.propose(lambda id_: commands.change_table_privileges(id_, *fields), deadline)
+            except CallerError as error:
+                error.detailed_code = error.detailed_code or detailed_code(error.message)
+                raise
+            await meta.settle(deadline)
 
 
 async def change_catalog(
@@ -73,7 +201,7 @@ def current_definition(node: NodeContext, table: Table) -> Table:
     return current
 
 
-def needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[tuple[TablePrivilege, GrantScope]]:
+def _needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[tuple[TablePrivilege, GrantScope]]:
     """Return the privileges that a catalog change requires, each with its scope."""
     scope = GrantScope(change.database, getattr(change, "table", ""))
     match change:

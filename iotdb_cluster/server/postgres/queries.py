@@ -84,14 +84,14 @@ class SessionQueries:
         self.pipelined.keep(indexes)
         indexes.request_all()
         with _offsets_in_message(query):
-            return await self.coordinator.tables.queries.describe(call, environment.session, oids)
+            return await self.coordinator.table_queries.describe(call, environment.session, oids)
 
     async def execute(
         self, query: RunQuery, environment: QueryEnvironment, parameters: Sequence[BoundParameter], batch_rows: int
     ) -> ArrowResult:
         call = self._call(query.text, environment, batch_rows)
         with _offsets_in_message(query):
-            return await self.coordinator.tables.queries.execute_postgres(call, environment.session, parameters)
+            return await self.coordinator.table_queries.execute_postgres(call, environment.session, parameters)
 
     def close(self, result: ArrowResult) -> None:
         """Close a result on a separate task, which a cancel request cannot interrupt."""

@@ -9,11 +9,11 @@ from unittest.mock import patch
 import numpy as np
 import pytest
 
-from iotdb_cluster.cluster.membership.statement_driver import StatementDriver
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.coordinator.corrections import execution as corrections
 from iotdb_cluster.coordinator.corrections.findings import correction_findings
 from iotdb_cluster.coordinator.corrections.reads import CorrectionReads
+from iotdb_cluster.coordinator.corrections.statement_driver import StatementDriver
 from iotdb_cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.coordinator.write.change_entries import ChangeEntries
 from iotdb_cluster.simulation.tables.clients import small_steps

@@ -4,8 +4,8 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.cluster.membership.statement_driver import StatementDriver
 from iotdb_cluster.common.errors import OutcomeUnknown
+from iotdb_cluster.coordinator.corrections.statement_driver import StatementDriver
 from iotdb_cluster.simulation.tables.clients import small_steps
 from tests.coordinator.corrections.test_atomicity import open_statements
 from tests.support.simulated_cluster import Trial
