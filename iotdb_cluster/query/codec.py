@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, assert_never
 
 import msgspec
 import numpy as np
@@ -29,20 +29,50 @@ from iotdb_cluster.common.packing import (
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StatesByKind
 from iotdb_cluster.query.devices.pages import ScanPage
-from iotdb_cluster.query.requests import Aggregate, Latest, Needs, PointRequest, Pull, Request, Scan
+from iotdb_cluster.query.requests import (
+    Aggregate,
+    DevicePart,
+    Latest,
+    Needs,
+    OpenScan,
+    PointRequest,
+    Pull,
+    ReadPages,
+    Request,
+    RunFragment,
+)
 from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import Partials, States
 
 Buffers: TypeAlias = list[memoryview]
 _TIME_BITS = 0b110  # first_time and last_time in the mask of `_state_columns`
 _STATE_FIELDS = ("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")
-# Windows are null in the head, because they travel as buffers.
-_REQUEST_ENCODER = msgspec.json.Encoder(enc_hook=lambda _: None)
-_REQUEST_DECODER = msgspec.json.Decoder(PointRequest, dec_hook=lambda *_: np.zeros(0, np.int64))
 _COUNTERS_DECODER = msgspec.json.Decoder(dict[str, int])
 
 
 # --- requests ---------------------------------------------------------------------------------------------------------
+class _EncodedScan(msgspec.Struct, frozen=True, array_like=True, tag="scan"):
+    """The one message for all kinds of `Scan`. The fields of the other kinds have their defaults."""
+
+    parts: tuple[DevicePart, ...]
+    intervals: tuple[tuple[int, int], ...]
+    bytes_max: int = 0
+    rows_per_device: int = 0
+    batch_rows: int = 0
+    ascending: bool = True
+    fragment: bytes = b""
+
+    def request(self) -> ReadPages | OpenScan | RunFragment:
+        if self.batch_rows:
+            return OpenScan(self.parts, self.intervals, self.batch_rows, self.ascending)
+        if self.fragment:
+            return RunFragment(self.parts, self.intervals, self.bytes_max, self.fragment)
+        return ReadPages(self.parts, self.intervals, self.bytes_max, self.rows_per_device)
+
+
+_REQUEST_DECODER = msgspec.json.Decoder(_EncodedScan | Aggregate | Latest, dec_hook=lambda *_: np.zeros(0, np.int64))
+
+
 def _pack_windows(bounds: Sequence[Int64Array]) -> list[bytes]:
     return [np.ascontiguousarray(times, "<i8").tobytes() for times in bounds]
 
@@ -52,27 +82,39 @@ def _unpack_windows(buffers: Buffers) -> list[Int64Array]:
 
 
 def encode_request(request: PointRequest) -> bytes:
+    """Encode a point request, without the fields that only its routing needs."""
     # Without layers, which are its last field, a part keeps the bytes of cluster level 6.
     parts = [part if part.layers else msgspec.structs.astuple(part)[:-1] for part in request.parts]
-    fields = parts, *msgspec.structs.astuple(request)[1:]
-    if isinstance(request, Aggregate):
-        return join(_REQUEST_ENCODER.encode(("aggregate", *fields)), _pack_windows((request.starts, request.ends)))
-    # The last field of the other requests is only used for routing and is not sent.
-    tag = "scan" if isinstance(request, Scan) else "latest"
-    return join(_REQUEST_ENCODER.encode((tag, *fields[:-1])), [])
+    head: tuple[object, ...]
+    buffers = []
+    match request:
+        case ReadPages():
+            head = "scan", parts, request.intervals, request.bytes_max, request.rows_per_device, 0, True, b""
+        case OpenScan():
+            head = "scan", parts, request.intervals, 0, 0, request.batch_rows, request.ascending, b""
+        case RunFragment():
+            head = "scan", parts, request.intervals, request.bytes_max, 0, 0, True, request.fragment
+        case Aggregate():
+            head = "aggregate", parts, request.with_times, None, None  # the windows travel as buffers
+            buffers = _pack_windows((request.starts, request.ends))
+        case Latest():
+            head = "latest", parts, request.low, request.high, request.earliest
+        case _:
+            assert_never(request)
+    return join(msgspec.json.encode(head), buffers)
 
 
 def decode_request(data: bytes | memoryview) -> PointRequest:
     """Decode a point request. Raises CorruptData if the bytes are not a request of this version."""
     try:
         head, buffers = split(data)
-        request: PointRequest = _REQUEST_DECODER.decode(head)
+        request: _EncodedScan | Aggregate | Latest = _REQUEST_DECODER.decode(head)
         if isinstance(request, Aggregate):
             starts, ends = _unpack_windows(buffers)
             return msgspec.structs.replace(request, starts=starts, ends=ends)
     except (TypeError, ValueError, msgspec.DecodeError) as error:
         raise CorruptData(f"a packed request is corrupt: {error!r}") from None
-    return request
+    return request.request() if isinstance(request, _EncodedScan) else request
 
 
 # --- responses --------------------------------------------------------------------------------------------------------
@@ -181,17 +223,11 @@ def _keep_requested_end(request: Latest, response: StatesByKind) -> StatesByKind
 # An encoder returns the head and the buffers, a decoder the result and the number of buffers that it used.
 _RESPONSE_CODECS: Final[dict[type[Any], tuple[Callable[..., Any], Callable[..., Any]]]] = {
     Pull: (_encode_batches, _decode_batches),
-    Scan: (_encode_pages, _decode_pages),
+    ReadPages: (_encode_pages, _decode_pages),
+    RunFragment: (lambda encoded: ([], [encoded]), lambda _, buffers: (buffers[0], 1)),
     Aggregate: (_encode_states, _decode_states),
     Latest: (_encode_states, _decode_states),
 }
-
-
-def _response_codec(request: Request) -> tuple[Callable[..., Any], Callable[..., Any]]:
-    """Return the encoder and the decoder for the response to a request."""
-    if isinstance(request, Scan) and request.fragment:
-        return (lambda encoded: ([], [encoded])), (lambda _, buffers: (buffers[0], 1))
-    return _RESPONSE_CODECS[type(request)]
 
 
 def encode_response(request: Request, result: Any, counters: Counter[str] | None = None) -> bytes:
@@ -199,7 +235,7 @@ def encode_response(request: Request, result: Any, counters: Counter[str] | None
     if isinstance(request, Aggregate):
         head, buffers = _encode_states(result, with_times=request.with_times)
     else:
-        head, buffers = _response_codec(request)[0](
+        head, buffers = _RESPONSE_CODECS[type(request)][0](
             _keep_requested_end(request, result) if isinstance(request, Latest) else result
         )
     return pack(head, [*buffers, msgspec.json.encode(dict(counters))] if counters else buffers)
@@ -209,7 +245,7 @@ def decode_response(request: Request, data: bytes | memoryview, counters: Counte
     """Decode a response and add its counters to `counters`. Raises CorruptData."""
     head, buffers = unpack(data)
     try:
-        result, used = _response_codec(request)[1](head, buffers)
+        result, used = _RESPONSE_CODECS[type(request)][1](head, buffers)
         if counters is not None and used < len(buffers):
             counters.update(_COUNTERS_DECODER.decode(buffers[used]))
     except (IndexError, KeyError, TypeError, ValueError, msgspec.DecodeError) as error:

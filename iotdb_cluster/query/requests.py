@@ -2,9 +2,9 @@
 
 Planning and execution are generators (`Steps`): they yield a request, are sent its response, and return a result. If a
 request fails, the driver throws the error into the generator. Each request's docstring describes its response. The
-class names of requests appear in query traces.
+class names of requests appear in query traces, where all kinds of `Scan` have that name.
 
-Points are read by `Scan`, `Aggregate` and `Latest`. They name devices and measurements by `DevicePart`, which has all
+Points are read by a `Scan`, `Aggregate` or `Latest`. They name devices and measurements by `DevicePart`, which has all
 that a data group needs to read them without the schema.
 """
 
@@ -316,34 +316,50 @@ class _PointRequestBase(msgspec.Struct, frozen=True, eq=False, array_like=True, 
     parts: tuple[DevicePart, ...]
 
 
-DECLINED = b""  # the result of a fragment whose conditions do not hold
-
-
 class Scan(_PointRequestBase, frozen=True):
-    """Requests raw rows. Response: a `ScanPage` per part, with as many leading devices as fit in `bytes_max`.
-
-    `intervals` must not be empty. A positive `rows_per_device` requests only that many first rows of each device, and a
-    negative one the last rows. No cursor stays open: the next request names the remaining devices.
-
-    With `batch_rows`, the response is a list[ScanStream]: cursors over the rows of one interval, joined by time and
-    without a condition. Columns are numbered by part, then device, then measurement. Streams that share a column have
-    disjoint times.
-
-    With `fragment`, the response is a list[bytes]: each data group's result for a `tables.fragments.FragmentRequest`.
-    It is declined without being sent if it covers more than `shards_max` shards.
-    """
+    """The base of the requests that read rows within some `intervals`, which must not be empty."""
 
     intervals: tuple[tuple[int, int], ...]
-    bytes_max: int = 0
-    rows_per_device: int = 0
-    batch_rows: int = 0
-    ascending: bool = True
-    fragment: bytes = b""
-    shards_max: int | None = None  # must remain the last field; see `encode_request`
 
     @property
     def span(self) -> tuple[int, int]:
         return self.intervals[0][0], self.intervals[-1][1]
+
+
+class ReadPages(Scan, frozen=True):
+    """Requests raw rows. Response: a `ScanPage` per part, with as many leading devices as fit in `bytes_max`.
+
+    A positive `rows_per_device` requests only that many first rows of each device, and a negative one the last rows.
+    No cursor stays open: the next request names the remaining devices.
+    """
+
+    bytes_max: int
+    rows_per_device: int = 0
+
+
+class OpenScan(Scan, frozen=True):
+    """Opens cursors over the rows of one interval, joined by time and without a condition. Response: list[ScanStream].
+
+    `batch_rows` is positive. Columns are numbered by part, then device, then measurement. Streams that share a column
+    have disjoint times.
+    """
+
+    batch_rows: int
+    ascending: bool = True
+
+
+DECLINED = b""  # the result of a fragment whose conditions do not hold
+
+
+class RunFragment(Scan, frozen=True):
+    """Runs an encoded `FragmentRequest` of a table query. Response: list[bytes], with each data group's result.
+
+    It is declined without being sent if it covers more than `shards_max` shards.
+    """
+
+    bytes_max: int
+    fragment: bytes
+    shards_max: int | None = None
 
 
 class Aggregate(_PointRequestBase, frozen=True):
@@ -373,14 +389,15 @@ class Latest(_PointRequestBase, frozen=True):
     low: int = INT64_MIN
     high: int = INT64_MAX
     earliest: bool = False
-    any_series: bool = False  # must remain the last field; see `encode_request`
+    any_series: bool = False
 
     @property
     def span(self) -> tuple[int, int]:
         return self.low, self.high
 
 
-PointRequest: TypeAlias = Scan | Aggregate | Latest
+SingleRead: TypeAlias = ReadPages | RunFragment | Aggregate | Latest  # leaves no cursor open
+PointRequest: TypeAlias = SingleRead | OpenScan
 
 
 @dataclass(frozen=True, slots=True)

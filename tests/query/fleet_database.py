@@ -70,7 +70,7 @@ def reference_plans() -> Iterator[None]:
         patch.setattr(device_chunks, "CHUNK_DEVICES_MAX", 1)
         patch.setattr(tags, "MERGED_SERIES_MIN", tags.TAGGED_SERIES_MAX)
         patch.setattr(WindowRows, "plan_pushdown", lambda _: None)
-        for request in ("MatchSets", "Scan", "Aggregate", "Latest"):
+        for request in ("MatchSets", "ReadPages", "Aggregate", "Latest"):
             patch.delattr(FleetDatabase, f"on_{request}")
         yield
 
@@ -158,8 +158,8 @@ class FleetDatabase(NaiveDatabase):
                     responses.append((indexes, codec.decode_response(own, codec.encode_response(own, response))))
         return responses
 
-    def on_Scan(self, request: requests.Scan) -> Any:  # noqa: N802
-        return super().on_Scan(request) if request.batch_rows else merge_scans(request, self._at_data_groups(request))
+    def on_ReadPages(self, request: requests.ReadPages) -> Any:  # noqa: N802
+        return merge_scans(request, self._at_data_groups(request))
 
     def on_Aggregate(self, request: Any) -> Any:  # noqa: N802
         return merge_responses([response for _, response in self._at_data_groups(request)])

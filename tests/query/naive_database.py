@@ -146,7 +146,7 @@ class NaiveDatabase:
             request if isinstance(request, query_requests.Pull) else codec.decode_request(codec.encode_request(request))
         )
         response = getattr(self, "on_" + type(sent).__name__)(sent)
-        if isinstance(request, query_requests.Scan) and request.batch_rows:  # the response lists local cursors
+        if isinstance(request, query_requests.OpenScan):  # the response lists local cursors
             return response
         return codec.decode_response(request, codec.encode_response(request, response))
 
@@ -223,9 +223,10 @@ class NaiveDatabase:
     def on_ListQueries(self, request: query_requests.ListQueries) -> Any:
         return []
 
-    def on_Scan(self, request: query_requests.Scan) -> Any:
-        if not request.batch_rows:
-            return naive_points.scan(self.points, request)
+    def on_ReadPages(self, request: query_requests.ReadPages) -> Any:
+        return naive_points.scan(self.points, request)
+
+    def on_OpenScan(self, request: query_requests.OpenScan) -> Any:
         columns = [
             series_of(device, measurement, "", part.database_id, part.visible_from)
             for part in request.parts
@@ -240,7 +241,7 @@ class NaiveDatabase:
             self.opened += 1
             series = [columns[index] for index in where]
             own = replace(request, parts=scan_parts(series), batch_rows=min(request.batch_rows, self.batch_rows))
-            self.streams[self.opened] = cursors.scan(self.shards(series), own)
+            self.streams[self.opened] = cursors.open_cursor(self.shards(series), own)
             out.append(query_requests.ScanStream(self.opened, tuple(where)))
         return out
 

@@ -1,4 +1,4 @@
-"""Executes `Scan`, `Aggregate` and `Latest` on dicts of points, one device at a time and without storage."""
+"""Executes `ReadPages`, `Aggregate` and `Latest` on dicts of points, one device at a time and without storage."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from iotdb_cluster.query.expressions.serialization import expression_from_json
 from iotdb_cluster.query.intervals import times_within
 from iotdb_cluster.query.operators.sources import frame_of
 from iotdb_cluster.query.planner.conditions import compile_condition
-from iotdb_cluster.query.requests import Aggregate, DevicePart, Latest, Scan
+from iotdb_cluster.query.requests import Aggregate, DevicePart, Latest, ReadPages
 from iotdb_cluster.query.shard_reads.rows import computed_columns
 from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import States, state_kind
@@ -65,7 +65,7 @@ def _device_rows(points: Points, part: DevicePart, intervals: Sequence[tuple[int
         yield rows
 
 
-def scan(points: Points, request: Scan) -> list[ScanPage]:
+def scan(points: Points, request: ReadPages) -> list[ScanPage]:
     pages, available = [], request.bytes_max
     for part in request.parts:
         slices, done = [], 0

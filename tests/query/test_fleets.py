@@ -143,7 +143,7 @@ def test_multi_device_plans_match_series_by_series_plans(
     rows, requested = kinds_requested(database, text)
     assert_same(rows, expected, text)
     assert requested[requests.MatchSets] + requested[requests.MatchSeries] == 1
-    assert requested.keys() & {requests.Scan, requests.Aggregate, requests.Latest} or "time < 20" in text
+    assert requested.keys() & {requests.ReadPages, requests.Aggregate, requests.Latest} or "time < 20" in text
     # Small responses and chunks: pages are cut, and one device has more rows than fit.
     monkeypatch.setattr(device_chunks, "SCAN_BATCH_BYTES", 1_000)
     monkeypatch.setattr(device_chunks, "CHUNK_DEVICES_MAX", 7)
@@ -190,7 +190,7 @@ def test_value_filter_over_many_devices_uses_one_scan(database: FleetDatabase) -
         for time, value in points.items()
         if time > 9 and value > 4.5
     ]
-    assert requested == {requests.MatchSets: 1, requests.Scan: 1}
+    assert requested == {requests.MatchSets: 1, requests.ReadPages: 1}
 
 
 def test_sums_by_device_and_window_are_exact(database: FleetDatabase) -> None:
@@ -224,7 +224,7 @@ def test_functions_of_whole_series_are_refused_in_where(database: FleetDatabase,
 
 def test_align_by_device_with_a_small_limit_scans_few_devices(database: FleetDatabase) -> None:
     rows, _ = kinds_requested(database, "SELECT * FROM root.** LIMIT 2 ALIGN BY DEVICE")
-    scans = [request for request in database.requests if isinstance(request, requests.Scan)]
+    scans = [request for request in database.requests if isinstance(request, requests.ReadPages)]
     assert len(rows) == 2
     assert sum(len(part.devices) for request in scans for part in request.parts) <= 10
 

@@ -69,7 +69,9 @@ def test_multi_device_plans_match_series_by_series_plans_for_0_12_clients(
     monkeypatch.setattr(choice, "WIDE_SERIES_MIN", 5)
     database.requests.clear()
     assert result(database, text) == expected
-    assert {query_requests.Scan, query_requests.Aggregate, query_requests.Latest} & set(map(type, database.requests))
+    assert {query_requests.ReadPages, query_requests.Aggregate, query_requests.Latest} & set(
+        map(type, database.requests)
+    )
 
 
 @pytest.mark.parametrize("chunk", [7, 1_000])
@@ -150,6 +152,6 @@ def test_explain_needs_the_privilege_of_its_query(database: FleetDatabase) -> No
     statement = parse("EXPLAIN ANALYZE SELECT a FROM root.a.*", ParseContext(), CURRENT_DIALECT)
     series = database.select("root.a.*.a")
     privileges = QueryPrivileges(AuthState(), "user", V1_0, statement)
-    assert privileges.request_paths(query_requests.Scan(scan_parts(series), ((0, 9),), batch_rows=10)) == [
+    assert privileges.request_paths(query_requests.OpenScan(scan_parts(series), ((0, 9),), batch_rows=10)) == [
         info.path for info in series
     ]

@@ -279,14 +279,14 @@ def test_corrupt_query_requests_and_responses_are_rejected(filled: NaiveDatabase
             state_parts(series[:1], [query_requests.Needs.SUM]), True, np.array([0]), np.array([5])
         ),
         query_requests.Latest(state_parts(series), 5, 9, earliest=True),
-        query_requests.Scan(scan_parts(series), ((3, 9),), 1_000),
+        query_requests.ReadPages(scan_parts(series), ((3, 9),), 1_000),
     ]
-    for request in requests:
+    for request, tag in zip(requests, (b"aggregate", b"latest", b"scan"), strict=True):
         sent = codec.encode_request(request)
         for corrupt in (
             sent[:-1],
             b"",
-            sent.replace(type(request).__name__.lower().encode(), b"N" * len(type(request).__name__)),
+            sent.replace(tag, b"N" * len(tag)),
         ):
             with pytest.raises(CorruptData):
                 codec.decode_request(corrupt)

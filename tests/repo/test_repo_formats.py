@@ -246,7 +246,7 @@ TAGGED = ask.SeriesInfo(
 )
 BOTH = ask.Needs.SUM | ask.Needs.ENDS
 REQUESTS: dict[str, ask.PointRequest] = {
-    "scan": ask.Scan(scan_parts([SERIES, TAGGED]), ((-1, 9),), batch_rows=100, ascending=False),
+    "scan": ask.OpenScan(scan_parts([SERIES, TAGGED]), ((-1, 9),), batch_rows=100, ascending=False),
     "aggregate": ask.Aggregate(state_parts([SERIES], [BOTH]), True, np.array([0, 10]), np.array([9, 19])),
     "latest": ask.Latest(state_parts([SERIES, TAGGED]), 3, 9, earliest=True),
 }

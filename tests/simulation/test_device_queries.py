@@ -14,7 +14,7 @@ from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.coordinator.read import local_queries
 from iotdb_cluster.coordinator.read.local_reads import LocalReads
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
-from iotdb_cluster.query.requests import Aggregate, MatchSets, Scan
+from iotdb_cluster.query.requests import Aggregate, MatchSets, ReadPages
 from iotdb_cluster.simulation.client import InsertRow, SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
 from tests.support.fast_path import set_fast_path
@@ -102,7 +102,7 @@ def fleet(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
         cluster, reads = Fleet(trial), LocalReads if fast else StatementReads
         monkeypatch.setattr(reads, "execute", recording(reads.execute, cluster.requests))
         yield cluster
-        assert {MatchSets, Scan, Aggregate} <= set(cluster.requests)
+        assert {MatchSets, ReadPages, Aggregate} <= set(cluster.requests)
 
 
 def test_users_see_only_the_series_that_they_may_read(fleet: Fleet) -> None:

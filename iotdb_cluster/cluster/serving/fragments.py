@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, TypeVar
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import FRAGMENT_THREADS, MIB
 from iotdb_cluster.query.budget import MemoryAccount
-from iotdb_cluster.query.requests import Scan
+from iotdb_cluster.query.requests import RunFragment
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard
 from iotdb_cluster.runtime.native_calls import NativeCalls, load_engine_modules
 from iotdb_cluster.runtime.world import Pool
@@ -38,7 +38,7 @@ class FragmentServing:
         self._spare: list[Engine] = []  # at most one per thread
         self._is_loaded = False
 
-    async def execute(self, shards: Sequence[ReadableShard], request: Scan, account: MemoryAccount) -> bytes:
+    async def execute(self, shards: Sequence[ReadableShard], request: RunFragment, account: MemoryAccount) -> bytes:
         """Run a query fragment over the shards, and return its encoded response. Raises CallerError or CorruptData."""
         async with self._starting:
             if not self._is_loaded:

@@ -24,9 +24,9 @@ from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import MemoryAccount
-from iotdb_cluster.query.requests import PointRequest, Pull, Scan
-from iotdb_cluster.query.shard_reads.cursors import ReadableShard, coalesce
-from iotdb_cluster.query.shard_reads.pushdown import execute, open_cursor
+from iotdb_cluster.query.requests import Aggregate, Latest, OpenScan, PointRequest, Pull, ReadPages, RunFragment
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard, coalesce, open_cursor
+from iotdb_cluster.query.shard_reads.pushdown import execute
 from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, run_by_cost
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage import ScanCounters
@@ -104,10 +104,12 @@ class PointServing:
     async def points(self, message: ReadPoints, deadline: Deadline) -> memoryview | bytes:
         """Execute a point request that needs no cursor, and return its encoded response."""
         request = await self._decode(message)
+        if isinstance(request, OpenScan):
+            raise CallerError(Status.INTERNAL_SERVER_ERROR, "a cursor cannot be opened by a single read")
         with ExitStack() as pins:
             shards = await self._pin_shards(message, pins, deadline)
             try:
-                if isinstance(request, Scan) and request.fragment:
+                if isinstance(request, RunFragment):
                     return await self._fragments.execute(shards, request, self._account(pins))
                 return await self._node.world.workers.run(
                     self._account(pins).run, _compute, shards, request, pool=Pool.LONG
@@ -123,7 +125,7 @@ class PointServing:
 
     async def open_scan(self, message: ReadPoints, deadline: Deadline) -> messages.CursorId:
         request = await self._decode(message)
-        if not isinstance(request, Scan):
+        if not isinstance(request, OpenScan):
             raise CallerError(Status.INTERNAL_SERVER_ERROR, f"a scan cannot be opened by {type(request).__name__}")
         self.expire()
         pins = ExitStack()
@@ -252,7 +254,7 @@ def _pull_one(cursor: _Cursor) -> tuple[bytes, bool]:
     return codec.encode_response(_ONE_PULL, [batch]), batch is not None
 
 
-def _compute(shards: list[ReadableShard], request: PointRequest) -> bytes:
+def _compute(shards: list[ReadableShard], request: ReadPages | Aggregate | Latest) -> bytes:
     counters = ScanCounters()
     result = execute(shards, request, counters)
     return codec.encode_response(request, result, _by_name(counters))

@@ -23,9 +23,9 @@ from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query.metadata.schema_reads import SchemaRead
-from iotdb_cluster.query.requests import PointRequest, Scan
-from iotdb_cluster.query.shard_reads.cursors import ReadableShard
-from iotdb_cluster.query.shard_reads.pushdown import execute, open_cursor
+from iotdb_cluster.query.requests import OpenScan, ReadPages, RunFragment, SingleRead
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard, open_cursor
+from iotdb_cluster.query.shard_reads.pushdown import execute
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.runtime.offload import NO_WORKERS, Offloader
 from iotdb_cluster.storage import ScanCounters, ShardReader
@@ -136,14 +136,12 @@ class LocalTransport:
         if self.unconfirmed:
             raise BarrierNeeded
 
-    async def read_points(
-        self, calls: Sequence[tuple[LocalShards, PointRequest]], merge: Callable[[list[Any]], T]
-    ) -> T:
+    async def read_points(self, calls: Sequence[tuple[LocalShards, SingleRead]], merge: Callable[[list[Any]], T]) -> T:
         self._admit(sum([len(shards) * _device_cost(request) for shards, request in calls]))
         return merge([self._execute(self._open(shards), _limit_page_size(request)) for shards, request in calls])
 
-    def _execute(self, shards: Sequence[ReadableShard], request: PointRequest) -> Any:
-        if not (isinstance(request, Scan) and request.fragment):
+    def _execute(self, shards: Sequence[ReadableShard], request: SingleRead) -> Any:
+        if not isinstance(request, RunFragment):
             return execute(shards, request, self._counters)
         # Only table queries have fragments, and they have loaded these modules.
         from iotdb_cluster.table_sql.execute.engine import EngineNeededError
@@ -154,12 +152,12 @@ class LocalTransport:
         except EngineNeededError:
             raise FastPathUnavailable from None
 
-    async def open_cursors(self, calls: Sequence[tuple[LocalShards, Scan]]) -> range:
+    async def open_cursors(self, calls: Sequence[tuple[LocalShards, OpenScan]]) -> range:
         self._admit(sum([len(part.devices) for _, request in calls for part in request.parts]))
         self._cursors += [self._rows(shards, request) for shards, request in calls]
         return range(len(self._cursors) - len(calls), len(self._cursors))
 
-    def _rows(self, shards: LocalShards, request: Scan) -> Iterator[RowBatch]:
+    def _rows(self, shards: LocalShards, request: OpenScan) -> Iterator[RowBatch]:
         """Yield the batches of a cursor. Shards are opened only as the cursor reaches them."""
         columns = sum([len(part.devices) * len(part.measurements) for part in request.parts])
         request = structs.replace(request, batch_rows=min(request.batch_rows, INLINE_CELLS_MAX // columns or 1))
@@ -214,13 +212,13 @@ class LocalTransport:
         interruption_point()
 
 
-def _device_cost(request: PointRequest) -> int:
+def _device_cost(request: SingleRead) -> int:
     """Return the pieces that a request reads in each shard. A filter returns little of most devices."""
     devices = sum([len(part.devices) for part in request.parts])
-    return 1 + devices // FILTERED_DEVICES_PER_PIECE if isinstance(request, Scan) and request.fragment else devices
+    return 1 + devices // FILTERED_DEVICES_PER_PIECE if isinstance(request, RunFragment) else devices
 
 
-def _limit_page_size(request: PointRequest) -> PointRequest:
-    if isinstance(request, Scan) and request.bytes_max > PAGE_BYTES_MAX:
+def _limit_page_size(request: SingleRead) -> SingleRead:
+    if isinstance(request, ReadPages | RunFragment) and request.bytes_max > PAGE_BYTES_MAX:
         return structs.replace(request, bytes_max=PAGE_BYTES_MAX)
     return request

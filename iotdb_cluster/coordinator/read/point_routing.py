@@ -23,10 +23,12 @@ from iotdb_cluster.query.requests import (
     CloseScan,
     DevicePart,
     Latest,
+    OpenScan,
     PointRequest,
     Pull,
     ReadCounters,
-    Scan,
+    ReadPages,
+    RunFragment,
     ScanStream,
 )
 from iotdb_cluster.runtime.world import Pool
@@ -96,34 +98,37 @@ def _calls(request: PointRequest, division: Division) -> list[tuple[Any, Any]]:
     return [(target, structs.replace(request, parts=subset.parts)) for target, subset in division]
 
 
-async def scan(routing: RoutingContext, request: Scan) -> list[ScanPage] | list[ScanStream] | list[bytes]:
-    if request.batch_rows:
-        return await _open_cursors(routing, request)
-    routes = await _find_routes(routing, request.parts, _directories(routing, request))
-    if request.shards_max is not None and sum(len(route.shards) for _, route, _ in routes) > request.shards_max:
-        return [DECLINED]
-    division = _targets(routing, routes)
-    subsets = [subset for _, subset in division]
-
-    def merge(results: list[list[ScanPage]]) -> list[ScanPage]:
-        pages = [subset.restore_pages(request.parts, result) for subset, result in zip(subsets, results, strict=True)]
-        return merge_scans(request, pages)
-
-    total = sum([subset.share for subset in subsets])
-    calls = [
+def _calls_sharing_bytes(request: ReadPages | RunFragment, division: Division) -> list[tuple[Any, Any]]:
+    """Return the calls of a request, each with its share of `bytes_max`."""
+    total = sum([subset.share for _, subset in division])
+    return [
         (target, structs.replace(request, parts=subset.parts, bytes_max=int(request.bytes_max * subset.share / total)))
         for target, subset in division
     ]
-    if request.fragment:
-        responses: list[bytes] = await routing.transport.read_points(calls, list)
-        if DECLINED not in responses:
-            _count_as_read(routing, routes)
-        return responses
-    _count_as_read(routing, routes)
-    return await routing.transport.read_points(calls, merge)
 
 
-async def _open_cursors(routing: RoutingContext, request: Scan) -> list[ScanStream]:
+async def read_pages(routing: RoutingContext, request: ReadPages) -> list[ScanPage]:
+    division = await _divide(routing, request.parts, _directories(routing, request))
+
+    def merge(results: list[list[ScanPage]]) -> list[ScanPage]:
+        pairs = zip(division, results, strict=True)
+        return merge_scans(request, [subset.restore_pages(request.parts, result) for (_, subset), result in pairs])
+
+    return await routing.transport.read_points(_calls_sharing_bytes(request, division), merge)
+
+
+async def run_fragment(routing: RoutingContext, request: RunFragment) -> list[bytes]:
+    routes = await _find_routes(routing, request.parts, _directories(routing, request))
+    if request.shards_max is not None and sum(len(route.shards) for _, route, _ in routes) > request.shards_max:
+        return [DECLINED]
+    calls = _calls_sharing_bytes(request, _targets(routing, routes))
+    responses: list[bytes] = await routing.transport.read_points(calls, list)
+    if DECLINED not in responses:
+        _count_as_read(routing, routes)
+    return responses
+
+
+async def open_scan(routing: RoutingContext, request: OpenScan) -> list[ScanStream]:
     division: Division = []
     unread = []
     for database_id, route, subset in await _find_routes(routing, request.parts, _directories(routing, request)):

@@ -17,9 +17,9 @@ from iotdb_cluster.query.requests import (
     ListStatements,
     MatchSeries,
     MatchSets,
+    OpenScan,
     PointRequest,
     Request,
-    Scan,
 )
 from iotdb_cluster.sql.ast.queries import Explain, Query
 from iotdb_cluster.sql.ast.statements import Statement
@@ -51,7 +51,7 @@ class QueryPrivileges:
 
     def request_paths(self, request: Request) -> Sequence[str]:
         """Return the paths that the user must be permitted to read before the request runs."""
-        if self._restricted and isinstance(request, Scan) and request.batch_rows:
+        if self._restricted and isinstance(request, OpenScan):
             return [
                 f"{device}.{measurement.name}"
                 for part in request.parts

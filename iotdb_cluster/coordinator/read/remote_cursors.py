@@ -20,7 +20,7 @@ from iotdb_cluster.coordinator.read.group_reader import LOST_CODES, GroupReader,
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import shortage_key
-from iotdb_cluster.query.requests import Pull, Scan
+from iotdb_cluster.query.requests import OpenScan, Pull
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 
 CLOSE_TIMEOUT_MS = 5_000
@@ -48,7 +48,7 @@ class ScanContext:
 class RemoteCursor:
     """A time-ordered stream of rows from some shards, read through one remote cursor at a time."""
 
-    def __init__(self, context: ScanContext, target: OwnedShards, request: Scan) -> None:
+    def __init__(self, context: ScanContext, target: OwnedShards, request: OpenScan) -> None:
         self._context = context
         self._request = request
         self._series_count = sum(len(part.devices) * len(part.measurements) for part in request.parts)
@@ -57,7 +57,7 @@ class RemoteCursor:
         self._first_rows: RowBatch | None = None  # from `start`, until they are pulled
         self.cursor: tuple[int, int] | None = None  # (node, cursor id) of the open cursor
 
-    def _remaining_request(self) -> Scan:
+    def _remaining_request(self) -> OpenScan:
         """Return the scan request, restricted to the time range after the last row pulled."""
         request = self._request
         if self._last_time is None:

@@ -23,7 +23,7 @@ from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.metadata.schema_reads import SchemaRead
 from iotdb_cluster.query.operators.basic import TEXT_STREAMS_MAX
-from iotdb_cluster.query.requests import PointRequest, Scan
+from iotdb_cluster.query.requests import OpenScan, PointRequest, SingleRead
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, Offloader, run_by_cost
 from iotdb_cluster.runtime.tasks import gather_all
@@ -109,9 +109,7 @@ class RemoteTransport:
                 for key, slot, _ in target.shards:
                     recorder.record_shard(target.database.id, key, self._catalog.location_of(slot))
 
-    async def read_points(
-        self, calls: Sequence[tuple[OwnedShards, PointRequest]], merge: Callable[[list[Any]], T]
-    ) -> T:
+    async def read_points(self, calls: Sequence[tuple[OwnedShards, SingleRead]], merge: Callable[[list[Any]], T]) -> T:
         await self._record_versions(calls)
         sent = await asyncio.gather(
             *(self._group_reader.read_points(target, messages.POINTS, request) for target, request in calls)
@@ -127,7 +125,7 @@ class RemoteTransport:
         cost = max(copied_bytes / INLINE_MESSAGE_BYTES_MAX, parts / PARTS_INLINE_MAX)
         return await run_by_cost(self.workers, cost, decode_and_merge, pool=Pool.LONG)
 
-    async def open_cursors(self, calls: Sequence[tuple[OwnedShards, Scan]]) -> list[int]:
+    async def open_cursors(self, calls: Sequence[tuple[OwnedShards, OpenScan]]) -> list[int]:
         await self._record_versions(calls)
         context = ScanContext(self._node, self._catalog, self._group_reader, self.counters)
         cursors = {next(self._cursor_ids): RemoteCursor(context, target, request) for target, request in calls}

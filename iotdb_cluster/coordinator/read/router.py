@@ -14,7 +14,9 @@ from iotdb_cluster.coordinator.read.routing import RoutingContext
 from iotdb_cluster.query import requests
 
 HANDLERS: dict[type, Callable[[RoutingContext, Any], Coroutine[Any, Any, Any]]] = {
-    requests.Scan: point_routing.scan,
+    requests.ReadPages: point_routing.read_pages,
+    requests.OpenScan: point_routing.open_scan,
+    requests.RunFragment: point_routing.run_fragment,
     requests.Aggregate: point_routing.aggregate,
     requests.Latest: point_routing.latest,
     requests.Pull: point_routing.pull,

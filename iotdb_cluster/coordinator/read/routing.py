@@ -12,7 +12,7 @@ from iotdb_cluster.coordinator.read.shard_routes import ShardDirectory, ShardRou
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog, database_ref
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.query.metadata.schema_reads import PATTERNS_INLINE_MAX, SchemaRead
-from iotdb_cluster.query.requests import PointRequest, Scan
+from iotdb_cluster.query.requests import OpenScan, SingleRead
 from iotdb_cluster.runtime.offload import Offloader, run_by_cost
 from iotdb_cluster.runtime.world import Pool
 
@@ -40,10 +40,10 @@ class ReadTransport(Protocol[Target]):
     def targets(self, database_id: int, route: ShardRoute) -> list[Target]:
         """Split the shards of a non-empty route into targets that one call each can read."""
 
-    async def read_points(self, calls: Sequence[tuple[Target, PointRequest]], merge: Callable[[list[Any]], T]) -> T:
+    async def read_points(self, calls: Sequence[tuple[Target, SingleRead]], merge: Callable[[list[Any]], T]) -> T:
         """Execute the calls, of which there may be none, and return `merge` of their results."""
 
-    async def open_cursors(self, calls: Sequence[tuple[Target, Scan]]) -> Sequence[int]:
+    async def open_cursors(self, calls: Sequence[tuple[Target, OpenScan]]) -> Sequence[int]:
         """Open a cursor for each call, and return their ids."""
 
     async def pull(self, cursors: Sequence[int]) -> list[RowBatch | None]:

@@ -18,6 +18,7 @@ from iotdb_cluster.query.requests import (
     PointRequest,
     Pull,
     Request,
+    Scan,
 )
 from iotdb_cluster.runtime.world import Clock
 
@@ -48,7 +49,8 @@ class QueryTrace:
         logger.info("query %d of %s: %s", query_id, user, text[:STATEMENT_SHOWN_CHARS_MAX])
 
     def record_request(self, request: Request, result: Any, took_ms: float) -> None:
-        totals = self._totals.setdefault(type(request).__name__, _RequestTotals())
+        name = "Scan" if isinstance(request, Scan) else type(request).__name__
+        totals = self._totals.setdefault(name, _RequestTotals())
         totals.count += 1
         totals.ms += took_ms
         totals.items += _item_count(request, result)

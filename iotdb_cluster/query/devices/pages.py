@@ -1,4 +1,4 @@
-"""Pages of rows of many devices: the response to `Scan`."""
+"""Pages of rows of many devices: the response to `ReadPages`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Array, Int64Array, RowBatch, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX
-from iotdb_cluster.query.requests import DevicePart, Scan
+from iotdb_cluster.query.requests import DevicePart, ReadPages
 from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import run_starts
 
@@ -70,7 +70,7 @@ def parts_by_database(parts: Sequence[DevicePart]) -> dict[int, list[int]]:
     return indexes
 
 
-def merge_scans(request: Scan, responses: Sequence[tuple[Sequence[int], Sequence[ScanPage]]]) -> list[ScanPage]:
+def merge_scans(request: ReadPages, responses: Sequence[tuple[Sequence[int], Sequence[ScanPage]]]) -> list[ScanPage]:
     """Merge the scan responses of several data groups, each given as (indexes of parts, their pages).
 
     A merged page ends before the first device that some group has not returned yet.

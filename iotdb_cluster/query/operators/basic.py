@@ -16,7 +16,7 @@ from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.devices.series_reads import scan_parts
 from iotdb_cluster.query.intervals import describe_intervals
 from iotdb_cluster.query.operators.joining import JoinSource, drop_empty_rows, next_rows
-from iotdb_cluster.query.requests import CloseScan, Pull, Scan, SeriesInfo, Steps
+from iotdb_cluster.query.requests import CloseScan, OpenScan, Pull, SeriesInfo, Steps
 from iotdb_cluster.sql.names import display_path
 
 CELLS_MAX = 1_000_000  # per batch, so a wide query gets fewer rows at once
@@ -160,7 +160,7 @@ class SeriesScan(_Join):
             self._opened = True
             if self._series and self._low <= self._high:
                 parts, intervals = scan_parts(self._series), ((self._low, self._high),)
-                streams = yield Scan(parts, intervals, batch_rows=self._batch_rows, ascending=self._ascending)
+                streams = yield OpenScan(parts, intervals, batch_rows=self._batch_rows, ascending=self._ascending)
                 self._streams = [stream.id for stream in streams]
                 self._sources = [JoinSource(tuple(stream.columns)) for stream in streams]
         drained = [index for index, source in enumerate(self._sources) if source.rows is None and not source.done]

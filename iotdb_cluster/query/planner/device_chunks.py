@@ -47,7 +47,17 @@ from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, DeviceMatch,
 from iotdb_cluster.query.planner.merged_states import states_of_windows
 from iotdb_cluster.query.planner.parts import PartLayout, rows_of_part
 from iotdb_cluster.query.planner.plain_select import is_aggregation
-from iotdb_cluster.query.requests import CloseScan, Needs, Pull, Request, Scan, ScanStream, SeriesInfo, Steps
+from iotdb_cluster.query.requests import (
+    CloseScan,
+    Needs,
+    OpenScan,
+    Pull,
+    ReadPages,
+    Request,
+    ScanStream,
+    SeriesInfo,
+    Steps,
+)
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
@@ -216,7 +226,7 @@ class DeviceChunks(Operator):
                 else 0
             )
             bytes_max = min(self._bytes_max, scale_to_budget(SCAN_BATCH_BYTES))
-            pages = yield Scan(parts, self._intervals, bytes_max, -per_device if demand.descending else per_device)
+            pages = yield ReadPages(parts, self._intervals, bytes_max, -per_device if demand.descending else per_device)
         stop = self._advance(count, [positions for _, positions in sets], pages)
         scanned = []
         for (plan, positions), page in zip(sets, pages, strict=True):
@@ -395,7 +405,7 @@ class _FromPage(SingleSourceOperator):
 
     def _serve(self, request: Request) -> Any:
         match request:
-            case Scan(parts=(part,), intervals=((first_time, last_time),)):
+            case OpenScan(parts=(part,), intervals=((first_time, last_time),)):
                 rows = RowBatch(self._times, [self._columns[measurement.name] for measurement in part.measurements])
                 low, high = np.searchsorted(rows.times, first_time), np.searchsorted(rows.times, last_time, "right")
                 rows = drop_empty_rows(rows[low:high])

@@ -19,7 +19,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.operators.basic import BATCH_ROWS_MIN
 from iotdb_cluster.query.operators.joining import JoinSource, next_rows, row_sizes
-from iotdb_cluster.query.requests import MeasurementInfo, Scan
+from iotdb_cluster.query.requests import MeasurementInfo, OpenScan
 from iotdb_cluster.query.shard_reads.device_batches import device_batches
 from iotdb_cluster.runtime.cancellation import interruptible, is_inline
 from iotdb_cluster.storage import ReadInterface, ShardReader
@@ -50,7 +50,7 @@ def readers_within(shards: Sequence[ReadableShard], low: int, high: int) -> list
     return [shard.reader for shard in shards if shard.low <= high and shard.high >= low] if low <= high else []
 
 
-def scan(shards: Sequence[ReadableShard], request: Scan) -> Iterator[RowBatch]:
+def open_cursor(shards: Sequence[ReadableShard], request: OpenScan) -> Iterator[RowBatch]:
     """Yield the rows of a scan, joined by time, in non-empty batches.
 
     `shards` must ascend and have disjoint times. Raises CorruptData.
@@ -71,7 +71,7 @@ def scan(shards: Sequence[ReadableShard], request: Scan) -> Iterator[RowBatch]:
 
 def _scan_shard(
     reader: ReadInterface,
-    request: Scan,
+    request: OpenScan,
     measurements: Sequence[MeasurementInfo],
     devices: dict[tuple[str, int], list[int]],
     low: int,

@@ -15,14 +15,14 @@ from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.devices.pages import ScanPage, batch_of, concat_device_rows, first_devices
 from iotdb_cluster.query.operators.joining import row_sizes
 from iotdb_cluster.query.requests import (
+    Aggregate,
     DevicePart,
     Latest,
-    PointRequest,
-    Scan,
+    OpenScan,
+    ReadPages,
 )
-from iotdb_cluster.query.shard_reads import cursors
 from iotdb_cluster.query.shard_reads.aggregation import aggregate
-from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard, open_cursor, readers_within
 from iotdb_cluster.query.shard_reads.latest import read_latest
 from iotdb_cluster.query.shard_reads.rows import part_rows, slice_cells_max
 from iotdb_cluster.runtime.cancellation import interruptible
@@ -33,9 +33,11 @@ from iotdb_cluster.storage import (
 )
 
 
-def execute(shards: Sequence[ReadableShard], request: PointRequest, counters: ScanCounters | None = None) -> Any:
-    """Execute a point request that needs no cursor on these shards, and return its response."""
-    if isinstance(request, Scan):
+def execute(
+    shards: Sequence[ReadableShard], request: ReadPages | Aggregate | Latest, counters: ScanCounters | None = None
+) -> Any:
+    """Execute a point request that needs neither a cursor nor an engine on these shards, and return its response."""
+    if isinstance(request, ReadPages):
         return scan_pages(shards, request, counters)
     if not isinstance(request, Latest):
         return aggregate(shards, request, counters)
@@ -44,12 +46,9 @@ def execute(shards: Sequence[ReadableShard], request: PointRequest, counters: Sc
     return read_latest(shards, request)
 
 
-def open_cursor(shards: Sequence[ReadableShard], request: Scan) -> Iterator[RowBatch]:
-    """Return an iterator over the batches of a cursor scan, that is, a `Scan` with `batch_rows`."""
-    return cursors.scan(shards, request)
-
-
-def scan_pages(shards: Sequence[ReadableShard], request: Scan, counters: ScanCounters | None = None) -> list[ScanPage]:
+def scan_pages(
+    shards: Sequence[ReadableShard], request: ReadPages, counters: ScanCounters | None = None
+) -> list[ScanPage]:
     """Scan the shards and return a page for each part. The pages hold whole devices, within `bytes_max` in total."""
     pages, available = [], min(request.bytes_max, scale_to_budget(SCAN_RESPONSE_BYTES_MAX))
     with Reservation("the rows of a scan") as reservation:
@@ -62,7 +61,7 @@ def scan_pages(shards: Sequence[ReadableShard], request: Scan, counters: ScanCou
 
 
 def _read_page(
-    shards: Sequence[ReadableShard], part: DevicePart, request: Scan, available: int, counters: ScanCounters | None
+    shards: Sequence[ReadableShard], part: DevicePart, request: ReadPages, available: int, counters: ScanCounters | None
 ) -> ScanPage:
     """Read the rows of as many leading devices of a part as fit in `available` bytes."""
     if available <= 0:
@@ -94,7 +93,7 @@ def _read_page(
 def _page_slices(
     shards: Sequence[ReadableShard],
     part: DevicePart,
-    request: Scan,
+    request: ReadPages,
     long: Sequence[int],
     available: int,
     counters: ScanCounters | None,
@@ -117,14 +116,14 @@ def _page_slices(
 
 
 def _end_rows(
-    shards: Sequence[ReadableShard], part: DevicePart, position: int, request: Scan, available: int
+    shards: Sequence[ReadableShard], part: DevicePart, position: int, request: ReadPages, available: int
 ) -> DeviceRows | None:
     """Read the first or last rows of one device from that end. Stop early once they exceed `available` bytes."""
     missing, ascending = abs(request.rows_per_device), request.rows_per_device > 0
     device = structs.replace(part, devices=[part.devices[position]])
-    scan = Scan((device,), request.intervals, batch_rows=min(missing, SCAN_BATCH_ROWS), ascending=ascending)
+    scan = OpenScan((device,), request.intervals, batch_rows=min(missing, SCAN_BATCH_ROWS), ascending=ascending)
     batches = []
-    for batch in interruptible(cursors.scan(shards, scan)):
+    for batch in interruptible(open_cursor(shards, scan)):
         batches.append(RowBatch(batch.times, batch.columns[: part.returned])[:missing])
         missing -= len(batches[-1])
         if not missing or (

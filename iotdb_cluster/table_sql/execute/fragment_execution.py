@@ -17,7 +17,7 @@ from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.codec import encode_response
-from iotdb_cluster.query.requests import DECLINED, Scan
+from iotdb_cluster.query.requests import DECLINED, RunFragment
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard
 from iotdb_cluster.storage import ScanCounters
 from iotdb_cluster.table_sql.execute.engine import (
@@ -49,7 +49,7 @@ STATE_BYTES = 128  # upper bound for one numeric aggregate in one group
 class FragmentExecution:
     """The execution of one fragment request at a data group. All work happens in `step`."""
 
-    def __init__(self, shards: Sequence[ReadableShard], scan: Scan) -> None:
+    def __init__(self, shards: Sequence[ReadableShard], scan: RunFragment) -> None:
         self._shards, self._scan, self._counters = shards, scan, ScanCounters()
         self._runs: _Runs | None = None
 
@@ -68,7 +68,7 @@ class FragmentExecution:
         return encode_response(self._scan, runs.response(), Counter(asdict(self._counters)))
 
 
-def run_without_engine(shards: Sequence[ReadableShard], scan: Scan, counters: ScanCounters) -> bytes:
+def run_without_engine(shards: Sequence[ReadableShard], scan: RunFragment, counters: ScanCounters) -> bytes:
     """Return the result of a fragment that has a `row_filter`. Raises EngineNeededError for any other."""
     runs = _Runs(shards, scan, counters)
     while not runs.is_finished:
@@ -83,7 +83,7 @@ class _Runs:
     the request is paged instead: it reads in order, and ends with a full response that names the unread rows.
     """
 
-    def __init__(self, shards: Sequence[ReadableShard], scan: Scan, counters: ScanCounters) -> None:
+    def __init__(self, shards: Sequence[ReadableShard], scan: RunFragment, counters: ScanCounters) -> None:
         request = msgspec.msgpack.decode(scan.fragment, type=FragmentRequest)
         self._fragment, self._schema = request.fragment, request.fragment.schema
         self._input = FragmentInput(shards, scan.parts, request, counters)

@@ -14,7 +14,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.devices.pages import device_time_order
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
-from iotdb_cluster.query.requests import DECLINED, DevicePart, Scan, Steps
+from iotdb_cluster.query.requests import DECLINED, DevicePart, RunFragment, Steps
 from iotdb_cluster.tables.arrays import column_of, integer_array, string_lengths, to_int64
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.scans.fragments import (
@@ -112,7 +112,7 @@ class FragmentCursor:
         bytes_max = scale_to_budget(GROUPS_BYTES_MAX if fragment.is_grouped else SCAN_BATCH_BYTES)
         bytes_max = BOUNDED_REQUEST_BYTES if self._scan.is_bounded else bytes_max
         parts, body = tuple(self._parts()), msgspec.msgpack.encode(request)
-        encoded = yield Scan(parts, (extent,), bytes_max, fragment=body, shards_max=conditions.shards_max)
+        encoded = yield RunFragment(parts, (extent,), bytes_max, body, conditions.shards_max)
         if DECLINED in encoded:
             raise FragmentDeclinedError
         with Reservation("the rows of a scan", 3 * sum(map(len, encoded))):

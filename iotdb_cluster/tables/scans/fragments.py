@@ -126,7 +126,7 @@ UNCONDITIONAL = FragmentConditions()
 
 
 class FragmentRequest(msgspec.Struct, frozen=True):
-    """A request to a data group to run a fragment, sent as `Scan.fragment`.
+    """A request to a data group to run a fragment, sent in a `RunFragment`.
 
     `devices` is an Arrow table of n rows, with `DEVICE` and the tags and attributes among the inputs. The number
     k * n + i in `DevicePart.groups` selects row i, and the times `spans[k]`; k is the same throughout a part.

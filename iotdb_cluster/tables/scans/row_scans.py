@@ -16,7 +16,7 @@ from iotdb_cluster.query.devices.pages import ScanPage, batch_of, device_of_rows
 from iotdb_cluster.query.devices.sets import DeviceSelection, MatchedMeasurementSet, series_of
 from iotdb_cluster.query.operators.basic import SeriesScan, batch_rows_for
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
-from iotdb_cluster.query.requests import DevicePart, MeasurementInfo, Scan, Steps
+from iotdb_cluster.query.requests import DevicePart, MeasurementInfo, ReadPages, Steps
 from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, labels_at, to_arrow
 from iotdb_cluster.tables.catalog import Category, TableColumn
@@ -111,7 +111,7 @@ class TableRowFetcher:
         runs = list(runs_by_set(selection, chunk))
         parts = [self._part(members, positions) for members, _, positions in runs]
         bytes_max = BOUNDED_REQUEST_BYTES if self._is_bounded else scale_to_budget(SCAN_BATCH_BYTES)
-        pages: list[ScanPage] = yield Scan(tuple(parts), (self._span,), bytes_max, self._rows_each)
+        pages: list[ScanPage] = yield ReadPages(tuple(parts), (self._span,), bytes_max, self._rows_each)
         pieces, done, size = [], 0, 0
         for (_, _, positions), part, page in zip(runs, parts, pages, strict=True):
             if page.rows is not None:

@@ -27,10 +27,10 @@ from iotdb_cluster.query.devices.series_reads import scan_parts, state_parts
 from iotdb_cluster.query.requests import (
     Latest,
     MatchSeries,
+    OpenScan,
     Pull,
     Request,
     RunningQuery,
-    Scan,
     SeriesInfo,
     Steps,
 )
@@ -130,7 +130,7 @@ class Serving:
         return await self.send(method, message)
 
     async def open_cursor(self, client: str = "127.0.0.1:50000", coordinator: int = 0) -> messages.CursorId:
-        scan = Scan(scan_parts([series("root.sg.d1.s1")]), ((0, 99),), batch_rows=10)
+        scan = OpenScan(scan_parts([series("root.sg.d1.s1")]), ((0, 99),), batch_rows=10)
         return await self.read(messages.SCAN_OPEN, scan, client, coordinator)
 
 
@@ -337,7 +337,7 @@ def reader_of(*paths: str) -> AuthState:
 def read_steps(*read: str) -> Steps[str]:
     yield MatchSeries(("root.sg.d1",))
     if read:
-        yield Scan(scan_parts(list(map(series, read))), ((0, 9),), batch_rows=10)
+        yield OpenScan(scan_parts(list(map(series, read))), ((0, 9),), batch_rows=10)
     return "done"
 
 

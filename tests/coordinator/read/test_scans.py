@@ -59,7 +59,7 @@ class Cluster(SchemaCatalog):
     async def wait_for_newer_slots(self, *_: object) -> None:
         await asyncio.sleep(0.01)
 
-    async def read_points(self, share: OwnedShards, _: Any, wanted: requests.Scan) -> tuple[int, messages.CursorId]:
+    async def read_points(self, share: OwnedShards, _: Any, wanted: requests.OpenScan) -> tuple[int, messages.CursorId]:
         if any(self.owner[partition] != share.owner for partition, _, _ in share.shards):
             raise Moved("slots have moved")
         times = [time for partition, _, _ in share.shards for time in self.times[partition]]
@@ -88,7 +88,7 @@ class Cluster(SchemaCatalog):
         return RemoteCursor(
             context,
             OwnedShards(GROUP, 1, 1, shards),
-            requests.Scan((), ((low, high),), batch_rows=3, ascending=ascending),
+            requests.OpenScan((), ((low, high),), batch_rows=3, ascending=ascending),
         )
 
 
