@@ -336,7 +336,9 @@ def test_pubcomp_is_sent_only_after_write_is_stored(target: Target, link: Callab
 
 
 def test_mqtt_5_reports_rejections(target: Target, link: Callable[..., Link]) -> None:
-    sender, device = link(connect(5, target.user("WRITE ON root.m.**"))), f"root.m.{unique('d')}"
+    device = f"root.m.{unique('d')}"
+    target.run(f"CREATE TIMESERIES {device}.v DOUBLE")  # the sender may not create the database
+    sender = link(connect(5, target.user("WRITE ON root.m.**")))
     properties = b"\x09\x01\x01\x26\x00\x01k\x00\x01v"
     payloads = [message(device, 1), b"not JSON", message("root.forbidden.d", 1)]
     responses = [sender.exchange(publish(7, payload, properties=properties)) for payload in payloads]
