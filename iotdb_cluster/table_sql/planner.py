@@ -23,8 +23,7 @@ from iotdb_cluster.table_sql.optimize.rules import RULES, Rule
 from iotdb_cluster.table_sql.parse.literals import QueryText
 from iotdb_cluster.table_sql.parse.parser import parse
 from iotdb_cluster.table_sql.plan.operators import DirectPlan
-from iotdb_cluster.table_sql.plan.probes import Probe
-from iotdb_cluster.table_sql.plan.query import NO_FALLBACKS, Fallbacks, QueryPlan
+from iotdb_cluster.table_sql.plan.query import NO_FALLBACKS, Fallbacks, Probe, QueryPlan
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
 from iotdb_cluster.tables.catalog import Table
 

@@ -6,7 +6,7 @@ from unittest.mock import patch
 from iotdb_cluster.cli.main import main
 
 LIMITS = {
-    "end_rows.DEVICES_MIN": 2,
+    "early_stops.COUNTED_DEVICES_MIN": 2,
     "execution.READ_AHEAD_BYTES": 2_000,
     "early_stops.FIRST_ROWS": 4,
     "stages.BATCH_BYTES": 4_000,

@@ -12,8 +12,8 @@ from iotdb_cluster.table_sql.bind.table_dialect import TABLE_DIALECT
 from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction, SqlWindowFunction
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.types import BLOB, DOUBLE, SQL_TYPES
-from iotdb_cluster.table_sql.optimize.calendar_windows import unroll_calendar_windows
 from iotdb_cluster.table_sql.optimize.columns import drop_unused_columns
+from iotdb_cluster.table_sql.optimize.local_times import unroll_calendar_windows
 from iotdb_cluster.table_sql.parse.literals import split_statement
 from iotdb_cluster.table_sql.planner import translate
 from tests.support.memory_tables import MemoryTables

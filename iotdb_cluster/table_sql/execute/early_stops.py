@@ -1,8 +1,9 @@
-"""Reads a scan in growing time ranges from one end, until it has all rows or windows that a LIMIT can return."""
+"""Reads a scan in growing time ranges from one end, until it has enough rows: in all, or for each device."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 
 import numpy as np
@@ -15,7 +16,7 @@ from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe, WindowGrid
 from iotdb_cluster.table_sql.plan.scans import LimitedRows, ScanPlan, TimeLimit, WindowStates
 from iotdb_cluster.tables.arrays import to_int64
 from iotdb_cluster.tables.scans.fragments import DEVICE, FragmentConditions, FragmentDeclinedError
-from iotdb_cluster.tables.scans.interface import BatchCursor
+from iotdb_cluster.tables.scans.interface import AggregateScan, BatchCursor, RowScan, TableReader
 
 FIRST_ROWS = 2_048  # minimum target of the first range; so few rows cost less than another request
 GROWTH_MIN, GROWTH_MAX = 2, 16
@@ -25,6 +26,9 @@ LEAP_GROWTH_MAX = 8
 FEW_DEVICES = 8  # the end rows of so few devices cost about as much as finding their times
 RANGE_WINDOWS_MAX = 100_000
 SMALL_INPUT = FragmentConditions(cost_max=1 << 17, shards_max=16)  # is read faster at once than in several ranges
+END_SPAN_S = 86_400  # of the first range in which the rows of each device are counted
+END_SPAN_GROWTH = 8
+COUNTED_DEVICES_MIN = 17  # fewer are read at once, which saves the requests that count their rows
 
 
 class LimitedCursor:
@@ -150,3 +154,57 @@ class LimitedCursor:
         if self._may_leap and growth == LEAP_GROWTH_MAX:
             return max(growth * self._width, LEAP_SECONDS * self._limit.per_second)
         return growth * max(self._width, 0 if self._limit.bins is None else self._limit.bins.width)
+
+
+def open_end_rows(reader: TableReader, per_second: int, scan: RowScan) -> BatchCursor:
+    """Open a scan with `rows_each`. If its devices are many, look for their rows near the end of its range first."""
+    span = END_SPAN_S * per_second
+    if scan.high - scan.low <= END_SPAN_GROWTH * span:
+        return reader.scan(scan)
+    # The counts of a view are those of its points, not of its rows.
+    is_counted = len(scan.devices) >= COUNTED_DEVICES_MIN and scan.devices.table.view is None
+    return _EndRowCursor(reader, scan, span) if is_counted else reader.scan(scan)
+
+
+class _EndRowCursor:
+    """A `BatchCursor` that counts rows in growing time ranges from one end, and reads the devices that have enough."""
+
+    def __init__(self, reader: TableReader, scan: RowScan, span: int) -> None:
+        self.schema = reader.scan(scan).schema
+        self._reader = reader
+        self._scan = scan
+        self._span = span
+        self._uncounted = scan.low, scan.high
+        self._missing: Int64Array = np.full(len(scan.devices), abs(scan.rows_each))
+        self._cursor: BatchCursor | None = None
+
+    def next(self) -> Steps[pa.RecordBatch | None]:
+        while True:
+            if self._cursor is not None and (batch := (yield from self._cursor.next())) is not None:
+                return batch
+            if not len(positions := np.flatnonzero(self._missing > 0)):
+                return None
+            low, high = yield from self._count_next_range(positions)
+            devices = self._scan.devices.take(positions[self._missing[positions] <= 0])
+            scan = replace(self._scan, devices=devices, low=low, high=high)
+            self._cursor = self._reader.scan(scan) if len(devices) else None
+
+    def _count_next_range(self, positions: Int64Array) -> Steps[tuple[int, int]]:
+        """Count more rows of some devices, and return the range of all times that have been counted."""
+        scan = self._scan
+        newest = scan.rows_each < 0
+        devices = scan.devices.take(positions)
+        extent = RowTimeProbe(self._reader, devices)
+        low, high = self._uncounted
+        if low > high or not len(edges := (yield from extent.edges(low, high, newest=newest, any_device=True))):
+            self._missing[:] = 0
+            return scan.low, scan.high
+        edge = int(edges[0])
+        first, last = (max(low, edge - self._span), edge) if newest else (edge, min(high, edge + self._span))
+        self._uncounted = (low, first - 1) if newest else (last + 1, high)
+        self._span *= END_SPAN_GROWTH
+        windows = np.array([first]), np.array([last])
+        counts = self._reader.scan(AggregateScan(devices, (), *windows, np.arange(len(devices)), row_times=False))
+        while (batch := (yield from counts.next())) is not None:
+            self._missing[positions[to_int64(batch[DEVICE])]] -= to_int64(batch["rows"])
+        return (first, scan.high) if newest else (scan.low, last)

@@ -19,8 +19,7 @@ from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.table_sql.execute.device_batches import RenumberedCursor, device_sizes
 from iotdb_cluster.table_sql.execute.device_selection import select_devices
-from iotdb_cluster.table_sql.execute.early_stops import SMALL_INPUT, LimitedCursor
-from iotdb_cluster.table_sql.execute.end_rows import open_end_rows
+from iotdb_cluster.table_sql.execute.early_stops import SMALL_INPUT, LimitedCursor, open_end_rows
 from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineInput
 from iotdb_cluster.table_sql.execute.nearest_rows import NearestRowCursor, lookup_groups, within_nearest_rows
 from iotdb_cluster.table_sql.execute.neighbor_edges import NeighborCursor, plan_edge_batches

@@ -1,15 +1,18 @@
-"""Opens the scans of a query and reads their first rows, in an order in which small ones can narrow large ones."""
+"""Opens the scans of a query and reads their first rows, in an order in which small ones can narrow large ones.
+
+Scans that can be opened together advance side by side, so that their requests share round trips.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
+from typing import Any, TypeVar
 
 import pyarrow as pa
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
-from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.table_sql.execute.concurrency import concurrently, interleave
+from iotdb_cluster.query.requests import Concurrent, Steps
 from iotdb_cluster.table_sql.execute.engine import EngineConnection
 from iotdb_cluster.table_sql.execute.footprint import Footprint
 from iotdb_cluster.table_sql.execute.inputs import (
@@ -21,13 +24,17 @@ from iotdb_cluster.table_sql.execute.inputs import (
 )
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.types import INSTANTS, TIMESTAMP
-from iotdb_cluster.table_sql.plan.probes import PROBED_VALUES_MAX, Probe
+from iotdb_cluster.table_sql.plan.query import PROBED_VALUES_MAX, Probe
 from iotdb_cluster.table_sql.plan.scans import AllRows, LatestValues, NearestRows, ScanPlan
 from iotdb_cluster.table_sql.planner import Translation
 from iotdb_cluster.tables.scans.fragments import FragmentDeclinedError
 
 PROBED_LABEL_BYTES_MAX = MIB  # longer values do not narrow a scan
 LATEST_READ_AHEAD_FACTOR = 8  # for the latest values that a probe reads, which are one row for each device
+T = TypeVar("T")
+Q = TypeVar("Q")
+
+CONCURRENT_SCANS_MAX = 16  # bounds the responses that arrive before their memory is reserved
 
 
 class UnknownBoundError(Exception):
@@ -115,7 +122,7 @@ class InputOpener:
         """Open scans and read ahead. An earlier input of a scan stays if the new one would read the same rows."""
         unread = []
         stored = [name for name in names if self._plans[name].is_stored]
-        inputs = yield from interleave([self._open_scan(self._plans[name]) for name in stored], _combine_reads)
+        inputs = yield from _interleave([self._open_scan(self._plans[name]) for name in stored], _combine_reads)
         by_name = dict(zip(stored, inputs, strict=True))
         for name in names:
             opened = by_name.get(name) or (yield from self._open_scan(self._plans[name]))
@@ -127,7 +134,7 @@ class InputOpener:
             self._inputs[name] = opened
             unread.append(opened)
         accepted = yield ClusterRead(
-            concurrently([_read_ahead(opened, self._bytes_of(opened.plan)) for opened in unread])
+            _concurrently([_read_ahead(opened, self._bytes_of(opened.plan)) for opened in unread])
         )
         if declined := [opened.plan.name for opened, is_read in zip(unread, accepted, strict=True) if not is_read]:
             raise DeclinedScansError(frozenset(declined))
@@ -139,7 +146,7 @@ class InputOpener:
 
 
 def _combine_reads(reads: Sequence[ClusterRead]) -> ClusterRead:
-    return ClusterRead(concurrently([read.steps for read in reads]))
+    return ClusterRead(_concurrently([read.steps for read in reads]))
 
 
 def _extent(opened: OpenInput) -> tuple[int, int, int, NearestRows | None]:
@@ -206,3 +213,29 @@ def _read_ahead(opened: OpenInput, bytes_max: float) -> Steps[bool]:
     except FragmentDeclinedError:
         return False
     return True
+
+
+def _interleave(
+    generators: Sequence[Generator[Q, Any, T]], combine: Callable[[list[Q]], Q]
+) -> Generator[Q, Any, list[T]]:
+    """Run generators and return their results. `combine` makes one request whose response is a list of theirs."""
+    if len(generators) == 1:
+        return [(yield from generators[0])]
+    results: dict[int, T] = {}
+    for first in range(0, len(generators), CONCURRENT_SCANS_MAX):
+        responses: dict[int, Any] = dict.fromkeys(range(len(generators))[first : first + CONCURRENT_SCANS_MAX])
+        while responses:
+            requests: dict[int, Q] = {}
+            for index in list(responses):
+                try:
+                    requests[index] = generators[index].send(responses.pop(index))
+                except StopIteration as stop:
+                    results[index] = stop.value
+            if requests:
+                responses = dict(zip(requests, (yield combine(list(requests.values()))), strict=True))
+    return [results[index] for index in range(len(generators))]
+
+
+def _concurrently(reads: Sequence[Steps[T]]) -> Steps[list[T]]:
+    """Run independent reads at the same time, and return their results."""
+    return _interleave(reads, Concurrent)

@@ -18,8 +18,8 @@ from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineInput
 from iotdb_cluster.table_sql.execute.footprint import Footprint
 from iotdb_cluster.table_sql.execute.inputs import ClusterRead, DeviceParts, OpenInput, Read
 from iotdb_cluster.table_sql.generate.queries import StagedSql, StageSql
+from iotdb_cluster.table_sql.plan.query import Division
 from iotdb_cluster.table_sql.plan.scans import AllRows, ScanPlan
-from iotdb_cluster.table_sql.plan.stages import Division
 from iotdb_cluster.tables.scans.interface import label_groups
 
 BATCH_BYTES = 24 * MIB  # smaller batches sort faster, but decode more pages twice

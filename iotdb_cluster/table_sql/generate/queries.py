@@ -41,10 +41,8 @@ from iotdb_cluster.table_sql.plan.nodes import (
     With,
     expressions_of,
 )
-from iotdb_cluster.table_sql.plan.probes import PROBED, PROBED_VALUES_MAX, Probe
-from iotdb_cluster.table_sql.plan.query import QueryPlan
+from iotdb_cluster.table_sql.plan.query import PROBED, PROBED_VALUES_MAX, Probe, QueryPlan, Stage
 from iotdb_cluster.table_sql.plan.scans import Reduction
-from iotdb_cluster.table_sql.plan.stages import Stage
 from iotdb_cluster.table_sql.plan.subqueries import Subquery
 from iotdb_cluster.tables.catalog import Category
 

@@ -20,7 +20,7 @@ from iotdb_cluster.table_sql.plan.scans import (
     TopRows,
     WindowStates,
 )
-from iotdb_cluster.table_sql.plan.table_rows import TableRows, table_rows
+from iotdb_cluster.table_sql.plan.table_rows import TableRows, first_varying_key, table_rows
 from iotdb_cluster.tables.scans.fragments import TIME
 
 TOP_ROWS_MAX = 10_000  # a larger LIMIT is not applied by fragments, which cannot spill
@@ -52,7 +52,7 @@ def _repeated_rows(node: PlanNode) -> PlanNode:
 
 def _limit_rows(plan: QueryPlan, node: Select, rows: TableRows, count: int) -> None:
     scan, order = rows.scan, node.order
-    key = next((key for key in order if not scan.is_per_device(key.sql)), None)
+    key = first_varying_key(order, scan.is_per_device)
     if key is not None and not scan.is_time(key.name):
         is_portable = all(scan.is_local(term.sql) and not term.sql.is_volatile for term in order)
         terms = [term for term in order if not term.sql.is_fixed]  # a constant would be read as a position

@@ -23,7 +23,7 @@ from iotdb_cluster.table_sql.plan.nodes import (
 from iotdb_cluster.table_sql.plan.passages import matched_sides, source_column
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.table_sql.plan.scans import ROWS_EACH_MAX, AllRows, EndRows, NearestRows
-from iotdb_cluster.table_sql.plan.table_rows import TableRows, joined_parts
+from iotdb_cluster.table_sql.plan.table_rows import TableRows, first_varying_key, joined_parts
 from iotdb_cluster.tables.catalog import Category
 
 
@@ -79,7 +79,7 @@ def _end_rows(plan: QueryPlan, choice: _Choice) -> EndRows | NearestRows:
 
 
 def _of_order(rows: TableRows, order: Sequence[OrderTerm], count: int) -> _Choice | None:
-    key = next((key for key in order if rows.varies_within_devices(key.sql)), None)
+    key = first_varying_key(order, lambda sql: not rows.varies_within_devices(sql))
     return _Choice(key.descending, count) if key is not None and rows.scan.is_time(key.name) else None
 
 

@@ -24,8 +24,7 @@ from iotdb_cluster.table_sql.plan.nodes import (
     TableRead,
     Window,
 )
-from iotdb_cluster.table_sql.plan.probes import Probe
-from iotdb_cluster.table_sql.plan.query import QueryPlan
+from iotdb_cluster.table_sql.plan.query import Probe, QueryPlan
 from iotdb_cluster.table_sql.plan.scans import AllRows, ScanPlan
 from iotdb_cluster.table_sql.plan.table_rows import TableRows
 

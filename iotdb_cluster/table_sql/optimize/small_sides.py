@@ -20,8 +20,7 @@ from iotdb_cluster.table_sql.optimize.states import required_field
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import Aggregate, AsofJoin, Filter, Join, PlanNode, Select, TableRead
 from iotdb_cluster.table_sql.plan.passages import passages, scanned_columns, tested_inputs
-from iotdb_cluster.table_sql.plan.probes import PROBED, Probe
-from iotdb_cluster.table_sql.plan.query import QueryPlan
+from iotdb_cluster.table_sql.plan.query import PROBED, Probe, QueryPlan
 from iotdb_cluster.table_sql.plan.scans import AllRows, LatestValues, Reduction, ScanPlan, WindowStates
 from iotdb_cluster.table_sql.plan.subqueries import Subquery, subqueries_in
 from iotdb_cluster.tables.catalog import Category

@@ -26,9 +26,8 @@ from iotdb_cluster.table_sql.plan.nodes import (
     defined_columns,
     subtree,
 )
-from iotdb_cluster.table_sql.plan.query import QueryPlan
+from iotdb_cluster.table_sql.plan.query import Division, QueryPlan, Stage
 from iotdb_cluster.table_sql.plan.scans import AllRows, LatestValues, Reduction, ScanForm, WindowStates
-from iotdb_cluster.table_sql.plan.stages import Division, Stage
 from iotdb_cluster.table_sql.plan.table_rows import table_rows
 
 KEYS_MAX = 64  # that are tracked for one node; joins multiply them

@@ -20,8 +20,7 @@ from iotdb_cluster.table_sql.plan.nodes import (
     With,
 )
 from iotdb_cluster.table_sql.plan.passages import passages, source_column
-from iotdb_cluster.table_sql.plan.probes import PROBED, Probe
-from iotdb_cluster.table_sql.plan.query import QueryPlan
+from iotdb_cluster.table_sql.plan.query import PROBED, Probe, QueryPlan
 from iotdb_cluster.table_sql.plan.subqueries import subqueries_in
 
 EXACT_BOUNDS_MAX = 8  # in one query; each runs a small query

@@ -1,21 +1,63 @@
-"""The plan of a whole statement."""
+"""The plan of a whole statement, with the probes that narrow its scans and the stages that run on a few devices."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from iotdb_cluster.table_sql.expressions.temporal.keys import TimeKeys
 from iotdb_cluster.table_sql.expressions.times import Calendar
+from iotdb_cluster.table_sql.expressions.types import Type
 from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue
 from iotdb_cluster.table_sql.expressions.variables import Late
 from iotdb_cluster.table_sql.plan.nodes import PlanNode, SharedRead, TableRead, subtree
 from iotdb_cluster.table_sql.plan.operators import DirectPlan
-from iotdb_cluster.table_sql.plan.probes import Probe
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
-from iotdb_cluster.table_sql.plan.stages import Stage
 from iotdb_cluster.table_sql.plan.subqueries import Subqueries
+
+PROBED = "probed"  # the column of a probe's values
+PROBED_VALUES_MAX = 10_000  # more strings do not narrow a scan, and more times only by their range
+
+Division: TypeAlias = Mapping[str, Sequence[str]]
+"""The labels by which some scans are divided, by the name of the scan. The labels in the same position are equal."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Probe:
+    """A row of the scan `target` is needed only if `column symbol value` holds for one of the values of a query.
+
+    `column` is the time, a tag or an attribute, by its name in the table. The values have this `type`, and come from
+    the scans in `inputs`. The target waits for a probe that `is_awaited`; any other runs only if the target turns out
+    to be large. If the probe `finds_nearest`, only each device's row with the nearest time to each value is needed;
+    see `NearestRows` for `field`. The query then also has a column for each of the `keys`, the tags or attributes that
+    a device must match. A probe that `is_exact` has at most one value, and replaces the query's own comparison.
+    """
+
+    target: str
+    column: str
+    symbol: str
+    type: Type
+    inputs: frozenset[str]
+    is_awaited: bool = False
+    finds_nearest: bool = False
+    field: str = ""
+    keys: tuple[str, ...] = ()
+    is_exact: bool = False
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Stage:
+    """A subtree that reads the scans `inputs`, and returns `columns` under its `name`.
+
+    Under each of its `divisions`, its rows are those of separate runs for each value of the labels. Each run gets all
+    rows of the scans that are not divided.
+    """
+
+    name: str
+    inputs: frozenset[str]
+    columns: Sequence[str]
+    divisions: Sequence[Division]
 
 
 class Fallbacks(NamedTuple):

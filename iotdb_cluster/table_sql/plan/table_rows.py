@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
+from iotdb_cluster.table_sql.expressions.ordering import OrderTerm
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import Compute, Filter, Join, PlanNode, TableRead
@@ -47,6 +48,11 @@ def table_rows(node: PlanNode) -> TableRows | None:
         conditions = [*node.conditions, *conditions]
         node = node.input
     return TableRows(node.scan, conditions) if isinstance(node, TableRead) and node.scan.is_stored else None
+
+
+def first_varying_key(order: Sequence[OrderTerm], is_per_device: Callable[[Sql], bool]) -> OrderTerm | None:
+    """Return the sort key that first orders the rows of one device. Earlier ones are the same for all these rows."""
+    return next((key for key in order if not is_per_device(key.sql)), None)
 
 
 def joined_parts(node: PlanNode) -> Iterator[PlanNode]:
