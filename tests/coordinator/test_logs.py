@@ -48,6 +48,9 @@ def test_slow_query_and_tracing_logs_record_query_details(logged: Any, caplog: p
         assert nodes.keys() <= set(trial.numbers)
         assert {"read schema", "points"} <= set().union(*nodes.values())
 
+        trial.run(trial.client(1).query("SELECT x FROM root.a.d WHERE x > 0"))
+        assert "Scan" in [entry for entry in logged("tracing") if "stages" in entry][-1]["stages"]
+
 
 def test_audit_log_records_logins_denials_and_administration_without_passwords(
     logged: Any, caplog: pytest.LogCaptureFixture
