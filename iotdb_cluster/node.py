@@ -34,6 +34,7 @@ from iotdb_cluster.cluster.replicas.lifecycle import TICKS_PER_HEARTBEAT
 from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.cluster.transport import Calls, Deadline, Leaders, NodePeers, Proposals, RequestIds, messages
 from iotdb_cluster.cluster.transport.peers import PeerPorts, security_of
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.coordinator import Coordinator
@@ -67,7 +68,7 @@ class ClusterNode:
         self,
         world: World,
         settings: Settings,
-        facts: Mapping[str, Any] | None = None,
+        facts: nodetool.ProcessFacts | None = None,
         read_configuration: Callable[[], LoadedSettings] | None = None,
         usage: Callable[[], Mapping[str, float]] = dict,
         machine: Callable[[], Mapping[str, float]] = dict,
@@ -78,7 +79,7 @@ class ClusterNode:
 
         `read_configuration` reads the property files again, on a worker; without it there is nothing to reload.
         """
-        self._facts = dict(facts or {})
+        self._facts = facts or nodetool.ProcessFacts()
         self._resource_probes = usage, machine
         self._clock = ClusterClock(world.clock)
         self._world = replace(world, clock=self._clock)
@@ -117,9 +118,9 @@ class ClusterNode:
         """Return why reads and writes would fail now, or an empty string."""
         return await unready_reason(self.context) if self.serving else "the node is starting or stopping"
 
-    async def overview(self, session: Session, commands: Sequence[str]) -> dict[str, Any]:
+    async def overview(self, session: Session, requests: Sequence[nodetool.Request[Any]]) -> list[nodetool.Response]:
         """Run read-only nodetool commands for the console. Raises 602 unless the user may maintain the cluster."""
-        return await self._operations.overview.collect(session, commands)
+        return await self._operations.dispatcher.overview(session, requests)
 
     def leading(self) -> list[tuple[int, int]]:
         """Return the id and term of each Raft group that this node leads."""

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import TypeVar
+
+from msgspec import UNSET, Struct, structs, to_builtins
 
 from iotdb_cluster.backup.archive import Archive
 from iotdb_cluster.backup.capture import BARRIER_MS, Capturer
@@ -31,13 +33,14 @@ from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.maintenance import ContentDigests, Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.slot_moves import SlotMoveServices
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status, SystemFault
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.coordinator import AuditLog
 from iotdb_cluster.meta import MetaState
 
 T = TypeVar("T")
-_Json: TypeAlias = dict[str, Any]
-_LISTED_FIELDS = ("id", "taken_ms", "cluster_id", "bytes", "added_bytes")
+_JobRequestT = TypeVar("_JobRequestT", bound=nodetool.JobRequest)
 LISTING_RETRY_S = 5  # `backups` is not a job, so it can neither show an outage nor be cancelled
 DAMAGED_REPOSITORIES_MAX = 16
 
@@ -60,53 +63,48 @@ class BackupCommands:
         self._damaged = deque[str](maxlen=DAMAGED_REPOSITORIES_MAX)  # repositories whose last verification failed
         node.exit_stack.push_async_callback(self._jobs.close)
         remove_scratch(node.world.files, scratch_directory(node))  # left behind by a crash
-        jobs = {"backup": self._backup, "restore": self._restore, "verify": self._verify, "prune": self._prune}
-        self.commands: dict[str, Callable[[_Json], Awaitable[_Json]]] = {
-            **{name: partial(self._start, name, work) for name, work in jobs.items()},
-            "abort-restore": self._abort,
-            "backups": self._list,
-            "job": self._progress,
-            "cancel-job": lambda _: self._jobs.cancel(),
-            "content": self._content,
-        }
+        self.commands = [
+            nodetool.Backup.served_by(partial(self._start, self._backup)),
+            nodetool.Restore.served_by(partial(self._start, self._restore)),
+            nodetool.Verify.served_by(partial(self._start, self._verify)),
+            nodetool.Prune.served_by(partial(self._start, self._prune)),
+            nodetool.AbortRestore.served_by(lambda request: abort_restores(node, _selection(request))),
+            nodetool.ListBackups.served_by(self._list),
+            nodetool.GetJob.served_by(self._progress),
+            nodetool.CancelJob.served_by(lambda _: self._jobs.cancel()),
+            nodetool.GetContents.served_by(self._content),
+        ]
 
-    def warnings(self) -> list[str]:
-        """Return a warning for each incomplete restore, and each repository that this node has found damaged."""
+    def warnings(self) -> Iterator[Finding]:
+        """Yield a warning for each incomplete restore, and each repository that this node has found damaged."""
         state = self._node.meta.state
-        restores = [
-            f"the restore of {restore.subject.name} is running or was interrupted: to resume it, run it again; "
-            "to free its space, run it with --abort"
-            for restore in state.partial_restores.pending
-        ]
-        repositories = [
-            f"the backup repository {location} is damaged: take a backup, and run `nodetool verify` again"
-            for location in self._damaged
-        ]
-        return [INCOMPLETE] * state.restoring + restores + repositories
+        if state.restoring:
+            yield INCOMPLETE
+        for restore in state.partial_restores.pending:
+            remedy = "to resume it, run it again; to free its space, run it with --abort"
+            yield Finding(True, f"the restore of {restore.subject.name} is running or was interrupted", remedy)
+        for location in self._damaged:
+            remedy = "take a backup, and run `nodetool verify` again"
+            yield Finding(True, f"the backup repository {location} is damaged", remedy)
 
-    async def _start(self, name: str, work: Callable[[_Json, Job], Awaitable[_Json]], request: _Json) -> _Json:
-        request = {key: value for key, value in request.items() if key != "command"}
-        if "repository" in request or name in ("verify", "prune"):
-            request["repository"] = parse_location(request.get("repository", ""))
-            request.pop("directory", None)
-        else:
-            request["directory"] = request.get("directory", "").rstrip("/")
-            if not request["directory"].startswith("/"):
-                shown = redact_location(request["directory"])
-                text = (
-                    f"expected the absolute path of a directory on this node, not {shown!r}; for S3, use --repository"
-                )
-                raise CallerError(Status.ILLEGAL_PARAMETER, text)
+    async def _start(
+        self, work: Callable[[_JobRequestT, Job], Awaitable[Struct]], request: _JobRequestT
+    ) -> nodetool.JobProgress:
+        _normalize_location(request)
+        arguments = to_builtins(request)
+        name = arguments.pop("command")
 
-        def run(job: Job) -> Awaitable[_Json]:
+        def run(job: Job) -> Awaitable[Struct]:
             return self._audit.run_operation(
-                "nodetool", "this machine", f"{name} job", request, _reporting_faults(work(request, job))
+                "nodetool", "this machine", f"{name} job", arguments, _reporting_faults(work(request, job))
             )
 
-        return self._jobs.start(name, run, **request).dump(self._world.clock.monotonic_ms())
+        return self._jobs.start(name, run, **arguments).progress(self._world.clock.monotonic_ms())
 
-    async def _open(self, request: _Json, job: Job, *, create: bool = False, is_salvage: bool = False) -> Repository:
-        location = parse_location(request.get("repository", ""))
+    async def _open(
+        self, request: nodetool.JobRequest, job: Job, *, create: bool = False, is_salvage: bool = False
+    ) -> Repository:
+        location = parse_location(request.repository or "")
         open_repository = partial(Repository, create=create, is_salvage=is_salvage)
         return await blocking(
             self._world, open_repository, self._world, location, RetryPolicy(on_outage=job.report_outage)
@@ -118,39 +116,36 @@ class BackupCommands:
         record = self._node.meta.state.node(self._node.id)
         return record.incarnation if record and record.registered else self._world.random.getrandbits(64)
 
-    async def _backup(self, request: _Json, job: Job) -> _Json:
+    async def _backup(self, request: nodetool.Backup, job: Job) -> nodetool.BackupResult:
         creation = BackupCreation(self._node, self._capturer, job)
-        local_replicas = bool(request.get("local_replicas"))
-        if "repository" not in request:
-            return await creation.write_full_copy(request["directory"], local_replicas=local_replicas)
-        if local_replicas:  # a snapshot would reuse another replica's shards, which have the same log positions
+        if request.repository is UNSET:
+            return await creation.write_full_copy(request.directory, local_replicas=request.local_replicas)
+        if request.local_replicas:  # a snapshot would reuse another replica's shards, which have the same log positions
             raise CallerError(Status.ILLEGAL_PARAMETER, "--local-replicas needs a DIRECTORY, not --repository")
         return await creation.add_snapshot(await self._open(request, job, create=True), self._holder)
 
-    async def _restore(self, request: _Json, job: Job) -> _Json:
+    async def _restore(self, request: nodetool.Restore, job: Job) -> nodetool.RestoreResult:
         node, world, selection = self._node, self._world, _selection(request)
         await node.meta.barrier(node.deadline(BARRIER_MS))
-        options = RestoreOptions(bool(request.get("salvage")), bool(request.get("without_ttl")))
+        options = RestoreOptions(request.salvage, request.without_ttl)
         archive: Archive
-        source: _Json = {}
         async with AsyncExitStack() as held:
             await self._remove_scratch()
             held.push_async_callback(self._remove_scratch)
-            if "repository" in request:
+            if request.repository is not UNSET:
                 repository = await self._open(request, job, is_salvage=options.is_salvage)
                 await held.enter_async_context(locked(repository, self._holder, job, read_only=True))
-                archive, warnings = await self._open_snapshot(repository, request.get("snapshot", ""), selection)
-                source = {"snapshot": archive.fingerprint, "warnings": warnings}
+                archive, warnings = await self._open_snapshot(repository, request.snapshot, selection)
             else:
-                archive = await blocking(world, FullCopy, world, request["directory"], options.is_salvage)
+                archive = await blocking(world, FullCopy, world, request.directory, options.is_salvage)
             data = DataRestore(node, self._checksums, archive, options, job)
             if selection.database:
                 result = await SelectiveRestore(node, data, selection).run()
             else:
                 result = await restore_cluster(node, data)
-        if source:
-            source["warnings"] += result.get("warnings", [])
-        return result | source
+        if request.repository is UNSET:
+            return result
+        return structs.replace(result, snapshot=archive.fingerprint, warnings=warnings + (result.warnings or []))
 
     async def _open_snapshot(
         self, repository: Repository, snapshot_id: str, selection: RestoreSelection
@@ -178,37 +173,54 @@ class BackupCommands:
     async def _remove_scratch(self) -> None:
         await blocking(self._world, remove_scratch, self._world.files, scratch_directory(self._node))
 
-    async def _abort(self, request: _Json) -> _Json:
-        return await abort_restores(self._node, _selection(request))
-
-    async def _verify(self, request: _Json, job: Job) -> _Json:
+    async def _verify(self, request: nodetool.Verify, job: Job) -> nodetool.VerifyResult:
         repository = await self._open(request, job)
         async with locked(repository, self._holder, job, read_only=True):
-            report = await RepositoryVerification(repository, job).run(request.get("snapshot", ""))
-        if not report["ok"] and repository.location not in self._damaged:
+            report = await RepositoryVerification(repository, job).run(request.snapshot)
+        if not report.ok and repository.location not in self._damaged:
             self._damaged.append(repository.location)
-        elif report["ok"] and not request.get("snapshot") and repository.location in self._damaged:
+        elif report.ok and not request.snapshot and repository.location in self._damaged:
             self._damaged.remove(repository.location)
         return report
 
-    async def _prune(self, request: _Json, job: Job) -> _Json:
-        retention = Retention(*(request.get(name, 0) for name in Retention._fields))
-        named, dry_run = request.get("snapshots", ()), bool(request.get("dry_run"))
+    async def _prune(self, request: nodetool.Prune, job: Job) -> nodetool.PruneResult:
+        retention = Retention(
+            request.keep_last, request.keep_daily, request.keep_weekly, request.keep_monthly, request.keep_yearly
+        )
         in_use = _snapshots_in_use(self._node.meta.state)
-        return await Pruning(await self._open(request, job), retention, named, in_use, dry_run, job).run(self._holder)
+        repository = await self._open(request, job)
+        return await Pruning(repository, retention, request.snapshots, in_use, bool(request.dry_run), job).run(
+            self._holder
+        )
 
-    async def _list(self, request: _Json) -> _Json:
-        location, retries = parse_location(request.get("repository", "")), RetryPolicy(LISTING_RETRY_S)
+    async def _list(self, request: nodetool.ListBackups) -> nodetool.RepositoryListing:
+        location, retries = parse_location(request.repository), RetryPolicy(LISTING_RETRY_S)
         repository = await _reporting_faults(blocking(self._world, Repository, self._world, location, retries))
         snapshots, corrupt = await _reporting_faults(blocking(self._world, repository.snapshots))
-        listed = [{name: getattr(snapshot, name) for name in _LISTED_FIELDS} for snapshot in snapshots]
-        return {"snapshots": listed, "corrupt_snapshots": corrupt}
+        listed = [
+            nodetool.ListedSnapshot(item.id, item.taken_ms, item.cluster_id, item.bytes, item.added_bytes)
+            for item in snapshots
+        ]
+        return nodetool.RepositoryListing(listed, corrupt)
 
-    async def _progress(self, request: _Json) -> _Json:
-        return self._jobs.progress(request.get("job"))
+    async def _progress(self, request: nodetool.GetJob) -> nodetool.JobProgress:
+        return self._jobs.progress(request.job or None)
 
-    async def _content(self, _: _Json) -> _Json:
-        return {"storage_groups": await self._contents.digests()}
+    async def _content(self, _: nodetool.GetContents) -> nodetool.Contents:
+        return nodetool.Contents(await self._contents.digests())
+
+
+def _normalize_location(request: nodetool.JobRequest) -> None:
+    """Normalize a job's repository, or else its directory. Raises CallerError if it is invalid."""
+    if isinstance(request, nodetool.Backup | nodetool.Restore):
+        request.directory = request.directory.rstrip("/") if request.repository is UNSET else ""
+        if request.directory.startswith("/"):
+            return
+        if request.repository is UNSET:
+            shown = redact_location(request.directory)
+            text = f"expected the absolute path of a directory on this node, not {shown!r}; for S3, use --repository"
+            raise CallerError(Status.ILLEGAL_PARAMETER, text)
+    request.repository = parse_location(request.repository or "")
 
 
 def _has_databases(state: MetaState) -> bool:
@@ -221,10 +233,9 @@ def _snapshots_in_use(state: MetaState) -> list[str]:
     return full + [restore.subject.snapshot for restore in state.partial_restores.pending]
 
 
-def _selection(request: _Json) -> RestoreSelection:
-    database, table, new_database = (request.get(name, "") for name in ("database", "table", "new_database"))
-    selection = RestoreSelection(database, table, new_database)
-    if any(selection) and not database:
+def _selection(request: nodetool.Restore | nodetool.AbortRestore) -> RestoreSelection:
+    selection = RestoreSelection(request.database, request.table, request.new_database or "")
+    if any(selection) and not selection.database:
         raise CallerError(Status.ILLEGAL_PARAMETER, "--table and --as need --database")
     return selection
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from functools import partial
-from typing import Any
+
+from msgspec import UNSET
 
 from iotdb_cluster.backup.capture import BARRIER_MS, Capturer, CorruptPinnedFile
 from iotdb_cluster.backup.full_copy import FullCopyWriter
@@ -16,6 +17,7 @@ from iotdb_cluster.backup.repository.writer import SnapshotWriter, cluster_id_of
 from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.nodetool import BackupResult
 from iotdb_cluster.coordinator import backup_warnings
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.backups import CompletedBackup
@@ -37,17 +39,21 @@ class BackupCreation:
         self._job = job
         self._capture_warnings: list[str] = []
 
-    async def write_full_copy(self, directory: str, *, local_replicas: bool) -> dict[str, Any]:
+    async def write_full_copy(self, directory: str, *, local_replicas: bool) -> BackupResult:
         """Back up to a new directory, and return the job's result."""
         writer = FullCopyWriter(self._node, directory, self._job)
         await blocking(self._node.world, writer.prepare)
         backup, groups = await self._write_capture(writer, local_replicas=local_replicas)
         await self._record(backup)
-        source = {"replicas_of": self._node.id} if local_replicas else {}
-        warnings = {"warnings": self._capture_warnings} if self._capture_warnings else {}
-        return {"directory": backup.location, "groups": groups, "bytes": backup.bytes, **source, **warnings}
+        return BackupResult(
+            directory=backup.location,
+            groups=groups,
+            bytes=backup.bytes,
+            replicas_of=self._node.id if local_replicas else UNSET,
+            warnings=self._capture_warnings or UNSET,
+        )
 
-    async def add_snapshot(self, repository: Repository, holder: int) -> dict[str, Any]:
+    async def add_snapshot(self, repository: Repository, holder: int) -> BackupResult:
         """Back up to a repository, and return the job's result. `holder` identifies this node in its lock."""
         warnings = []
         earlier_locations = {old.location for old in self._node.meta.state.backups.completed}
@@ -67,15 +73,15 @@ class BackupCreation:
                 "`verify` fail until they are retrieved: remove the lifecycle rule that moves them"
             )
             logger.warning("%s", warnings[-1])
-        return {
-            "repository": backup.location,
-            "created": repository.is_new,
-            "snapshot": backup.snapshot,
-            "groups": groups,
-            "bytes": backup.bytes,
-            "added_bytes": backup.added_bytes,
-            "warnings": warnings + self._capture_warnings,
-        }
+        return BackupResult(
+            repository=backup.location,
+            created=repository.is_new,
+            snapshot=backup.snapshot,
+            groups=groups,
+            bytes=backup.bytes,
+            added_bytes=backup.added_bytes,
+            warnings=warnings + self._capture_warnings,
+        )
 
     async def _record(self, backup: CompletedBackup) -> None:
         node = self._node

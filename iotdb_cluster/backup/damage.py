@@ -5,12 +5,13 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 
 from iotdb_cluster.backup.archive import ArchiveDamage, ArchivedShard, ArchiveIndex
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.nodetool import MissingItem
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.time_ranges import Intervals, unite
@@ -111,15 +112,20 @@ def _merged(items: Iterable[MissingData], intact: Intervals, interval: int) -> l
     return merged
 
 
-def describe_missing(meta: MetaState, missing: Collection[MissingData]) -> list[dict[str, Any]]:
-    """Return the JSON form of missing data, with the names that users know and a `text` for each item."""
-    names, described = DisplayNames(meta.tables.all_tables() if missing else ()), []
+def describe_missing(meta: MetaState, missing: Collection[MissingData]) -> list[MissingItem]:
+    """Describe missing data for a report, with the names that users know."""
+    names = DisplayNames(meta.tables.all_tables() if missing else ())
+    described = []
     for item in missing:
         name = names.of(item.path)
-        fields: dict[str, Any] = {"name": name, "kind": "schema" if item.is_schema else "data"}
+        row = MissingItem(
+            name=name, kind="schema" if item.is_schema else "data", text=f"{name}: {_explain(meta, item)}"
+        )
         if not item.is_schema:
-            fields |= {"first_time": item.first_time, "last_time": item.last_time, "partial": item.is_partial}
-        described.append(fields | {"text": f"{name}: {_explain(meta, item)}"})
+            row.first_time = item.first_time
+            row.last_time = item.last_time
+            row.partial = item.is_partial
+        described.append(row)
     return described
 
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+
+from msgspec import Struct
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status, SystemFault
+from iotdb_cluster.common.nodetool import JobProgress
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 
 logger = logging.getLogger("iotdb_cluster.cluster.backup.jobs")
@@ -26,7 +28,7 @@ class Job:
     number: int
     name: str
     since_ms: float
-    arguments: dict[str, Any] = field(default_factory=dict)
+    arguments: Mapping[str, object] = field(default_factory=dict)
     phase: str = "begins"
     done: int = 0
     total: int = 0
@@ -34,7 +36,7 @@ class Job:
     outage: str = ""  # why the job is waiting for its repository
     ended: bool = False
     failure: str = ""
-    result: dict[str, Any] | None = None
+    result: Struct | None = None
 
     def begin_phase(self, phase: str, total: int, unit: str) -> None:
         """Begin a new phase of the job that has `total` units of work."""
@@ -44,22 +46,21 @@ class Job:
         """Record why the job is waiting for its repository, or "" if it no longer is. May be called on any thread."""
         self.outage = reason
 
-    def dump(self, now_ms: float) -> dict[str, Any]:
-        """Return the job's progress and result as a JSON-compatible dict."""
-        return {
-            "job": self.number,
-            "name": self.name,
-            "arguments": self.arguments,
-            "seconds": round((now_ms - self.since_ms) / 1000, 3),
-            "phase": self.phase,
-            "done": self.done,
-            "total": self.total,
-            "unit": self.unit,
-            "outage": self.outage,
-            "ended": self.ended,
-            "failure": self.failure,
-            "result": self.result,
-        }
+    def progress(self, now_ms: float) -> JobProgress:
+        return JobProgress(
+            job=self.number,
+            name=self.name,
+            arguments=self.arguments,
+            seconds=round((now_ms - self.since_ms) / 1000, 3),
+            phase=self.phase,
+            done=self.done,
+            total=self.total,
+            unit=self.unit,
+            outage=self.outage,
+            ended=self.ended,
+            failure=self.failure,
+            result=self.result,
+        )
 
 
 class JobRunner:
@@ -70,7 +71,7 @@ class JobRunner:
         self._jobs = deque[Job](maxlen=JOBS_KEPT_MAX)
         self._task: asyncio.Task[None] | None = None
 
-    def start(self, name: str, work: Callable[[Job], Awaitable[dict[str, Any]]], /, **arguments: Any) -> Job:
+    def start(self, name: str, work: Callable[[Job], Awaitable[Struct]], /, **arguments: object) -> Job:
         """Start a job in the background. `arguments` appear in its progress. Raises 411 if another one is running."""
         if self._jobs and not self._jobs[-1].ended:
             raise CallerError(
@@ -85,7 +86,7 @@ class JobRunner:
         self._task = asyncio.get_running_loop().create_task(self._run(job, work))
         return job
 
-    async def _run(self, job: Job, work: Callable[[Job], Awaitable[dict[str, Any]]]) -> None:
+    async def _run(self, job: Job, work: Callable[[Job], Awaitable[Struct]]) -> None:
         try:
             job.result = await work(job)
         except CallerError as error:
@@ -105,23 +106,23 @@ class JobRunner:
             if job.failure:
                 logger.warning("%s failed: %s", job.name, job.failure)
 
-    def progress(self, number: int | None = None) -> dict[str, Any]:
+    def progress(self, number: int | None = None) -> JobProgress:
         """Return the progress of a job, by default the latest. Raises 411 if there is no such job."""
         for job in reversed(self._jobs):
             if number in (None, job.number):
-                return job.dump(self._node.world.clock.monotonic_ms())
+                return job.progress(self._node.world.clock.monotonic_ms())
         if number is None:
             raise CallerError(Status.QUERY_PROCESS_ERROR, "no job has been started on this node")
         raise CallerError(Status.QUERY_PROCESS_ERROR, "the result of the job is unknown: the node may have restarted")
 
-    async def cancel(self) -> dict[str, Any]:
+    async def cancel(self) -> JobProgress:
         """Cancel the running job, and return its progress once it has released its resources."""
         if self._task is None or self._task.done():
             raise CallerError(Status.QUERY_PROCESS_ERROR, "no job is running on this node")
         job, task = self._jobs[-1], self._task
         await asyncio.sleep(0)  # a task that is cancelled before its first step would never mark its job as ended
         await cancel_and_wait(task)
-        return job.dump(self._node.world.clock.monotonic_ms())
+        return job.progress(self._node.world.clock.monotonic_ms())
 
     async def close(self) -> None:
         if self._task is not None:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
-from dataclasses import asdict
+from collections.abc import Iterable
 from datetime import UTC, datetime
-from typing import Any
 
 import click
+import msgspec
 
-from iotdb_cluster.cli.client.admin_client import AdminTlsRefused, AdminUnreachable, send_admin_request
+from iotdb_cluster.cli.client.admin_client import AdminTlsRefused, AdminUnreachable, NodetoolClient
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, UNREACHABLE, CommandFailed
 from iotdb_cluster.server.findings import findings
@@ -19,6 +19,37 @@ from iotdb_cluster.server.ports import connection_on, port_taken
 
 TIMEOUT_S = 30.0
 DEFAULT_PORTS = (9003, 9004, 40010, 40011, 55560, 31999, 18080)
+
+
+class _Host(msgspec.Struct):
+    """A host and the ids of its nodes. The field names are those of the JSON output."""
+
+    host: str
+    zone: str
+    nodes: list[int]
+
+
+class _Scrub(msgspec.Struct):
+    """When a node last finished verifying its files, as Unix ms. The field names are those of the JSON output."""
+
+    node: str
+    completed_ms: int | None
+
+
+def _send(client: NodetoolClient, request: nodetool.Request[nodetool.ResponseT]) -> nodetool.ResponseT:
+    """Return the response to a request, or raise `CommandFailed`."""
+    try:
+        response = client.send(request, TIMEOUT_S)
+    except AdminTlsRefused as error:
+        raise CommandFailed(f"{error}. This command also works without --ca and --tls", BAD_ARGUMENTS) from None
+    except AdminUnreachable as error:
+        raise _unreachable_error(str(error)) from None
+    if isinstance(response, nodetool.Failure):
+        raise CommandFailed(f"the node returned an error: {response.error}", UNREACHABLE)
+    if isinstance(response, nodetool.Forming):
+        waiting = "" if response.waits_for is msgspec.UNSET else f"; the node is waiting for {response.waits_for}"
+        raise CommandFailed(f"the cluster is being created{waiting}", UNREACHABLE)
+    return response
 
 
 def _unreachable_error(reason: str) -> CommandFailed:
@@ -33,27 +64,21 @@ def _unreachable_error(reason: str) -> CommandFailed:
     return CommandFailed(text, BAD_ARGUMENTS)
 
 
-def _hosts(nodes: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+def _hosts(nodes: Iterable[nodetool.PlacedNode]) -> list[_Host]:
     """Group the node rows of `placement` by zone and host."""
     members: dict[tuple[str, str], list[int]] = {}
     for row in nodes:
-        members.setdefault((row["zone"], row["host"]), []).append(row["id"])
-    return [{"host": host, "zone": zone, "nodes": ids} for (zone, host), ids in sorted(members.items())]
+        members.setdefault((row.zone, row.host), []).append(row.id)
+    return [_Host(host, zone, ids) for (zone, host), ids in sorted(members.items())]
 
 
-def _scrubs(nodes: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """Return when each responding node last finished verifying its files, as Unix ms or None."""
-    reporting = [row for row in nodes if "report" in row]
-    return [{"node": row["node"], "completed_ms": row["report"].get("scrubbed_ms") or None} for row in reporting]
-
-
-def _describe_scrubs(scrubs: Iterable[Mapping[str, Any]]) -> str:
+def _describe_scrubs(scrubs: Iterable[_Scrub]) -> str:
     """Describe the last complete scrub of the node whose files have gone unverified the longest."""
-    oldest = min(scrubs, key=lambda row: row["completed_ms"] or 0, default=None)
-    if oldest is None or oldest["completed_ms"] is None:
-        return "last complete scrub: none yet" + (f" on {oldest['node']}" if oldest else "")
-    time = datetime.fromtimestamp(oldest["completed_ms"] // 1000, UTC)
-    return f"last complete scrub: {time:%Y-%m-%d %H:%M} UTC on {oldest['node']}, and no earlier on any other node"
+    oldest = min(scrubs, key=lambda row: row.completed_ms or 0, default=None)
+    if oldest is None or oldest.completed_ms is None:
+        return "last complete scrub: none yet" + (f" on {oldest.node}" if oldest else "")
+    time = datetime.fromtimestamp(oldest.completed_ms // 1000, UTC)
+    return f"last complete scrub: {time:%Y-%m-%d %H:%M} UTC on {oldest.node}, and no earlier on any other node"
 
 
 @click.command(context_settings={"help_option_names": ["--help"]})
@@ -67,39 +92,25 @@ def doctor(host: str, port: int, as_json: bool) -> int:
     Each node measures its disk by writing to its log directory for one second. Exit codes: 0 if there are no problems
     (there may be advice), 2 if problems were found, 1 if no node responds.
     """
-    tls = selected_tls_context()
-    try:
-        responses = [
-            send_admin_request(host, port, {"command": command}, TIMEOUT_S, tls) for command in ("checkup", "groups")
-        ]
-    except AdminTlsRefused as error:
-        raise CommandFailed(f"{error}. This command also works without --ca and --tls", BAD_ARGUMENTS) from None
-    except AdminUnreachable as error:
-        raise _unreachable_error(str(error)) from None
-    for response in responses:
-        if "error" in response:
-            raise CommandFailed(f"the node returned an error: {response['error']}", UNREACHABLE)
-        if response.get("forming"):
-            raise CommandFailed(
-                f"the cluster is being created; the node is waiting for {response['waits_for']}", UNREACHABLE
-            )
-    report = findings(*responses)
+    client = NodetoolClient(host, port, selected_tls_context())
+    checkup = _send(client, nodetool.RunCheckup())
+    report = findings(checkup, _send(client, nodetool.GetGroups()))
     has_problems = any(finding.wrong for finding in report)
-    hosts = _hosts(responses[0].get("placement", {}).get("nodes", ()))
-    scrubs = _scrubs(responses[0]["nodes"])
+    hosts = _hosts(checkup.placement.nodes if checkup.placement else ())
+    scrubs = [_Scrub(row.node, row.report.scrubbed_ms or None) for row in checkup.nodes if row.report]
     if as_json:
-        listed = [asdict(finding) for finding in report]
-        click.echo(json.dumps({"ok": not has_problems, "findings": listed, "hosts": hosts, "scrubs": scrubs}))
+        summary = {"ok": not has_problems, "findings": report, "hosts": hosts, "scrubs": scrubs}
+        click.echo(json.dumps(msgspec.to_builtins(summary)))
     else:
         for row in hosts:
-            zone = f", zone {row['zone']}" if row["zone"] else ""
-            click.echo(f"host {row['host']}{zone}: nodes {', '.join(map(str, row['nodes']))}")
+            zone = f", zone {row.zone}" if row.zone else ""
+            click.echo(f"host {row.host}{zone}: nodes {', '.join(map(str, row.nodes))}")
         click.echo(_describe_scrubs(scrubs))
         for finding in report:
             click.echo(
                 f"{'WRONG ' if finding.wrong else 'advice'}  {finding.node + ' ' if finding.node else ''}{finding.what}"
             )
             click.echo(f"        -> {finding.do}")
-        nodes = len(responses[0]["nodes"])
+        nodes = len(checkup.nodes)
         click.echo(f"{count_of(nodes, 'nodes')} checked: {'see above' if has_problems else 'no problems found'}")
     return UNREACHABLE if has_problems else DONE

@@ -8,10 +8,10 @@ import sys
 import termios
 import time
 import tty
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, fields
-from typing import Any, TypeAlias
+from dataclasses import asdict, dataclass
+from typing import Any
 
 import click
 from rich.console import Console
@@ -20,6 +20,7 @@ from rich.text import Text
 
 from iotdb_cluster.cli.client.admin_client import NodetoolClient
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.histogram import BOUNDS_MS
 from iotdb_cluster.common.limits import GIB, MIB
 from iotdb_cluster.common.wording import count_of
@@ -27,7 +28,6 @@ from iotdb_cluster.server.exit_codes import DONE
 
 FIRST_INTERVAL_S = 1.0  # between the first two samples
 DEVICES_SHOWN = 10
-_Loads: TypeAlias = Mapping[int, dict[str, Any]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,10 +75,10 @@ def quantile_ms(bucket_counts: Sequence[int], quantile: float = 0.99) -> float |
     return BOUNDS_MS[-1]
 
 
-def _node_activity(current: Mapping[str, Any], previous: Mapping[str, Any] | None) -> NodeActivity:
+def _node_activity(current: nodetool.MemberLoad, previous: nodetool.MemberLoad | None) -> NodeActivity:
     """Compute a node's rates from two successive load reports. A node that has restarted shows zeros once."""
-    head = (current["id"], current["node"], current["state"])
-    new, old = current["figures"], {} if previous is None else previous["figures"]
+    head = (current.id, current.node, current.state)
+    new, old = current.figures, {} if previous is None else previous.figures
     seconds = float(new.get("uptime_seconds", 0) - old.get("uptime_seconds", 0))
     if not new or not old or seconds <= 0:
         return NodeActivity(*head)
@@ -88,11 +88,11 @@ def _node_activity(current: Mapping[str, Any], previous: Mapping[str, Any] | Non
         return round(max(0.0, increase) / seconds, 2)
 
     def p99_ms(operation: str) -> float | None:
-        old_counts = () if previous is None else previous["took"].get(operation, ())
+        old_counts = () if previous is None else previous.took.get(operation, ())
         return quantile_ms(
             [
                 max(0, new_count - old_count)
-                for new_count, old_count in zip(current["took"].get(operation, ()), old_counts, strict=False)
+                for new_count, old_count in zip(current.took.get(operation, ()), old_counts, strict=False)
             ]
         )
 
@@ -116,24 +116,26 @@ class ClusterSampler:
 
     def __init__(self, client: NodetoolClient) -> None:
         self._client = client
-        self._previous: _Loads = {}
-        self.forming: dict[str, Any] | None = None
+        self._previous: dict[int, nodetool.MemberLoad] = {}
+        self.forming: object = None  # the JSON of the latest response, if the cluster is being created
 
     def sample(self) -> ClusterSample:
-        response = self._client("load")
-        self.forming = response if response.get("forming") else None
-        current = {row["id"]: row for row in response.get("nodes", [])}
-        previous, self._previous = self._previous, current
-        groups = self._client("groups").get("groups", [])
-        present = [row for row in groups if row["group"] >= 0]
-        numbers = {row["group"] for row in present}
-        with_leader = {row["group"] for row in present if row["role"] == "leader"}
+        load = self._client.send_or_exit(nodetool.GetLoad())
+        self.forming = self._client.received if isinstance(load, nodetool.Forming) else None
+        groups = self._client.send_or_exit(nodetool.GetGroups())
+        busiest = self._client.send_or_exit(nodetool.GetBusiestDevices())
+        previous = self._previous
+        self._previous = {row.id: row for row in load.nodes} if isinstance(load, nodetool.ClusterLoad) else {}
+        present = [row for row in groups.groups if row.group >= 0] if isinstance(groups, nodetool.Groups) else []
+        devices = busiest.devices if isinstance(busiest, nodetool.BusiestDevices) else []
+        numbers = {row.group for row in present}
+        with_leader = {row.group for row in present if row.role == "leader"}
         return ClusterSample(
-            nodes=[_node_activity(row, previous.get(number)) for number, row in current.items()],
+            nodes=[_node_activity(row, previous.get(number)) for number, row in self._previous.items()],
             groups=len(numbers),
             leaderless=sorted(numbers - with_leader),
-            lag_entries=max((row["lag"] for row in present), default=0),
-            devices=[(device, rate) for device, rate in self._client("hottest").get("devices", [])],
+            lag_entries=max((row.lag for row in present), default=0),
+            devices=[(row.device, row.points_per_s) for row in devices],
         )
 
 
@@ -206,12 +208,6 @@ def _cell(text: str, size: int) -> str:
     return f"{text:<{-size}}" if size < 0 else f"{text:>{size}}"
 
 
-def _as_json(sample: ClusterSample) -> str:
-    nodes = [{field.name: getattr(row, field.name) for field in fields(row)} for row in sample.nodes]
-    rest = {field.name: getattr(sample, field.name) for field in fields(sample) if field.name != "nodes"}
-    return json.dumps({"nodes": nodes, **rest})
-
-
 # --- the command ------------------------------------------------------------------------------------------------------
 
 
@@ -260,7 +256,7 @@ def top(host: str, port: int, interval: float, sort: str, as_json: bool) -> int:
 
     Keys: q quits, s sorts by the next column. If the output is not a terminal, one sample is printed.
     """
-    sampler = ClusterSampler(NodetoolClient(host, port, as_json, selected_tls_context()))
+    sampler = ClusterSampler(NodetoolClient(host, port, selected_tls_context()))
     if not as_json and sys.stdin.isatty() and sys.stdout.isatty():
         _run_display(sampler, sort, interval)
         return DONE
@@ -270,5 +266,5 @@ def top(host: str, port: int, interval: float, sort: str, as_json: bool) -> int:
     if sampler.forming is not None:
         click.echo(json.dumps(sampler.forming) if as_json else "The cluster is being created.")
     else:
-        click.echo(_as_json(sample) if as_json else "\n".join(format_sample(sample, sort)))
+        click.echo(json.dumps(asdict(sample)) if as_json else "\n".join(format_sample(sample, sort)))
     return DONE

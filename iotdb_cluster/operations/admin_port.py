@@ -1,6 +1,6 @@
-"""The protocol of the nodetool port: a request and its response are one line of JSON each.
+"""The nodetool port: a request and its response are one line of JSON each.
 
-Each package registers the commands that it serves; the membership commands are in `membership/admin_api.py`.
+`common/nodetool.py` declares the commands, and `dispatch` executes them.
 """
 
 from __future__ import annotations
@@ -9,61 +9,32 @@ import asyncio
 import json
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Annotated, Any, TypeAlias, TypedDict
+from typing import TypeAlias, TypedDict
 
 import msgspec
 
 from iotdb_cluster.cluster.config import Settings
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.runtime.world import ListeningServer, World
 
 logger = logging.getLogger("iotdb_cluster.cluster.operations.admin")
 
 REQUEST_BYTES_MAX = 64 * 1024
-_Number: TypeAlias = Annotated[int, msgspec.Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
-_Count: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=(1 << 63) - 1)]
+Arguments: TypeAlias = Mapping[str, object]  # the keys of a request that some command has, in the order received
+_Handler: TypeAlias = Callable[[Arguments], Awaitable[nodetool.Response]]
+_ARGUMENT_TYPES = {
+    field.name: field.type for kind in nodetool.Request.kinds() for field in msgspec.structs.fields(kind)
+}
+# An argument of the wrong type is an error even if this command does not use it.
+_REQUESTS = msgspec.json.Decoder(
+    TypedDict("_Arguments", {"command": str, **_ARGUMENT_TYPES}, total=False),  # type: ignore[operator]
+    strict=False,
+)
 
 
-class _Request(TypedDict, total=False):
-    """A nodetool request. It has the arguments of all commands, since a name has the same type in each."""
-
-    command: str
-    accept_loss: bool | None
-    all: bool | None
-    by: str
-    database: str
-    directory: str
-    dry_run: bool | None
-    end: _Number
-    from_now: bool
-    group: _Number | None
-    job: _Count
-    keep_daily: _Count
-    keep_last: _Count
-    keep_monthly: _Count
-    keep_weekly: _Count
-    keep_yearly: _Count
-    metadata: bool | None
-    new_database: str
-    path: str
-    replication: _Number
-    repository: str
-    salvage: bool
-    snapshot: str
-    snapshots: list[str]
-    start: _Number
-    table: str
-    target: _Number | str
-    to_now: bool
-    without_ttl: bool
-    local_replicas: bool
-
-
-_REQUESTS = msgspec.json.Decoder(_Request, strict=False)
-
-
-def read_request(line: bytes | bytearray) -> dict[str, Any]:
-    """Parse a line of JSON into a nodetool request, and validate its argument types. Raises CallerError."""
+def read_request(line: bytes | bytearray) -> Arguments:
+    """Parse a line of JSON into a command and its arguments, and validate their types. Raises CallerError."""
     try:
         return dict(_REQUESTS.decode(line))
     except RecursionError:
@@ -77,14 +48,14 @@ class AdminPort:
     """The nodetool port. Until `handler` is set, it reports only what the node's startup is waiting for."""
 
     def __init__(
-        self, world: World, settings: Settings, facts: Mapping[str, Any], fault: Callable[[BaseException], None]
+        self, world: World, settings: Settings, facts: nodetool.ProcessFacts, fault: Callable[[BaseException], None]
     ) -> None:
         self._world = world
         self._settings = settings
         self._facts = facts
         self._fault = fault
         self.waits_for = ""
-        self.handler: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]] = self._handle_during_startup
+        self.handler: _Handler = self._handle_during_startup
 
     def wait_for(self, reason: str) -> None:
         """Record what the node's startup is waiting for, to report it to nodetool."""
@@ -104,19 +75,21 @@ class AdminPort:
             logger.warning("cannot open nodetool port %d, nodetool will not work on this node: %s", port, error)
             return None
 
-    async def _handle_during_startup(self, request: dict[str, Any]) -> dict[str, Any]:
-        if request.get("command") != "health":
-            return {"forming": True, "waits_for": self.waits_for}
-        client_port = self._settings.address.client_port
-        return {**self._facts, "serving": False, "node": 0, "state": "", "client_port": client_port}
+    def health(self, serving: bool = False, node: int = 0, state: str = "") -> nodetool.Health:
+        """Return the response to `health`, by default that of a node that is starting."""
+        facts, client_port = self._facts, self._settings.address.client_port
+        return nodetool.Health(facts.pid, facts.version, facts.supervisor_pid, serving, node, state, client_port)
+
+    async def _handle_during_startup(self, arguments: Arguments) -> nodetool.Response:
+        if arguments.get("command") == nodetool.GetHealth.command():
+            return self.health()
+        return nodetool.Forming(waits_for=self.waits_for)
 
 
 class AdminConnection(asyncio.Protocol):
     """A nodetool connection, which serves one request. `fault(error)` is called if that violates an invariant."""
 
-    def __init__(
-        self, handler: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]], fault: Callable[[BaseException], None]
-    ) -> None:
+    def __init__(self, handler: _Handler, fault: Callable[[BaseException], None]) -> None:
         self._handler = handler
         self._fault = fault
         self._received = bytearray()
@@ -141,12 +114,12 @@ class AdminConnection(asyncio.Protocol):
         try:
             response = await self._handler(read_request(self._received))
         except CallerError as error:
-            response = {"error": f"{int(error.code)}: {error.message}", "code": int(error.code)}
+            response = nodetool.Failure(f"{int(error.code)}: {error.message}", int(error.code))
         except Exception as error:
-            response = {"error": f"internal error: {error!r}; see the node's log for details"}
+            response = nodetool.Failure(f"internal error: {error!r}; see the node's log for details")
             logger.exception("a request on the nodetool port failed unexpectedly: %r", bytes(self._received[:200]))
             if isinstance(error, InvariantViolation):
                 self._fault(error)
         if self._transport is not None:
-            self._transport.write(json.dumps(response).encode() + b"\n")
+            self._transport.write(json.dumps(msgspec.to_builtins(response)).encode() + b"\n")
             self._transport.close()

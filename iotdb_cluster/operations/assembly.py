@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any
 
 from iotdb_cluster.backup import BackupCommands
 from iotdb_cluster.cluster.maintenance import Maintenance
@@ -11,13 +10,14 @@ from iotdb_cluster.cluster.membership import Membership
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.cluster.transport import NodePeers
+from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.nodetool import ProcessFacts
 from iotdb_cluster.coordinator import Coordinator
 from iotdb_cluster.operations.admin_port import AdminPort
-from iotdb_cluster.operations.certificates import CertificateWarnings
 from iotdb_cluster.operations.checkup import Checkup
+from iotdb_cluster.operations.dispatch import Dispatcher
 from iotdb_cluster.operations.load import LoadReporter
 from iotdb_cluster.operations.metrics import MetricsCollector
-from iotdb_cluster.operations.overview import Overview
 from iotdb_cluster.operations.pending_expiry import PendingExpiry
 from iotdb_cluster.operations.security_warnings import SecurityWarnings
 from iotdb_cluster.operations.sickness_report import SicknessReport
@@ -34,7 +34,7 @@ class Operations:
         slot_moves: SlotMoveServices,
         coordinator: Coordinator,
         membership: Membership,
-        facts: Mapping[str, Any],
+        facts: ProcessFacts,
         serving: Callable[[], bool],
         port: AdminPort,
         peers: NodePeers,
@@ -45,7 +45,7 @@ class Operations:
         self.exposure = SecurityWarnings(node)
         pending_expiry = PendingExpiry(node)
 
-        async def warnings() -> list[str]:
+        async def warnings() -> list[Finding]:
             return [
                 *await self.exposure.warnings(),
                 *backup_commands.warnings(),
@@ -53,42 +53,35 @@ class Operations:
                 *coordinator.rollup_jobs.warnings(),
             ]
 
-        certificates = CertificateWarnings(node)
         sickness = SicknessReport(node, maintenance.health)
 
         async def status_warnings() -> list[str]:
             return [
                 *sickness.warnings(),
-                *await warnings(),
-                *await certificates.of_cluster(node.patient_deadline(PROBE_MS)),
+                *(warning.sentence for warning in await warnings()),
+                *await self.exposure.cluster_certificate_warnings(node.patient_deadline(PROBE_MS)),
             ]
 
-        async def checkup_warnings() -> list[str]:
-            return [*await warnings(), *certificates.of_node()]
+        async def checkup_warnings() -> list[Finding]:
+            return [*await warnings(), *self.exposure.certificate_warnings()]
 
-        commands = StatusCommands(
-            node,
-            serving,
-            facts,
-            maintenance.sender.progress,
-            membership.reconfiguration.wait_reason,
-            status_warnings,
-            coordinator.audit,
+        version = facts.version or ""
+        status = StatusCommands(
+            node, maintenance.sender.progress, membership.reconfiguration.wait_reason, status_warnings
         )
-        self.metrics = MetricsCollector(node, maintenance, coordinator, peers, facts)
+        self.metrics = MetricsCollector(node, maintenance, coordinator, peers, version)
         load = LoadReporter(node, coordinator, usage)
         checkup = Checkup(
             node,
             peers,
-            str(facts.get("version", "")),
+            version,
             machine,
             checkup_warnings,
-            membership.commands["placement"],
+            membership.placement,
             sickness,
             coordinator.port.service.published,
             maintenance,
         )
-        commands.extend({**membership.commands, **backup_commands.commands, **load.commands, **checkup.commands})
-        commands.extend(pending_expiry.commands)
-        port.handler = commands.handle
-        self.overview = Overview(node, coordinator, commands.handle)
+        services = (status, membership, backup_commands, load, checkup, pending_expiry)
+        commands = [command for service in services for command in service.commands]
+        self.dispatcher = Dispatcher(node, coordinator, port, serving, commands)

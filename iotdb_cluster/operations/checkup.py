@@ -4,30 +4,33 @@ from __future__ import annotations
 
 import asyncio
 import posixpath
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import closing
-from typing import Any
 
-from msgspec import to_builtins
-
+from iotdb_cluster.auth import GroupedPrivilege
 from iotdb_cluster.cluster.config import comparable_values
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, SystemFault
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, KIB
+from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.common.zone_rules import load_all_rules
 from iotdb_cluster.coordinator import correction_findings
-from iotdb_cluster.meta import NodeRecord
-from iotdb_cluster.operations.creation_gaps import creation_gaps
-from iotdb_cluster.operations.mqtt_findings import mqtt_findings
+from iotdb_cluster.meta import MetaState, NodeRecord
 from iotdb_cluster.operations.sickness_report import SicknessReport
 from iotdb_cluster.rpc.published_messages import PublishedMessages
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.schema import Glob, split_path
+from iotdb_cluster.tables.line_protocol.counters import PROBLEM_MS
 
 CALL_TIMEOUT_MS = 3 * CHECKUP_SYNC_MS_MAX
 MEASUREMENT_MS_MAX = 2 * CHECKUP_SYNC_MS_MAX  # a node whose disk hangs must still send its report
 TEST_FILE = "doctor.tmp"  # the log removes files of this kind when it is opened
+TOPICS_SHOWN_MAX = 10
+_WITHOUT_RULE = "create a rule for the topic on the console's MQTT page, or correct the cause; see docs/mqtt.md"
 _BLOCK = bytes(4 * KIB)
 
 
@@ -40,8 +43,8 @@ class Checkup:
         peers: NodePeers,
         version: str,
         machine: Callable[[], Mapping[str, float]],
-        warnings: Callable[[], Awaitable[list[str]]],
-        placement: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]],
+        warnings: Callable[[], Awaitable[list[Finding]]],
+        placement: Callable[[nodetool.GetPlacement], Awaitable[nodetool.Placement]],
         sickness: SicknessReport,
         published: PublishedMessages,
         maintenance: Maintenance,
@@ -57,44 +60,38 @@ class Checkup:
         self._warnings = warnings
         self._measurement: asyncio.Task[list[float]] | None = None
         self._measurement_began_ms = 0.0
-        self.commands = {"checkup": self._run}
+        self.commands = [nodetool.RunCheckup.served_by(self._run)]
         node.calls.serve(messages.CHECKUP, self._serve_report)
         node.calls.serve(messages.CLOCK, self._serve_clock)
 
-    async def _run(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Collect a row for each member. It has no `report` if the member is unreachable or lacks this command."""
-        nodes = list(await asyncio.gather(*map(self._check_member, self._node.meta.state.nodes)))
-        placement = await self._placement(request)
-        return {
-            "nodes": nodes,
-            "creation_gaps": creation_gaps(self._node.meta.state),
-            "placement": placement,
-            "sickness": [finding._asdict() for finding in self._sickness.findings()],
-        }
+    async def _run(self, _: nodetool.RunCheckup) -> nodetool.ClusterCheckup:
+        nodes = await asyncio.gather(*map(self._check_member, self._node.meta.state.nodes))
+        placement = await self._placement(nodetool.GetPlacement())
+        gaps = _creation_gaps(self._node.meta.state)
+        return nodetool.ClusterCheckup(nodes, gaps, placement, self._sickness.findings())
 
-    async def _check_member(self, member: NodeRecord) -> dict[str, Any]:
-        row: dict[str, Any] = {"id": member.id, "node": member.address.text, "state": str(member.state)}
-        row["level"] = member.level
+    async def _check_member(self, member: NodeRecord) -> nodetool.MemberCheckup:
+        row = nodetool.MemberCheckup(member.id, member.address.text, str(member.state), member.level)
         clock = self._node.clock.machine
         timeout_ms = self._node.calls.patience_ms(CALL_TIMEOUT_MS)
         try:
             began_ms = clock.monotonic_ms()
             remote_ms = await self._node.send(member.id, messages.CLOCK, None, timeout_ms)
             half_ms = (clock.monotonic_ms() - began_ms) / 2
-            row["clock_offset_ms"] = round(remote_ms + half_ms - clock.wall_ms())
-            row["report"] = to_builtins(await self._node.send(member.id, messages.CHECKUP, None, timeout_ms))
+            row.clock_offset_ms = round(remote_ms + half_ms - clock.wall_ms())
+            row.report = await self._node.send(member.id, messages.CHECKUP, None, timeout_ms)
         except CallerError as error:
-            row["failure"] = error.message
+            row.failure = error.message
         return row
 
     async def _serve_clock(self, _: None, __: Deadline) -> int:
         return self._node.clock.machine.wall_ms()
 
-    async def _serve_report(self, _: None, __: Deadline) -> messages.CheckupReport:
+    async def _serve_report(self, _: None, __: Deadline) -> nodetool.CheckupReport:
         node, settings = self._node, self._node.settings
         sync_ms = await self._sync_ms()
         others = [member.id for member in node.meta.state.nodes if member.id != node.id]
-        return messages.CheckupReport(
+        return nodetool.CheckupReport(
             version=self._version,
             sync_ms=sync_ms,
             disk_free_bytes=min(map(node.world.files.free_bytes, (*settings.data_paths, settings.wal_path))),
@@ -102,10 +99,10 @@ class Checkup:
             unreached=[other for other in others if not self._peers.traffic(other).connected],
             machine=dict(self._machine()),
             settings=comparable_values(settings),
-            warnings=await self._warnings(),
-            line_findings=[
+            warnings=[warning.sentence for warning in await self._warnings()],
+            findings=[
                 *node.line_counters.findings(node.world.clock.monotonic_ms()),
-                *mqtt_findings(node, self._published),
+                *_mqtt_findings(node, self._published),
                 *correction_findings(node),
                 *self._maintenance.comparison.findings(),
                 *self._maintenance.scrubber.findings(),
@@ -145,3 +142,55 @@ class Checkup:
         except (OSError, SystemFault):  # such as a full disk, which the other figures show
             return durations_ms
         return durations_ms
+
+
+def _mqtt_findings(node: NodeContext, published: PublishedMessages) -> Iterator[Finding]:
+    """Yield findings for the latest rejected topics, and one for all others."""
+    rule_for = node.meta.state.mqtt_rules.topics.match
+    now_ms = node.world.clock.wall_ms()
+    topics = sorted(published.rejected_topics(), key=lambda rejected: rejected.precedes(rule_for(rejected.topic)))
+    shown = topics[:TOPICS_SHOWN_MAX]
+    for rejected in shown:
+        rule = rule_for(rejected.topic)
+        if rule is None:
+            remedy = _WITHOUT_RULE
+        elif rejected.precedes(rule):
+            remedy = f"the rule '{rule.name}' was created since then; SHOW MQTT RULES has its counts"
+        else:
+            remedy = f"correct the cause, or replace the rule '{rule.name}'; SHOW MQTT REJECTIONS has a sample"
+        age_ms = max(now_ms - rejected.last_ms, 0)
+        error = rejected.error if rejected.error.isprintable() else repr(rejected.error)
+        summary = f"{count_of(rejected.messages, 'MQTT messages')} rejected on the topic {rejected.topic!r}"
+        description = f"{summary}; last {age_ms // 60_000} min ago, from {rejected.sender}: {error}"
+        yield Finding(age_ms < PROBLEM_MS and not rejected.precedes(rule), description, remedy)
+    if len(topics) > len(shown):
+        others = published.dropped - sum(rejected.messages for rejected in shown)
+        yield Finding(
+            False, f"{count_of(others, 'more MQTT messages')} rejected", "SHOW MQTT REJECTIONS lists the topics"
+        )
+
+
+def _creation_gaps(state: MetaState) -> list[nodetool.CreationGap]:
+    """Return the users who may write but not create series, with their missing grants and continuous queries."""
+    gaps = []
+    for user in state.auth.users():
+        missing = list(dict.fromkeys(_missing_grants(state, user)))
+        if missing:
+            queries = [query.name for query in state.continuous.all() if query.user == user]
+            gaps.append(nodetool.CreationGap(user, missing, queries))
+    return gaps
+
+
+def _missing_grants(state: MetaState, user: str) -> Iterator[str]:
+    auth = state.auth
+    for pattern in auth.granted_patterns(user, GroupedPrivilege.WRITE_DATA):
+        if not pattern.endswith(".**"):  # a grant on one series has never allowed creating it
+            continue
+        if not auth.may_auto_create(user, "CREATE_TIMESERIES", pattern):
+            yield f"WRITE_SCHEMA ON {pattern}"
+        if state.database_of(pattern) is None and not auth.may_auto_create(user, "SET_STORAGE_GROUP", pattern):
+            yield "MANAGE_DATABASE ON root.**"
+        glob = Glob.parse(pattern)
+        templated = any(glob.touches(split_path(path)) for path in state.templates.paths)
+        if templated and not auth.may_auto_create(user, "EXTEND_TEMPLATE", pattern):
+            yield "EXTEND_TEMPLATE ON root.**"

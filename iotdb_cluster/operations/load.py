@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from operator import attrgetter
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import HOTTEST_DEVICES
 from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.coordinator import Coordinator
-from iotdb_cluster.meta import NodeState
-from iotdb_cluster.operations.growth import bytes_per_day
-from iotdb_cluster.operations.load_totals import rejection_totals, storage_totals
+from iotdb_cluster.meta import DatabaseRecord, NodeRecord, NodeState
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.storage import FileInfo, ShardId
+from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.display import DisplayNames
 
 DAY_MS = 86_400_000
@@ -31,45 +34,29 @@ class LoadReporter:
         self._coordinator = coordinator
         self._usage = usage
         self._began_ms = node.world.clock.monotonic_ms()
-        self.commands = {"load": self._collect, "hottest": self._hottest}
+        self.commands = [nodetool.GetLoad.served_by(self._collect), nodetool.GetBusiestDevices.served_by(self._hottest)]
         node.exit_stack.callback(coordinator.writer.hot_devices.close)
         node.calls.serve(messages.LOAD, self._serve_load)
         node.calls.serve(messages.HOTTEST, self._serve_hottest)
 
-    async def _collect(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Collect the load of all members. `figures` is empty for a node that is off or too old to report any."""
-        del request
+    async def _collect(self, _: nodetool.GetLoad) -> nodetool.ClusterLoad:
         members = list(self._node.meta.state.nodes)
         deadline = self._node.patient_deadline(PROBE_MS)
         responses = await self._node.calls.call_each([peer.id for peer in members], messages.LOAD, None, deadline)
-        rows = []
-        for member, response in zip(members, responses, strict=True):
-            figures: Mapping[str, float] = {}
-            latencies: Mapping[str, Sequence[int]] = {}
-            state = "on" if member.state is NodeState.NORMAL else str(member.state)
-            if not isinstance(response, CallerError):
-                figures, latencies = response.figures, response.took
-            elif response.code in _UNREACHABLE:
-                state = "off"
-            row = {"id": member.id, "node": member.address.text, "state": state, "figures": figures, "took": latencies}
-            rows.append(row)
-        return {"nodes": rows, **await self._totals([load for load in responses if not isinstance(load, CallerError)])}
-
-    async def _totals(self, reports: Sequence[messages.NodeLoad]) -> dict[str, Any]:
-        """Return the parts of the report that describe the whole cluster."""
+        rows = list(map(_member_load, members, responses))
+        reports = [load for load in responses if not isinstance(load, CallerError)]
         state = self._node.meta.state
         databases, tables = state.databases(hidden=True), list(state.tables.all_tables())
+        backup = state.backups.last
+        last_backup = None if backup is None else nodetool.LastBackup(backup.taken_ms, backup.bytes)
 
-        def add_up() -> dict[str, Any]:
-            return {"storage": storage_totals(reports, databases, tables), "rejected_writes": rejection_totals(reports)}
+        def add_up() -> nodetool.ClusterLoad:
+            storage = _storage_totals(reports, databases, tables)
+            return nodetool.ClusterLoad(rows, storage, _rejection_totals(reports), last_backup)
 
-        backup = state.backups.last  # its location is only for administrators
-        last_backup = None if backup is None else {"taken_ms": backup.taken_ms, "bytes": backup.bytes}
-        return {**await self._node.world.workers.run(add_up, pool=Pool.SHORT), "last_backup": last_backup}
+        return await self._node.world.workers.run(add_up, pool=Pool.SHORT)
 
-    async def _hottest(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Return the points per second of the busiest devices. The first call starts counting and lists none."""
-        del request
+    async def _hottest(self, _: nodetool.GetBusiestDevices) -> nodetool.BusiestDevices:
         nodes = [member.id for member in self._node.meta.state.nodes]
         responses = await self._node.calls.collect_responses(
             nodes, messages.HOTTEST, None, self._node.patient_deadline(PROBE_MS)
@@ -78,7 +65,10 @@ class LoadReporter:
         for response in responses.values():
             rates.update({device: points / response.seconds for device, points in response.devices if response.seconds})
         names = DisplayNames(self._node.meta.state.tables.all_tables())
-        return {"devices": [[names.of(device), round(rate, 1)] for device, rate in rates.most_common(HOTTEST_DEVICES)]}
+        busiest = rates.most_common(HOTTEST_DEVICES)
+        return nodetool.BusiestDevices(
+            [nodetool.DeviceRate(names.of(device), round(rate, 1)) for device, rate in busiest]
+        )
 
     async def _serve_load(self, _: None, __: Deadline) -> messages.NodeLoad:
         latencies = {
@@ -141,3 +131,72 @@ class LoadReporter:
             ttl_ms = state.ttl_rules.longest(database.path, state.effective_ttl(database.ttl_ms))
             ttls[database.id] = None if ttl_ms is None else from_ms(ttl_ms, precision)
         return ttls
+
+
+def _member_load(member: NodeRecord, load: messages.NodeLoad | CallerError) -> nodetool.MemberLoad:
+    state = "on" if member.state is NodeState.NORMAL else str(member.state)
+    if isinstance(load, CallerError):
+        return nodetool.MemberLoad(member.id, member.address.text, "off" if load.code in _UNREACHABLE else state)
+    return nodetool.MemberLoad(member.id, member.address.text, state, load.figures, load.took)
+
+
+def _storage_totals(
+    reports: Sequence[messages.NodeLoad], databases: Sequence[DatabaseRecord], tables: Sequence[Table]
+) -> list[nodetool.StorageSize]:
+    """Return the size of all replicas of each tree database and table. `databases` includes the hidden ones."""
+    table_names: dict[str, tuple[str, str | None]] = {
+        table.storage_path: (table.database, table.name) for table in tables
+    }
+    file_bytes, memory_bytes = Counter[int](), Counter[int]()
+    for report in reports:
+        file_bytes.update(report.file_bytes)
+        memory_bytes.update(report.memory_bytes)
+    return [
+        nodetool.StorageSize(
+            *table_names.get(database.path, (database.path, None)), file_bytes[database.id], memory_bytes[database.id]
+        )
+        for database in databases
+        if database.path in table_names or not is_table_path(database.path)
+    ]
+
+
+def _rejection_totals(reports: Sequence[messages.NodeLoad]) -> list[nodetool.RejectedWrites]:
+    """Return the rejected writes of all nodes by interface and status code, the most recent first."""
+    kinds = [kind for report in reports for kind in report.rejected_writes]
+    totals: dict[tuple[str, int], nodetool.RejectedWrites] = {}
+    for kind in sorted(kinds, key=attrgetter("last_ms"), reverse=True):
+        latest = nodetool.RejectedWrites(*kind._replace(requests=0))
+        totals.setdefault((kind.interface, kind.code), latest).requests += kind.requests
+    return list(totals.values())
+
+
+@dataclass(slots=True)
+class _DatabaseGrowth:
+    oldest: int
+    recent_from: int  # earliest timestamp in the recent files
+    recent_bytes: int = 0
+
+
+def bytes_per_day(
+    files: Iterable[tuple[ShardId, FileInfo]], now: int, interval: int, day: int, ttls: Mapping[int, int | None]
+) -> float:
+    """Estimate the bytes added per day, from the files of the current and the previous time partition.
+
+    The estimate uses the timestamps in the files, so it is available right after a restart.
+    All times, including the `ttls` by database id, are in the timestamp unit. A database whose oldest points are
+    already expiring does not grow.
+    """
+    since = (now // interval - 1) * interval
+    databases: dict[int, _DatabaseGrowth] = {}
+    for shard, info in files:
+        database = databases.setdefault(shard.database_id, _DatabaseGrowth(info.first_time, now))
+        database.oldest = min(database.oldest, info.first_time)
+        if since <= info.first_time <= now:
+            database.recent_from = min(database.recent_from, info.first_time)
+            database.recent_bytes += info.bytes
+    total = 0.0
+    for database_id, database in databases.items():
+        ttl = ttls.get(database_id)
+        if ttl is None or database.oldest > now - ttl + interval:
+            total += database.recent_bytes * day / max(now - database.recent_from, day // 24)
+    return total

@@ -7,9 +7,9 @@ node runs.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -45,7 +45,7 @@ def not_serving_metrics() -> list[Metric]:
 
 
 class MetricsCollector:
-    """Collects the metrics of one node. `facts` describe its process."""
+    """Collects the metrics of one node."""
 
     def __init__(
         self,
@@ -53,14 +53,14 @@ class MetricsCollector:
         maintenance: Maintenance,
         coordinator: Coordinator,
         peers: NodePeers,
-        facts: Mapping[str, Any],
+        version: str,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._node = node
         self._maintenance = maintenance
         self._coordinator = coordinator
         self._peers = peers
-        self._version = str(facts.get("version", ""))
+        self._version = version
         self._collectors: tuple[Callable[[], Iterable[Metric]], ...] = (
             self._node_metrics,
             self._certificate_metrics,

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
+
+from msgspec import UNSET
 
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.durations import rounded_duration
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.meta import DatabaseRecord, commands
 from iotdb_cluster.storage import ShardId
 
-ERASE_EXPIRED = "erase-expired"
 REPORTED_STEP_MS_MIN = 3_600_000  # every stop of the whole cluster looks like a step, so short ones are not reported
 NAMES_SHOWN_MAX = 5
 
@@ -31,7 +34,7 @@ class PendingExpiry:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self.commands = {ERASE_EXPIRED: self._erase}
+        self.commands = [nodetool.EraseExpired.served_by(self._erase)]
 
     def _pending(self) -> Iterator[Pending]:
         node, state = self._node, self._node.meta.state
@@ -72,8 +75,8 @@ class PendingExpiry:
         """Return the names of the tables, by the paths of their hidden databases."""
         return {table.storage_path: table.full_name for table in self._node.meta.state.tables.all_tables()}
 
-    def warnings(self) -> list[str]:
-        pending, warnings = self.with_hidden_points(), []
+    def warnings(self) -> Iterator[Finding]:
+        pending = self.with_hidden_points()
         names = self._names() if pending else {}
         for cause in sorted({item.cause for item in pending}):
             items = [item for item in pending if item.cause == cause]
@@ -83,12 +86,12 @@ class PendingExpiry:
             if cause == "clock":
                 lead = rounded_duration(self._node.meta.state.grace.steps[-1].lead_ms)
                 reason, remedy = f"a clock that moved {lead} ahead, or a stop of that length,", "correct the clock"
-            warnings.append(
-                f"{reason} hides rows of {', '.join(shown[:NAMES_SHOWN_MAX])}{more}, which will be erased in "
-                f"{rounded_duration(min(item.left_ms for item in items))}: if that is a mistake, {remedy}; "
-                f"to erase them now, run nodetool {ERASE_EXPIRED}"
+            left = rounded_duration(min(item.left_ms for item in items))
+            yield Finding(
+                True,
+                f"{reason} hides rows of {', '.join(shown[:NAMES_SHOWN_MAX])}{more}, which will be erased in {left}",
+                f"if that is a mistake, {remedy}; to erase them now, run nodetool erase-expired",
             )
-        return warnings
 
     def _databases_named(self, path: str) -> list[int]:
         """Return the id of a tree database, or those that store a table or all tables of a database."""
@@ -105,27 +108,26 @@ class PendingExpiry:
             text = f"the grace period applies to a whole database: give {owner.path}"
         raise CallerError(Status.ILLEGAL_PARAMETER, text)
 
-    async def _erase(self, request: dict[str, Any]) -> dict[str, Any]:
-        """End the grace period of one database or table, or of everything including the clock's steps."""
-        node, path = self._node, request.get("path")
+    async def _erase(self, request: nodetool.EraseExpired) -> nodetool.GracePeriods:
+        node = self._node
         deadline = node.deadline(node.settings.write_timeout_ms)
         await node.meta.barrier(deadline)
         await node.confirm_clock()
         state, names = node.meta.state, self._names()
         pending, database_ids = list(self._pending()), None
-        if path is not None:
-            database_ids = self._databases_named(path)
+        if request.path is not UNSET:
+            database_ids = self._databases_named(request.path)
             pending = [item for item in pending if item.cause == "ttl" and item.database.id in database_ids]
         rows = [
-            {
-                "name": names.get(item.database.path, item.database.path),
-                "cause": item.cause,
-                "left_ms": item.left_ms,
-                "ttl_ms": state.ttl_policy(item.database).shortest,
-            }
+            nodetool.GracePeriod(
+                name=names.get(item.database.path, item.database.path),
+                cause=item.cause,
+                left_ms=item.left_ms,
+                ttl_ms=state.ttl_policy(item.database).shortest,
+            )
             for item in pending
         ]
         clock_ms = node.clock.wall_ms()
-        if not request.get("dry_run"):
+        if not request.dry_run:
             await node.meta.propose(partial(commands.end_grace, database_ids=database_ids, clock_ms=clock_ms), deadline)
-        return {"pending": rows, "clock_ms": clock_ms}
+        return nodetool.GracePeriods(rows, clock_ms)

@@ -1,4 +1,4 @@
-"""Warns the operator about insecure settings: a default password, or a missing cluster secret or TLS."""
+"""Warns the operator about a default password, a missing cluster secret or TLS, and expiring certificates."""
 
 from __future__ import annotations
 
@@ -8,6 +8,9 @@ from collections.abc import Iterator
 from iotdb_cluster.auth import verify_password
 from iotdb_cluster.cluster.config import Settings, is_loopback
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline, messages
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger("iotdb_cluster.cluster.operations.exposure")
@@ -16,11 +19,12 @@ DEFAULT_PASSWORD = Settings.admin_password
 
 
 class SecurityWarnings:
-    """Produces security warnings for the log and for `nodetool status`."""
+    """Produces security warnings for the log, `nodetool status`, `iotdb doctor` and the console."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._checked = ("", False)  # the administrator's password hash, and whether it is that of the default
+        node.calls.serve(messages.CERTIFICATE_WARNINGS, self._serve_certificate_warnings)
 
     async def log(self) -> None:
         """Log the security warnings and the protections that are not configured. Called once at startup."""
@@ -30,17 +34,36 @@ class SecurityWarnings:
             prefix = "this node is reachable only from this machine; " if is_local_only else ""
             logger.log(logging.INFO if is_local_only else logging.WARNING, "%s%s", prefix, "; ".join(missing))
         for warning in await self.warnings():
-            logger.warning(warning)
+            logger.warning(warning.sentence)
 
-    async def warnings(self) -> list[str]:
-        """Return a warning, with its remedy, if other machines can log in with the default password."""
+    async def warnings(self) -> list[Finding]:
+        """Return a warning if other machines can log in with the default password."""
         if not _accepts_remote_logins(self._node.settings) or not await self._has_default_password():
             return []
         user = self._node.meta.state.auth.administrator
+        what = f"other machines can connect to this node, and the password of {user} is still {DEFAULT_PASSWORD!r}"
+        do = f"ALTER USER {user} SET PASSWORD '...', or listen only on the loopback interface (rpc_address=127.0.0.1)"
+        return [Finding(True, what, do)]
+
+    def certificate_warnings(self) -> list[Finding]:
+        """Return a warning for each of this node's certificates that expires soon, and for each failed renewal."""
+        return self._node.settings.credentials.warnings(self._node.world.clock.wall_ms() / 1000)
+
+    async def cluster_certificate_warnings(self, deadline: Deadline) -> list[str]:
+        """Return the certificate warnings of all members that respond in time, each with the member's address."""
+        members = list(self._node.meta.state.nodes)
+        responses = await self._node.calls.call_each(
+            [member.id for member in members], messages.CERTIFICATE_WARNINGS, None, deadline
+        )
         return [
-            f"other machines can connect to this node, and the password of {user} is still {DEFAULT_PASSWORD!r}: ALTER "
-            f"USER {user} SET PASSWORD '...', or listen only on the loopback interface (rpc_address=127.0.0.1)"
+            f"on {member.address.text}, {warning}"
+            for member, response in zip(members, responses, strict=True)
+            if not isinstance(response, CallerError)
+            for warning in response
         ]
+
+    async def _serve_certificate_warnings(self, _: None, __: Deadline) -> list[str]:
+        return [warning.sentence for warning in self.certificate_warnings()]
 
     async def _has_default_password(self) -> bool:
         auth = self._node.meta.state.auth

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
-from typing import NamedTuple
 
 from iotdb_cluster.cluster.replicas import SLOW_MARGIN_MS, Cause, Health, NodeContext, Symptom
+from iotdb_cluster.common.findings import LocatedFinding
 
 PROBLEM_MS = 100  # a shorter delay is reported as advice
 ROUND_TRIP_MS_MAX = 400  # the default settings are tested up to this
@@ -15,15 +15,6 @@ _REMEDIES = {
     Cause.NETWORK: "check its network interface and route for delay and packet loss",
     Cause.LINK: "check the route and the firewall between the two, in both directions",
 }
-
-
-class HealthFinding(NamedTuple):
-    """A problem or a piece of advice, with the fields of a finding of `iotdb doctor`."""
-
-    wrong: bool
-    node: str
-    what: str
-    do: str
 
 
 class SicknessReport:
@@ -37,29 +28,29 @@ class SicknessReport:
         """Return a line for each sick node and slow link."""
         return [f"{finding.node} {finding.what}: {finding.do}" for finding in self._member_findings()]
 
-    def findings(self) -> list[HealthFinding]:
+    def findings(self) -> list[LocatedFinding]:
         """Return a finding for each sick node and slow link, and one if the whole network is slow."""
         findings = self._member_findings()
         delay_ms = self._health.diagnosis.network_ms
         if SLOW_MARGIN_MS <= delay_ms < math.inf:
             what = f"a round trip between the nodes takes {delay_ms:.0f} ms, and every request waits for one or more"
             do = f"place a majority of the nodes closer together; at most {ROUND_TRIP_MS_MAX} ms is supported"
-            findings.append(HealthFinding(delay_ms >= PROBLEM_MS, "", what, do))
+            findings.append(LocatedFinding(delay_ms >= PROBLEM_MS, "", what, do))
         return findings
 
-    def _member_findings(self) -> list[HealthFinding]:
+    def _member_findings(self) -> list[LocatedFinding]:
         findings = list(map(self._describe, self._health.symptoms()))
         for node, episode in self._health.relapsing().items():
             what = f"has recovered for now, but was much slower than the others {episode.number} times"
             do = "look for a fault that comes and goes; the log has the times"
-            findings.append(HealthFinding(False, self._address(node), f"{what} (last cause was {episode.causes})", do))
+            findings.append(LocatedFinding(False, self._address(node), f"{what} (last cause was {episode.causes})", do))
         return findings
 
     def _address(self, node: int) -> str:
         record = self._node.meta.state.node(node)
         return f"node {node}" if record is None else record.address.text
 
-    def _describe(self, symptom: Symptom) -> HealthFinding:
+    def _describe(self, symptom: Symptom) -> LocatedFinding:
         is_cut = math.isinf(symptom.delay_ms)
         usual = f"{symptom.usual_ms:.0f} ms" if symptom.usual_ms else "a few ms"
         comparison = f"{symptom.delay_ms:.0f} ms, against {usual} for the majority"
@@ -73,6 +64,6 @@ class SicknessReport:
             what = f"has a broken link to {self._address(symptom.peer)}"
         else:
             what = f"has a slow link to {self._address(symptom.peer)} (a round trip takes {comparison})"
-        return HealthFinding(
+        return LocatedFinding(
             symptom.delay_ms >= PROBLEM_MS, self._address(symptom.node), what, _REMEDIES[symptom.cause]
         )

@@ -2,22 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+from iotdb_cluster.common.nodetool import Risk
 from iotdb_cluster.partition.domains import SCOPES, DomainScope, critical_domains, pick_spread, pick_voters
 from iotdb_cluster.partition.view import ClusterView
 
 _META_GROUP = 0
-
-
-@dataclass(frozen=True, slots=True)
-class Risk:
-    """A host or zone whose loss would stop `groups` (0 is meta). It is `avoidable` if a rebalance would fix that."""
-
-    scope: DomainScope
-    name: str
-    groups: tuple[int, ...]
-    avoidable: bool
 
 
 def quorum_risks(cluster: ClusterView) -> list[Risk]:

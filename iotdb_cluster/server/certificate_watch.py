@@ -62,7 +62,7 @@ class CertificateWatch:
 
     def _log_warnings(self) -> None:
         now_ms = self._world.clock.monotonic_ms()
-        warnings = self._credentials.warnings(self._world.clock.wall_ms() / 1000)
+        warnings = [warning.sentence for warning in self._credentials.warnings(self._world.clock.wall_ms() / 1000)]
         self._logged_ms = {
             warning: logged_ms
             for warning, logged_ms in self._logged_ms.items()

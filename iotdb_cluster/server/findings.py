@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from statistics import median_high, median_low
-from typing import Any
+from typing import TypeAlias
 
+from msgspec import UNSET
+
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.addresses import parse_host_ports
+from iotdb_cluster.common.findings import Finding, LocatedFinding
 from iotdb_cluster.common.limits import GIB, MIB
 
 OPEN_FILES_RECOMMENDED, OPEN_FILES_MIN = 65_535, 4_096
@@ -17,164 +20,139 @@ SYNC_MS_GOOD, SYNC_MS_MAX = 10, 50
 FREE_MEMORY_FRACTION_MIN = 0.05
 NAMES_SHOWN_MAX = 8
 QUORUM_DOMAINS_MIN = 3  # replicas, and hosts or zones, that it takes to survive the loss of any one
+_Reports: TypeAlias = Sequence[tuple[nodetool.MemberCheckup, nodetool.CheckupReport]]  # of the members that responded
 
 
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """A problem or a piece of advice. The field names are also those of the JSON output.
-
-    `wrong` marks a problem that causes harm now or soon. `node` is an address, or empty for the whole cluster. `what`
-    describes the finding and `do` the remedy.
-    """
-
-    wrong: bool
-    node: str
-    what: str
-    do: str
-
-
-def findings(checkup: Mapping[str, Any], groups: Mapping[str, Any]) -> list[Finding]:
-    """Derive all findings from the `checkup` and `groups` reports, with problems before advice."""
-    nodes = checkup["nodes"]
-    running = {row["id"]: row["node"] for row in nodes if "report" in row}
-    results = [Finding(**finding) for finding in checkup.get("sickness", ())]
-    results += _clock_findings([row for row in nodes if "report" in row])
-    results += [finding for row in nodes for finding in _node_findings(row, running)]
-    for members in _by_machine([row for row in nodes if "report" in row]):
-        results += _machine_findings([row["node"] for row in members], [row["report"]["machine"] for row in members])
-    results += group_findings(groups["groups"])
-    results += placement_findings(checkup.get("placement", {}))
-    results += _difference_findings([row for row in nodes if "report" in row])
-    results += map(_creation_gap_finding, checkup.get("creation_gaps", ()))
+def findings(checkup: nodetool.ClusterCheckup, groups: nodetool.Groups) -> list[LocatedFinding]:
+    """Derive all findings from the responses to `checkup` and `groups`, with problems before advice."""
+    reports = [(row, row.report) for row in checkup.nodes if row.report]
+    running = {row.id: row.node for row, _ in reports}
+    results = [*checkup.sickness, *_clock_findings([row for row, _ in reports])]
+    results += [finding.at(row.node) for row in checkup.nodes for finding in _node_findings(row, running)]
+    for processes in _by_machine(reports):
+        results += [finding.at(next(iter(processes))) for finding in _machine_findings(processes)]
+    results += group_findings(groups)
+    of_cluster = [
+        *(placement_findings(checkup.placement) if checkup.placement else ()),
+        *_difference_findings(reports),
+        *map(_creation_gap_finding, checkup.creation_gaps),
+    ]
+    results += [finding.at("") for finding in of_cluster]
     return sorted(results, key=lambda result: not result.wrong)
 
 
-def _clock_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
+def _clock_findings(rows: Sequence[nodetool.MemberCheckup]) -> Iterator[LocatedFinding]:
     """Name the nodes whose clocks differ from the median. Of two middle clocks, the queried node's is preferred."""
-    offsets_ms = [row["clock_offset_ms"] for row in rows] or [0]
+    offsets_ms = [row.clock_offset_ms or 0 for row in rows] or [0]
     median_ms = min(median_low(offsets_ms), median_high(offsets_ms), key=abs)
     reference = "that of the queried node" if abs(median_ms) <= CLOCK_MS_MAX else "the median of all nodes"
     for row in rows:
-        if abs(error_ms := row["clock_offset_ms"] - median_ms) > CLOCK_MS_MAX:
+        error_ms = (row.clock_offset_ms or 0) - median_ms
+        if abs(error_ms) > CLOCK_MS_MAX:
             description = f"its clock differs by {error_ms / 1000:.1f} s from {reference}"
-            yield Finding(True, row["node"], description, "synchronize the clocks of all machines with chrony or ntpd")
+            yield LocatedFinding(
+                True, row.node, description, "synchronize the clocks of all machines with chrony or ntpd"
+            )
 
 
-def _node_findings(row: Mapping[str, Any], running: Mapping[int, str]) -> Iterator[Finding]:
-    node = row["node"]
-    if "report" not in row:
-        description = f"does not respond: {row['failure']}"
-        yield Finding(
-            True,
-            node,
-            description,
-            "start it, or see docs/operations.md, A node is dead; if it runs an older release, upgrade it",
-        )
+def _node_findings(row: nodetool.MemberCheckup, running: Mapping[int, str]) -> Iterator[Finding]:
+    report = row.report
+    if not report:
+        action = "start it, or see docs/operations.md, A node is dead; if it runs an older release, upgrade it"
+        yield Finding(True, f"does not respond: {row.failure}", action)
         return
-    report = row["report"]
-    for other in filter(running.__contains__, report["unreached"]):
-        description = f"has no connection to {running[other]}, which is running"
-        yield Finding(
-            True, node, description, "allow that node's meta and data ports, and the port after each, in the firewall"
-        )
-    for warning in report["warnings"]:
-        description, _, action = warning.partition(": ")
-        yield Finding(True, node, description, action)
-    for is_problem, description, remedy in report.get("line_findings", ()):
-        yield Finding(is_problem, node, description, remedy)
-    yield from _disk_findings(node, report)
+    for other in filter(running.__contains__, report.unreached):
+        action = "allow that node's meta and data ports, and the port after each, in the firewall"
+        yield Finding(True, f"has no connection to {running[other]}, which is running", action)
+    yield from map(Finding.from_sentence, report.warnings)
+    yield from report.findings
+    yield from _disk_findings(report)
 
 
-def _disk_findings(node: str, report: Mapping[str, Any]) -> Iterator[Finding]:
-    free, reserve, sync_ms = report["disk_free_bytes"], report["disk_reserve_bytes"], report["sync_ms"]
+def _disk_findings(report: nodetool.CheckupReport) -> Iterator[Finding]:
+    free, reserve, sync_ms = report.disk_free_bytes, report.disk_reserve_bytes, report.sync_ms
     if free < 2 * reserve:
         description = f"{free / GIB:.1f} GiB of disk space is free; below {reserve / GIB:.1f} inserts are refused"
-        yield Finding(True, node, description, "free disk space, set a TTL, or add a node")
+        yield Finding(True, description, "free disk space, set a TTL, or add a node")
     if sync_ms is None:
-        yield Finding(True, node, "a test write to its log directory failed", "check the disk and the node's log")
+        yield Finding(True, "a test write to its log directory failed", "check the disk and the node's log")
     elif sync_ms > SYNC_MS_GOOD:
         description = f"a small synced write takes {sync_ms:.0f} ms, and every insert waits for one"
-        yield Finding(sync_ms > SYNC_MS_MAX, node, description, "put wal_dir on a dedicated local SSD")
+        yield Finding(sync_ms > SYNC_MS_MAX, description, "put wal_dir on a dedicated local SSD")
 
 
-def _by_machine(rows: Sequence[Mapping[str, Any]]) -> list[list[Mapping[str, Any]]]:
-    """Group the processes of each supervisor, which share a host and a client port."""
-    machines: dict[tuple[str, int], list[Mapping[str, Any]]] = {}
-    for row in rows:
-        host, ports = parse_host_ports(row["node"])
-        machines.setdefault((host, ports[-1]), []).append(row)
+def _by_machine(reports: _Reports) -> list[dict[str, Mapping[str, float]]]:
+    """Group the figures of processes, by address, for each supervisor. Its processes share a host and a client port."""
+    machines: dict[tuple[str, int], dict[str, Mapping[str, float]]] = {}
+    for row, report in reports:
+        host, ports = parse_host_ports(row.node)
+        machines.setdefault((host, ports[-1]), {})[row.node] = report.machine
     return list(machines.values())
 
 
-def _machine_findings(nodes: Sequence[str], process_stats: Sequence[Mapping[str, float]]) -> Iterator[Finding]:
-    """Check a machine's limits and memory once for all its processes, and report under the first one's address."""
-    node, machine = nodes[0], process_stats[0]
+def _machine_findings(processes: Mapping[str, Mapping[str, float]]) -> Iterator[Finding]:
+    """Check a machine's limits and memory once for all its processes."""
+    machine = next(iter(processes.values()))
     files = machine.get("open_files_max", -1)
     if 0 <= files < OPEN_FILES_RECOMMENDED:
         description = f"its open file limit is {files:.0f}; each client connection uses one"
-        yield Finding(
-            files < OPEN_FILES_MIN,
-            node,
-            description,
-            f"ulimit -n {OPEN_FILES_RECOMMENDED}, or set LimitNOFILE= in the service unit",
-        )
+        action = f"ulimit -n {OPEN_FILES_RECOMMENDED}, or set LimitNOFILE= in the service unit"
+        yield Finding(files < OPEN_FILES_MIN, description, action)
     total, free = machine.get("memory_bytes", 0), machine.get("memory_free_bytes", 0)
     if free < FREE_MEMORY_FRACTION_MIN * total:
         description = f"{free / MIB:.0f} of {total / MIB:.0f} MiB of memory are available on its machine"
-        yield Finding(True, node, description, "lower node_memory_mb, or stop other programs on that machine")
+        yield Finding(True, description, "lower node_memory_mb, or stop other programs on that machine")
     if machine.get("backlog_max", BACKLOG_RECOMMENDED) < BACKLOG_RECOMMENDED:
         description = "bursts of connections may be refused"
-        yield Finding(False, node, description, f"sysctl -w net.core.somaxconn={BACKLOG_RECOMMENDED}")
-    if any(process.get("ports_at_risk") for process in process_stats):
-        metas, datas, clients = zip(*(parse_host_ports(process)[1] for process in nodes), strict=True)
+        yield Finding(False, description, f"sysctl -w net.core.somaxconn={BACKLOG_RECOMMENDED}")
+    if any(process.get("ports_at_risk") for process in processes.values()):
+        metas, datas, clients = zip(*(parse_host_ports(process)[1] for process in processes), strict=True)
         ports = f"{min(metas)}-{max(metas) + 1},{min(datas)}-{max(datas) + 1},{clients[0]}"
         description = "another program's outgoing connection may hold one of its ports when it restarts"
-        yield Finding(
-            False, node, description, f"sysctl -w net.ipv4.ip_local_reserved_ports={ports} and the nodetool ports"
-        )
+        yield Finding(False, description, f"sysctl -w net.ipv4.ip_local_reserved_ports={ports} and the nodetool ports")
 
 
-def group_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
-    """Report groups without a leader and replicas with corrupt data, from the rows of the `groups` report."""
-    present = [row for row in rows if row["group"] >= 0]
-    led = {row["group"] for row in present if row["role"] == "leader"}
-    for group in sorted({row["group"] for row in present} - led):
+def group_findings(groups: nodetool.Groups) -> Iterator[LocatedFinding]:
+    """Report groups without a leader and replicas with corrupt data."""
+    present = [row for row in groups.groups if row.group >= 0]
+    led = {row.group for row in present if row.role == "leader"}
+    for group in sorted({row.group for row in present} - led):
         action = "start its stopped members; if they are lost, see docs/operations.md, A majority is dead"
-        yield Finding(True, "", f"group {group} has no leader: its data cannot be read or written", action)
+        yield LocatedFinding(True, "", f"group {group} has no leader: its data cannot be read or written", action)
     for row in present:
-        for text in row.get("damaged", ()):
+        for text in row.corrupt:
             action = "it is repaired from other replicas within minutes; if not, replace the node: its disk is failing"
-            if sum(other["group"] == row["group"] for other in present) == 1:
+            if sum(other.group == row.group for other in present) == 1:
                 action = "start the group's other replicas; if it has none, see docs/recovery.md, A lost data file"
-            yield Finding(True, row["node"], f"corrupt data, group {row['group']}: {text}", action)
+            yield LocatedFinding(True, row.node, f"corrupt data, group {row.group}: {text}", action)
 
 
-def placement_findings(placement: Mapping[str, Any]) -> Iterator[Finding]:
+def placement_findings(placement: nodetool.Placement) -> Iterator[Finding]:
     """Report the quorum risks in the response to `placement`. A risk is only advice if no rebalance can remove it."""
-    by_kind: dict[tuple[str, bool], list[Mapping[str, Any]]] = {}
-    for risk in placement.get("risks", ()):
-        by_kind.setdefault((risk["scope"], risk["avoidable"]), []).append(risk)
+    by_kind: dict[tuple[str, bool], list[nodetool.Risk]] = {}
+    for risk in placement.risks:
+        by_kind.setdefault((risk.scope, risk.avoidable), []).append(risk)
     for (scope, avoidable), risks in by_kind.items():
-        names = _format_names([risk["name"] for risk in risks])
-        groups = sorted({group for risk in risks for group in risk["groups"]})
+        names = _format_names([risk.name for risk in risks])
+        groups = sorted({group for risk in risks for group in risk.groups})
         stopped = ["the meta group"] * (0 in groups) + [f"group {group}" for group in groups if group]
         lost = f"{scope} {names}" if len(risks) == 1 else f"one of the {scope}s {names}"
         description = f"losing {lost} would lose a quorum ({_format_names(stopped)})"
-        yield Finding(avoidable and not placement["changing"], "", description, _remedy(placement, scope, avoidable))
-    unzoned = [str(row["id"]) for row in placement.get("nodes", ()) if not row["zone"]]
-    if 0 < len(unzoned) < len(placement.get("nodes", ())):
+        yield Finding(avoidable and not placement.changing, description, _remedy(placement, scope, avoidable))
+    unzoned = [str(row.id) for row in placement.nodes if not row.zone]
+    if 0 < len(unzoned) < len(placement.nodes):
         description = f"some nodes have no zone, and count as one zone together ({_format_names(unzoned)})"
-        yield Finding(False, "", description, "set node_zone on them, restart them, then run nodetool rebalance")
+        yield Finding(False, description, "set node_zone on them, restart them, then run nodetool rebalance")
 
 
-def _remedy(placement: Mapping[str, Any], scope: str, avoidable: bool) -> str:
+def _remedy(placement: nodetool.Placement, scope: str, avoidable: bool) -> str:
     if not avoidable:
-        if placement["replication"] < QUORUM_DOMAINS_MIN:
+        if placement.replication < QUORUM_DOMAINS_MIN:
             return f"run nodetool set-replication {QUORUM_DOMAINS_MIN}, with at least {QUORUM_DOMAINS_MIN} {scope}s"
         return "add nodes on another host" if scope == "host" else "add nodes in another zone"
-    if placement["changing"]:
+    if placement.changing:
         return "wait for the running membership change, which repairs this"
-    return "run nodetool rebalance" if placement["upgraded"] else "upgrade all nodes, then run nodetool rebalance"
+    return "run nodetool rebalance" if placement.upgraded else "upgrade all nodes, then run nodetool rebalance"
 
 
 def _format_names(names: Sequence[str]) -> str:
@@ -182,43 +160,41 @@ def _format_names(names: Sequence[str]) -> str:
     return ", ".join(names[:NAMES_SHOWN_MAX]) + more
 
 
-def _creation_gap_finding(gap: Mapping[str, Any]) -> Finding:
+def _creation_gap_finding(gap: nodetool.CreationGap) -> Finding:
     """Report a user who may write data but not create its schema. This may be intended, so it is only advice."""
-    user, queries = gap["user"], gap["continuous_queries"]
+    user, queries = gap.user, gap.continuous_queries
     description = (
         f"user {user} may write data but not create all schema for it: MQTT messages that need it stay unacknowledged"
     )
     if queries:
         description += f", and these continuous queries wait if they need it: {', '.join(queries)}"
-    grants = "; ".join(f"GRANT {grant} TO USER {user}" for grant in gap["missing"])
-    return Finding(False, "", description, f"create the series in advance, or run: {grants}")
+    grants = "; ".join(f"GRANT {grant} TO USER {user}" for grant in gap.missing)
+    return Finding(False, description, f"create the series in advance, or run: {grants}")
 
 
-def _release(row: Mapping[str, Any]) -> str:
+def _release(row: nodetool.MemberCheckup, version: str) -> str:
     """Name a node's release. Two releases report the version 0.2.0, and only their cluster levels differ."""
-    version: str = row["report"]["version"]
-    return f"{version} (cluster level {row['level']})" if "level" in row else version
+    return version if row.level is UNSET else f"{version} (cluster level {row.level})"
 
 
-def _difference_findings(rows: list[dict[str, Any]]) -> Iterator[Finding]:
+def _difference_findings(reports: _Reports) -> Iterator[Finding]:
     """Report releases, time zone rules and settings that differ between nodes."""
-    versions = _nodes_by_value({row["node"]: _release(row) for row in rows})
+    versions = _nodes_by_value({row.node: _release(row, report.version) for row, report in reports})
     if len(versions) > 1:
         action = "upgrade the other nodes one at a time: docs/operations.md, Upgrading"
-        yield Finding(False, "", f"releases differ: {_format_values(versions)}", action)
-    rules = _nodes_by_value({row["node"]: known for row in rows if (known := row["report"].get("zone_rules"))})
+        yield Finding(False, f"releases differ: {_format_values(versions)}", action)
+    rules = _nodes_by_value({row.node: report.zone_rules for row, report in reports if report.zone_rules})
     if len(rules) > 1:
         description = f"time zone rules differ, so local times can depend on the queried node: {_format_values(rules)}"
         action = "install the same version of the Python package tzdata on all nodes, and restart them one at a time"
-        yield Finding(True, "", description, action)
-    keys = sorted({key for row in rows for key in row["report"]["settings"]})
+        yield Finding(True, description, action)
+    keys = sorted({key for _, report in reports for key in report.settings})
     for key in keys:
         # During an upgrade, older nodes do not report new keys.
-        reporting = [row for row in rows if key in row["report"]["settings"]]
-        values = _nodes_by_value({row["node"]: row["report"]["settings"][key] for row in reporting})
+        values = _nodes_by_value({row.node: report.settings[key] for row, report in reports if key in report.settings})
         if len(values) > 1:
             action = "use the same property files everywhere; LOAD CONFIGURATION or a restart applies them"
-            yield Finding(False, "", f"{key} differs: {_format_values(values)}", action)
+            yield Finding(False, f"{key} differs: {_format_values(values)}", action)
 
 
 def _nodes_by_value(values: Mapping[str, str]) -> dict[str, list[str]]:

@@ -18,6 +18,7 @@ import iotdb_cluster
 from iotdb_cluster.cluster.config import LoadedSettings, Settings
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected, NodeRemoved, SettingsMismatch
 from iotdb_cluster.common.errors import CorruptData, SystemFault
+from iotdb_cluster.common.nodetool import ProcessFacts
 from iotdb_cluster.common.zone_rules import load_all_rules
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import Network, real_world
@@ -127,12 +128,12 @@ def _run(configuration: _Configuration) -> int:
 async def _serve(configuration: _Configuration) -> str:
     """Run the node until a stop is requested, and return the reason for the stop."""
     world, settings, link = real_world(usable_bytes()), configuration.loaded.settings, configuration.link
-    facts = {"pid": os.getpid(), "version": iotdb_cluster.__version__}
+    facts = ProcessFacts(os.getpid(), iotdb_cluster.__version__)
     own_addresses = [(host, port) for _, host, port in own_ports(settings)]
     addresses = list(dict.fromkeys([*own_addresses, *shared_ports(configuration.machine).values()]))
     if link is not None:
         world = replace(world, network=SupervisedNetwork(world.network, link))
-        facts["supervisor_pid"] = os.getppid()
+        facts.supervisor_pid = os.getppid()
     machine = partial(machine_stats, [port for _, port in addresses])
     node = ClusterNode(world, settings, facts, configuration.read_again, process_usage, machine)
     loop = asyncio.get_running_loop()

@@ -49,7 +49,7 @@ def test_job_progress_reports_the_result_or_failure(error: Exception | None, fai
             jobs.start("restore", work)
         await asyncio.sleep(0.1)
         seen = jobs.progress()
-        assert (seen["ended"], seen["failure"], seen["result"]) == (True, failure, None if error else {"done": True})
+        assert (seen.ended, seen.failure, seen.result) == (True, failure, None if error else {"done": True})
         assert faults == ([error] if ends_node else [])
         await jobs.close()
 

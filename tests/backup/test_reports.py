@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+from msgspec import convert
+
 from iotdb_cluster.cli.nodetool.backup import restore_report
+from iotdb_cluster.common.nodetool import Restore, RestoreResult
 from tests.backup.scenario import REPOSITORY, Plant
 from tests.support.simulated_backups import files_below
 
 DAY_MS = 86_400_000
+
+
+def report_of(result: dict[str, Any]) -> list[str]:
+    return restore_report(convert(result, RestoreResult), Restore())
 
 
 def drop_all(plant: Plant) -> None:
@@ -27,8 +36,8 @@ def test_a_replacement_cluster_that_was_backed_up_first_must_choose_a_snapshot()
         own = replacement.job("backup")["snapshot"]
         result = replacement.job("restore", database="plant", new_database="copy")
         assert result["snapshot"] == own
-        assert "several clusters" in "\n".join(restore_report(result, {}))
-        assert "warning: no data was restored" in restore_report(result, {})
+        assert "several clusters" in "\n".join(report_of(result))
+        assert "warning: no data was restored" in report_of(result)
         drop_all(replacement)
         failure = replacement.failure("restore")
         assert ("--snapshot" in failure, wanted in failure, own in failure) == (True, True, True)
@@ -76,7 +85,7 @@ def test_restores_count_visible_and_expired_data_and_can_leave_out_all_ttls() ->
         )
         drop_all(plant)
 
-        lines = restore_report(plant.job("restore"), {})
+        lines = report_of(plant.job("restore"))
         assert lines[-3:-1] == ["expired: plant.m: 2 of 3 rows", "expired: root.t: 1 of 4 points"]
         assert "--without-ttl" in lines[-1]
         assert counts() == [1, 1, 2]

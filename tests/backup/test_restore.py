@@ -82,7 +82,7 @@ def test_interrupted_restore_pauses_expiry_and_continuous_queries_until_resumed(
         trial.simulation.run_until(12_000)
         assert stored_devices(trial) == {"root.a.keep", "root.a.aged"}
         assert trial.state().export() == source.export()
-        assert INCOMPLETE in trial.send_command(2, "status")["warnings"]
+        assert INCOMPLETE.sentence in trial.send_command(2, "status")["warnings"]
         trial.disk(2).make_directories("/other")
         trial.send_command(2, "backup", directory="/other")
         trial.simulation.run_until(500)
@@ -92,7 +92,7 @@ def test_interrupted_restore_pauses_expiry_and_continuous_queries_until_resumed(
         assert (job["failure"], job["result"]["equal"], job["result"]["points"]) == ("", True, 2 * POINTS)
         assert [job["result"][key] for key in ("users", "templates", "continuous_queries")] == [1, 1, 1]
         assert trial.state().mqtt_rules.topics.match("tele/plug1").tags == (("a.b", "c"),)
-        assert INCOMPLETE not in trial.send_command(2, "status")["warnings"]
+        assert INCOMPLETE.sentence not in trial.send_command(2, "status")["warnings"]
         trial.until(lambda: progress(trial.state()) > progress(source))
         trial.until(lambda: "root.a.aged" not in stored_devices(trial))
         assert trial.run(client(trial).points("root.a.keep.v")) == {time: time + 0.5 for time in range(POINTS)}

@@ -9,9 +9,9 @@ import pytest
 from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import HOTTEST_WATCHED_MS
-from iotdb_cluster.operations.growth import bytes_per_day
-from iotdb_cluster.server.findings import findings
+from iotdb_cluster.operations.load import bytes_per_day
 from iotdb_cluster.storage import FileInfo, ShardId
+from tests.support.doctor import findings
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

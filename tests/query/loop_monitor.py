@@ -80,7 +80,7 @@ class WatchedNode:
         world = real_world()
         self._loop = asyncio.get_running_loop()
         settings: Any = self._settings.settings
-        self._node = ClusterNode(world, settings, {})
+        self._node = ClusterNode(world, settings)
         try:
             await self._node.run(on_serving=self._serves.set)
         finally:

@@ -99,11 +99,13 @@ def test_warnings_begin_30_days_before_a_certificate_or_its_authority_expires(tm
     expires_s = expiry_by_openssl(tmp_path / "ca.pem")
     assert credentials.warnings(expires_s - 30 * DAY_S - 1) == []
     (warning,) = credentials.warnings(expires_s - 30 * DAY_S)
-    assert warning.startswith(f"the certificate 'iotdb' in {tmp_path}/ca.pem (internal_tls_ca) expires in 30 days, on ")
+    assert warning.what.startswith(
+        f"the certificate 'iotdb' in {tmp_path}/ca.pem (internal_tls_ca) expires in 30 days, on "
+    )
     internal, authority, client = credentials.warnings(expires_s + 90 * DAY_S)
-    assert "(internal_tls_certificate) expires in 10 days" in internal
-    assert "(internal_tls_ca) expired on " in authority
-    assert "(rpc_tls_certificate) expires in 10 days" in client
+    assert "(internal_tls_certificate) expires in 10 days" in internal.what
+    assert "(internal_tls_ca) expired on " in authority.what
+    assert "(rpc_tls_certificate) expires in 10 days" in client.what
 
 
 @pytest.mark.slow
@@ -146,7 +148,7 @@ async def test_unusable_files_are_reported_and_the_previous_certificate_stays(
     assert credentials.warnings(time.time()) == [], "the files may still be being written"
     for _ in range(3):
         await watch.check()
-    warning = credentials.warnings(time.time())[0]
+    warning = credentials.warnings(time.time())[0].sentence
     assert warning.startswith("the changed files of internal_tls_certificate were not loaded")
     assert reason in warning
     assert caplog.messages.count(warning) == 1

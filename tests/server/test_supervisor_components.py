@@ -18,7 +18,6 @@ from iotdb_cluster.cluster.log.identity import open_identity
 from iotdb_cluster.common.limits import GIB, MIB, PROCESSES_MAX
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.server.arguments import parse_arguments, read_settings
-from iotdb_cluster.server.findings import findings
 from iotdb_cluster.server.http.machine_metrics import DOWN_PAGE, merge_pages
 from iotdb_cluster.server.memory import usable_cores
 from iotdb_cluster.server.processes import layout, shared_port
@@ -28,6 +27,7 @@ from iotdb_cluster.server.processes.protocol import Serving
 from iotdb_cluster.server.processes.restarts import Exit, next_delay_s, should_restart
 from iotdb_cluster.server.processes.shared_port import SharedPort, preference
 from tests.support import processes
+from tests.support.doctor import findings
 
 THREE_MACHINES = {"cluster_rpc_ip": "db1", "seed_nodes": "db1:9003,db2:9003,db3:9003"}
 
@@ -262,6 +262,9 @@ def test_doctor_reports_a_machine_once_with_all_its_ports() -> None:
     report = {"unreached": [], "warnings": [], "version": "1", "settings": {}, "machine": {"ports_at_risk": 1}}
     report |= {"disk_free_bytes": GIB, "disk_reserve_bytes": 0, "sync_ms": 1}
     addresses = ["a:9003:40010:55560", "a:9005:40012:55560", "b:9003:40010:55560"]
-    rows = [{"id": i, "node": text, "clock_offset_ms": 0, "report": report} for i, text in enumerate(addresses)]
+    rows = [
+        {"id": i, "node": text, "state": "normal", "clock_offset_ms": 0, "report": report}
+        for i, text in enumerate(addresses)
+    ]
     advice = [item.do.split()[2] for item in findings({"nodes": rows}, {"groups": []}) if "reserved" in item.do]
     assert [text.partition("=")[2] for text in advice] == ["9003-9006,40010-40013,55560", "9003-9004,40010-40011,55560"]

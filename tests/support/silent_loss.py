@@ -1,9 +1,10 @@
 """Makes a replica of a simulated cluster lose points in a way that no check of its own files can reveal."""
 
+from iotdb_cluster.common.findings import LocatedFinding
 from iotdb_cluster.common.shard_keys import key_partition
-from iotdb_cluster.server.findings import Finding, findings
 from iotdb_cluster.storage import ShardId
 from iotdb_cluster.storage.read.point_count import count_points
+from tests.support.doctor import findings
 from tests.support.simulated_cluster import Trial
 
 
@@ -40,7 +41,7 @@ def point_counts(trial: Trial, group: int, shard: ShardId) -> dict[int, int | No
     return counts
 
 
-def doctor(trial: Trial, text: str, through: int = 1) -> list[Finding]:
+def doctor(trial: Trial, text: str, through: int = 1) -> list[LocatedFinding]:
     """Return the findings of `iotdb doctor` that contain a text."""
     report = findings(trial.send_command(through, "checkup"), trial.send_command(through, "groups"))
     return [finding for finding in report if text in finding.what]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.repository.layout import (
@@ -23,6 +23,7 @@ from iotdb_cluster.backup.repository.locks import check_lock, locked
 from iotdb_cluster.backup.repository.stores import OBJECTS
 from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.nodetool import PruneResult
 
 logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.pruning")
 
@@ -84,7 +85,7 @@ class Pruning:
         self._needed = ObjectSet()
         self._freed_bytes = 0
 
-    async def run(self, holder: int) -> dict[str, Any]:
+    async def run(self, holder: int) -> PruneResult:
         repository, world = self._repository, self._repository.world
         if self._dry_run:
             kept, removed = await self._plan()
@@ -99,7 +100,7 @@ class Pruning:
         await for_each(unused, self._delete)
         if not self._dry_run:
             await blocking(world, self._remove_markers_and_spares, unused, generation)
-        return {"kept": kept, "removed": removed, "objects": len(unused), "freed_bytes": self._freed_bytes}
+        return PruneResult(kept, removed, len(unused), self._freed_bytes)
 
     async def _plan(self) -> tuple[list[str], list[str]]:
         """Collect the needed objects. Return the ids of the snapshots to keep and of those to remove."""

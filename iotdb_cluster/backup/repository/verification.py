@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from typing import Any
 
 from iotdb_cluster.backup.damage import describe_missing, find_missing
 from iotdb_cluster.backup.jobs import Job
@@ -11,6 +10,7 @@ from iotdb_cluster.backup.repository.layout import CORRUPT, BackupSnapshot, Obje
 from iotdb_cluster.backup.repository.reader import SnapshotArchive
 from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.nodetool import MissingItem, VerifyResult
 
 logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.verification")
 
@@ -25,10 +25,10 @@ class RepositoryVerification:
         self._job = job
         self._checked = ObjectSet()
         self._problems: dict[str, str] = {}  # by object
-        self._missing: dict[str, dict[str, Any]] = {}  # by text, each with the snapshots that lack it
+        self._missing: dict[str, MissingItem] = {}  # by text, each with the snapshots that lack it
         self._objects = self._bytes = 0
 
-    async def run(self, snapshot_id: str) -> dict[str, Any]:
+    async def run(self, snapshot_id: str) -> VerifyResult:
         """Verify one snapshot, or all if `snapshot_id` is empty, and return a report."""
         repository = self._repository
         snapshots, corrupt = await blocking(repository.world, repository.snapshots)
@@ -45,24 +45,24 @@ class RepositoryVerification:
         except OSError as error:
             logger.warning("cannot update the markers and spares of %s: %s", repository.location, error)
         problems = [*(f"snapshot {name} is missing or corrupt" for name in corrupt), *self._problems.values()]
-        return {
-            "ok": not problems,
-            "snapshots": len(snapshots) + len(corrupt),
-            "objects": self._objects,
-            "bytes": self._bytes,
-            "corrupt_snapshots": corrupt + [snapshot.id for snapshot in affected],
-            "problems": problems[:PROBLEMS_SHOWN_MAX],
-            "problem_count": len(problems),
-            "missing": list(self._missing.values())[:PROBLEMS_SHOWN_MAX],
-            "missing_count": len(self._missing),
-        }
+        return VerifyResult(
+            ok=not problems,
+            snapshots=len(snapshots) + len(corrupt),
+            objects=self._objects,
+            bytes=self._bytes,
+            corrupt_snapshots=corrupt + [snapshot.id for snapshot in affected],
+            problems=problems[:PROBLEMS_SHOWN_MAX],
+            problem_count=len(problems),
+            missing=list(self._missing.values())[:PROBLEMS_SHOWN_MAX],
+            missing_count=len(self._missing),
+        )
 
     def _add_missing(self, snapshot: BackupSnapshot) -> None:
         """Record the tables and time ranges that even a salvage of a damaged snapshot would lack."""
         try:
             archive = SnapshotArchive(self._repository.for_salvage(), snapshot)
         except CorruptData:
-            described = [{"name": "", "kind": "metadata", "text": "all databases and tables"}]
+            described = [MissingItem(name="", kind="metadata", text="all databases and tables")]
         else:
             for file in archive.index.files():
                 archive.damage.files.update(
@@ -71,7 +71,8 @@ class RepositoryVerification:
             missing = find_missing(archive.meta, archive.index, archive.damage, archive.meta.databases(hidden=True))
             described = describe_missing(archive.meta, missing)
         for item in described:
-            self._missing.setdefault(item["text"], {**item, "snapshots": []})["snapshots"].append(snapshot.id)
+            known = self._missing.setdefault(item.text, item)
+            known.snapshots = [*(known.snapshots or ()), snapshot.id]
 
     def _tidy(self, snapshots: list[BackupSnapshot]) -> None:
         """Renew damaged spares, and unmark the objects that have been repaired."""

@@ -27,6 +27,7 @@ from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.nodetool import RestoreResult
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.coordinator import DatabaseLoader, backup_warnings
@@ -110,7 +111,7 @@ class DataRestore:
         """Raise CorruptData, with their names and time ranges, if these databases have known damage."""
         meta, damage = self.archive.meta, self.archive.damage
         if missing := await blocking(self._node.world, find_missing, meta, self.archive.index, damage, databases):
-            texts = [item["text"] for item in describe_missing(meta, missing[:MISSING_SHOWN_MAX])]
+            texts = [item.text for item in describe_missing(meta, missing[:MISSING_SHOWN_MAX])]
             texts += [f"and {len(missing) - len(texts)} more"] * (len(missing) > len(texts))
             reason = [*damage.files.values(), *damage.manifests.values(), *damage.indexes][0]
             advice = "" if self.options.is_salvage else " with --salvage"
@@ -252,7 +253,7 @@ class DataRestore:
             await asyncio.sleep(COMPARISON_PAUSE_S)
         raise content_differs([name], is_partial=target.staged)
 
-    async def summary(self) -> dict[str, Any]:
+    async def summary(self) -> RestoreResult:
         return await blocking(self._node.world, self._summary.report, self._missing)
 
 

@@ -6,16 +6,15 @@ state records that the restore is incomplete, which suspends expiry and continuo
 
 from __future__ import annotations
 
-from typing import Any
-
 from iotdb_cluster.backup.restore.data import DataRestore, content_differs
 from iotdb_cluster.backup.restore.metadata import MetadataRestore
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.nodetool import RestoreResult
 
 DIFFERENCES_SHOWN_MAX = 10
 
 
-async def restore_cluster(node: NodeContext, data: DataRestore) -> dict[str, Any]:
+async def restore_cluster(node: NodeContext, data: DataRestore) -> RestoreResult:
     """Restore everything, or resume an earlier attempt with the same backup. Return a summary."""
     archive, databases = data.archive, data.archive.meta.databases(hidden=True)
     node.meta.state.check_restorable(archive.fingerprint)  # before a large backup is read
@@ -32,4 +31,4 @@ async def restore_cluster(node: NodeContext, data: DataRestore) -> dict[str, Any
     if differences:
         raise content_differs(differences[:DIFFERENCES_SHOWN_MAX])
     await metadata.finish()
-    return await data.summary() | metadata.summary()
+    return metadata.add_counts(await data.summary())

@@ -11,7 +11,9 @@ from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.nodetool import RestoreResult
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta import MetaState, commands, portable
@@ -20,17 +22,11 @@ from iotdb_cluster.tables.catalog import Table
 
 COMMAND_MS = 60_000
 BATCH_BYTES = 256 * KIB  # a log entry is closed once its items reach this size
-INCOMPLETE = (
-    "a restore is running or was interrupted, so expired points are not deleted and continuous queries are paused: "
-    "to resume it, run the restore again; to abandon it, drop all databases"
+INCOMPLETE = Finding(
+    True,
+    "a restore is running or was interrupted, so expired points are not deleted and continuous queries are paused",
+    "to resume it, run the restore again; to abandon it, drop all databases",
 )
-_COUNTED = {
-    "users": "user",
-    "roles": "role",
-    "templates": "template",
-    "ttl_rules": "TTL rule",
-    "continuous_queries": "continuous query",
-}
 
 
 class MetadataRestore:
@@ -113,13 +109,18 @@ class MetadataRestore:
         await self._meta.propose(partial(commands.finish_restore, attempt=self._attempt), self._deadline())
         await self._meta.settle(self._deadline())
 
-    def summary(self) -> dict[str, Any]:
-        """Return the number of restored items by kind, and the materialized views that a salvage has stopped."""
-        return {
-            **{key: len(self._items[section]) for key, section in _COUNTED.items()},
-            "databases": len(self._backup.databases()) + len(self._items["table database"]),
-            "stopped_views": self._stopped_views,
-        }
+    def add_counts(self, result: RestoreResult) -> RestoreResult:
+        """Add the number of restored items by kind, and the materialized views that a salvage has stopped."""
+        return structs.replace(
+            result,
+            users=len(self._items["user"]),
+            roles=len(self._items["role"]),
+            templates=len(self._items["template"]),
+            ttl_rules=len(self._items["TTL rule"]),
+            continuous_queries=len(self._items["continuous query"]),
+            databases=len(self._backup.databases()) + len(self._items["table database"]),
+            stopped_views=self._stopped_views,
+        )
 
 
 def _batches(items: dict[str, Any]) -> Iterator[dict[str, Any]]:

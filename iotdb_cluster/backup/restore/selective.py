@@ -12,6 +12,7 @@ from iotdb_cluster.backup.restore.data import DataRestore
 from iotdb_cluster.backup.restore.metadata import COMMAND_MS
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.nodetool import AbortedRestores, RestoreResult
 from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
 from iotdb_cluster.meta.continuous import NO_OWNER
 from iotdb_cluster.meta.partial_restores import PartialRestore, RestoreSubject, TreeDefinitions
@@ -61,14 +62,14 @@ async def _propose(node: NodeContext, command: Callable[..., bytes], *arguments:
     return await node.meta.propose(lambda request: command(request, *arguments), node.deadline(COMMAND_MS))
 
 
-async def abort_restores(node: NodeContext, selection: RestoreSelection) -> dict[str, Any]:
+async def abort_restores(node: NodeContext, selection: RestoreSelection) -> AbortedRestores:
     """Drop the staged data of the incomplete restores of a database or table."""
     await node.meta.barrier(node.deadline(COMMAND_MS))
     if not (restores := selection.incomplete(node.meta.state)):
         raise _invalid("no such restore is incomplete: `nodetool status` lists those that are")
     for restore in restores:
         await _propose(node, commands.abort_partial_restore, restore.attempt)
-    return {"aborted": [restore.subject.name for restore in restores]}
+    return AbortedRestores([restore.subject.name for restore in restores])
 
 
 class SelectiveRestore:
@@ -81,7 +82,7 @@ class SelectiveRestore:
         self._backup = data.archive.meta
         self._attempt = 0
 
-    async def run(self) -> dict[str, Any]:
+    async def run(self) -> RestoreResult:
         name, trees = self._selection.database, {database.path: database for database in self._backup.databases()}
         if name in trees and not self._selection.table:
             restored = await self._restore_tree(trees[name])
@@ -92,7 +93,8 @@ class SelectiveRestore:
         else:
             raise self._selection.not_found(self._backup)
         await self._node.meta.settle(self._node.deadline(COMMAND_MS))
-        return await self._data.summary() | {"restored": restored, "stopped_views": self._stopped_views(restored)}
+        result = await self._data.summary()
+        return structs.replace(result, restored=restored, stopped_views=self._stopped_views(restored))
 
     def _stopped_views(self, restored: list[str]) -> list[str]:
         """Return the materialized views without a source or owner that were restored, or whose source was."""

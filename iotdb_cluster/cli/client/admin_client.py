@@ -5,17 +5,19 @@ from __future__ import annotations
 import json
 import ssl
 import sys
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Iterable
+from typing import Any, NoReturn
 
 import click
+import msgspec
 
 from iotdb_cluster.cli.client.port_hints import with_port_hint
 from iotdb_cluster.common.addresses import format_host_ports, normalize_host
 from iotdb_cluster.common.errors import Status
+from iotdb_cluster.common.nodetool import Failure, Forming, Request, ResponseT
 from iotdb_cluster.runtime import sockets
 from iotdb_cluster.runtime.tls import TlsRefused, wrap_client_socket
-from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, REFUSED, UNREACHABLE
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, REFUSED, UNREACHABLE
 
 RESPONSE_BYTES_MAX = 64 * 1024 * 1024
 
@@ -49,37 +51,63 @@ def send_admin_request(
     return dict(response)
 
 
-@dataclass(frozen=True, slots=True)
 class NodetoolClient:
-    """Sends the requests of `nodetool` commands and prints their results."""
+    """Sends typed requests to a nodetool port, and prints the results of `nodetool` commands.
 
-    host: str
-    port: int
-    as_json: bool
-    tls: ssl.SSLContext | None = None
+    `received` is the JSON object of the latest response. `--json` prints that instead of the decoded response, so that
+    it shows exactly the fields of the node's release.
+    """
 
-    def __call__(self, command: str, *, timeout_s: float = 10, **arguments: Any) -> dict[str, Any]:
-        """Send a command and return its response. On failure, print the error and exit the program."""
+    def __init__(self, host: str, port: int, tls: ssl.SSLContext | None = None, *, as_json: bool = False) -> None:
+        self._host = host
+        self._port = port
+        self._tls = tls
+        self.as_json = as_json
+        self.received: dict[str, Any] = {}
+
+    def send(self, request: Request[ResponseT], timeout_s: float = 10) -> ResponseT | Failure | Forming:
+        """Send a request and return its response, or raise `AdminUnreachable`."""
+        self.received = send_admin_request(self._host, self._port, msgspec.to_builtins(request), timeout_s, self._tls)
         try:
-            response = send_admin_request(self.host, self.port, {"command": command, **arguments}, timeout_s, self.tls)
+            if "error" in self.received:
+                return msgspec.convert(self.received, Failure)
+            if self.received.get("forming"):
+                return msgspec.convert(self.received, Forming)
+            return msgspec.convert(self.received, request.response_type())
+        except msgspec.ValidationError as error:
+            address = format_host_ports(normalize_host(self._host), self._port)
+            raise AdminUnreachable(f"{address}: invalid response to {request.command()}: {error}") from None
+
+    def send_or_exit(self, request: Request[ResponseT], timeout_s: float = 10) -> ResponseT | Forming:
+        """Send a request and return its response. On failure, print the error and exit the program."""
+        try:
+            response = self.send(request, timeout_s)
         except AdminUnreachable as error:
-            click.echo(f"nodetool: Failed to connect to '{self.host}:{self.port}' - {error}.", err=True)
-            sys.exit(BAD_ARGUMENTS)
-        if response.get("code") == Status.START_UP_ERROR:
-            click.echo(f"refused: {str(response['error']).removeprefix('504: ')}", err=True)
-            sys.exit(REFUSED)
-        if "error" in response:
-            click.echo(f"error: {response['error']}", err=True)
-            sys.exit(UNREACHABLE)
+            exit_with(f"nodetool: Failed to connect to '{self._host}:{self._port}' - {error}.", BAD_ARGUMENTS)
+        if isinstance(response, Failure) and response.code == Status.START_UP_ERROR:
+            exit_with(f"refused: {response.error.removeprefix('504: ')}", REFUSED)
+        if isinstance(response, Failure):
+            exit_with(f"error: {response.error}", UNREACHABLE)
         return response
 
-    def show(self, response: dict[str, Any], lines: list[str]) -> None:
-        """Print a response as JSON if that was requested, and otherwise as the formatted `lines`."""
+    def __call__(self, request: Request[ResponseT], timeout_s: float = 10, forming_exit_code: int = DONE) -> ResponseT:
+        """Like `send_or_exit`, but also report a cluster that is being created, and exit with `forming_exit_code`."""
+        response = self.send_or_exit(request, timeout_s)
+        if not isinstance(response, Forming):
+            return response
+        waiting = [f"This node is waiting for {response.waits_for}."] if response.waits_for else []
+        self.show(["The cluster is being created.", *waiting])
+        sys.exit(forming_exit_code)
+
+    def show(self, lines: Iterable[str], part: object = None) -> None:
+        """Print `lines`, or with `--json` the latest response or the given `part` of it."""
         if self.as_json:
-            lines = [json.dumps(response, sort_keys=True)]
-        elif response.get("forming"):
-            lines = ["The cluster is being created."]
-            if response.get("waits_for"):
-                lines.append(f"This node is waiting for {response['waits_for']}.")
+            lines = [json.dumps(self.received if part is None else part, sort_keys=True)]
         for line in lines:
             click.echo(line)
+
+
+def exit_with(message: str, exit_code: int) -> NoReturn:
+    """Print an error message and exit the program."""
+    click.echo(message, err=True)
+    sys.exit(exit_code)

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
-from typing import Any
 
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.nodetool import Migration
 
 
 def format_time_left(seconds: float) -> str:
@@ -17,11 +16,11 @@ def format_time_left(seconds: float) -> str:
     return f"{hours} h {minutes} min" if hours else f"{minutes} min"
 
 
-def format_work_left(status: Mapping[str, Any]) -> str:
-    """Format the slots, bytes and time that are left, from the response to the `migration` command."""
-    text = f"{status['slots_left']} slot{'' if status['slots_left'] == 1 else 's'} left"
-    if status.get("bytes_left"):
-        text += f", {status['bytes_left'] / MIB:,.1f} MiB to copy"
-        if status["left_s"] is not None:
-            text += f" at {status['bytes_per_s'] / MIB:.1f} MiB/s, about {format_time_left(status['left_s'])} remaining"
+def format_work_left(status: Migration) -> str:
+    """Format the slots, bytes and time that are left."""
+    text = f"{status.slots_left} slot{'' if status.slots_left == 1 else 's'} left"
+    if status.bytes_left:
+        text += f", {status.bytes_left / MIB:,.1f} MiB to copy"
+        if status.left_s is not None and status.bytes_per_s is not None:
+            text += f" at {status.bytes_per_s / MIB:.1f} MiB/s, about {format_time_left(status.left_s)} remaining"
     return text

@@ -24,13 +24,14 @@ from typing import IO, Any
 
 import click
 
-from iotdb_cluster.cli.client.admin_client import AdminUnreachable, send_admin_request
+from iotdb_cluster.cli.client.admin_client import AdminUnreachable, NodetoolClient
 from iotdb_cluster.cli.client.change_progress import format_work_left
 from iotdb_cluster.cli.local_cluster.port_choice import PORT_RANGES, free_substitute, ports_from, usual_port
 from iotdb_cluster.cli.local_cluster.stop import signal_node
 from iotdb_cluster.cluster.config import BadConfiguration
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
 from iotdb_cluster.cluster.config.property_files import PropertyFile, parse_properties, shared_keys
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.arguments import read_property_files
 from iotdb_cluster.server.command_names import name_of
@@ -277,8 +278,8 @@ class LoopbackCluster:
                 "exhausted"
             )
         status = self._membership_status(running)
-        self.replication = int(status["replication"])
-        seeds = [text for _, text, *_ in status["nodes"]]
+        self.replication = status.replication
+        seeds = [node.address for node in status.nodes]
         for other in self.current_members:
             if other.pid is None and other.seed not in seeds:  # it was removed while it was down
                 (other.directory / REMOVED_FILE).write_text("removed while it was down\n")
@@ -303,18 +304,18 @@ class LoopbackCluster:
             raise
         return member
 
-    def _membership_status(self, members: Sequence[LoopbackNode]) -> dict[str, Any]:
+    def _membership_status(self, members: Sequence[LoopbackNode]) -> nodetool.Migration:
         """Return the status of the current membership change from the first of `members` that responds."""
         failure = "no node is running"
         for member in members:
             try:
-                response = send_admin_request("127.0.0.1", member.nodetool_port, {"command": "migration"})
+                response = NodetoolClient("127.0.0.1", member.nodetool_port).send(nodetool.GetMigration())
             except AdminUnreachable as error:
                 failure = str(error)
                 continue
-            if "error" not in response and not response.get("forming"):
+            if isinstance(response, nodetool.Migration):
                 return response
-            failure = str(response.get("error", "the cluster is being created"))
+            failure = response.error if isinstance(response, nodetool.Failure) else "the cluster is being created"
         raise StartError(f"no node of {self.directory} reports the cluster's state: {failure}", UNREACHABLE)
 
     def _wait_until_joined(self, member: LoopbackNode, others: Sequence[LoopbackNode], timeout_s: float) -> None:
@@ -330,7 +331,7 @@ class LoopbackCluster:
         last_reported = ""
         while True:
             status = self._membership_status([member, *others])
-            if status["change"] is None:
+            if status.change is None:
                 return
             if (progress := format_work_left(status)) != last_reported:
                 last_reported = progress
@@ -338,7 +339,7 @@ class LoopbackCluster:
             if time.monotonic() > data_deadline:
                 raise StartError(
                     f"node {member.number} has not received its data after {timeout_s:.0f} s: "
-                    f"{'; '.join(status['waiting']) or status['steps'][:1]}",
+                    f"{'; '.join(status.waiting) or status.steps[:1]}",
                     UNREACHABLE,
                 )
             time.sleep(0.2)
@@ -535,11 +536,11 @@ class LoopbackCluster:
 
     def _is_serving(self, member: LoopbackNode) -> bool:
         try:
-            response = send_admin_request("127.0.0.1", member.nodetool_port, {"command": "health"}, timeout_s=2)
+            health = NodetoolClient("127.0.0.1", member.nodetool_port).send(nodetool.GetHealth(), timeout_s=2)
         except AdminUnreachable:
-            response = {}
-        if response.get("client_port") == member.client_port:
-            return bool(response.get("serving"))
+            health = None
+        if isinstance(health, nodetool.Health) and health.client_port == member.client_port:
+            return health.serving
         if member.number in self._children:  # another process may hold the nodetool port, so check the log
             with (member.directory / "logs" / "console.log").open("rb") as console:
                 console.seek(self._console_offsets[member.number])

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import click
 
-from iotdb_cluster.cli.client.admin_client import AdminUnreachable, send_admin_request
+from iotdb_cluster.cli.client.admin_client import AdminUnreachable, NodetoolClient
+from iotdb_cluster.common.nodetool import GetHealth, Health
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, UNREACHABLE, CommandFailed
 from iotdb_cluster.server.homes import home_of, is_alive, owner, running_node
 
@@ -32,10 +33,10 @@ def stop(conf: Path | None, port: int | None, seconds: float) -> int:
 def pid_on_port(port: int) -> int | None:
     """Return the pid of the node on a nodetool port, or of its supervisor, which would restart it; None if absent."""
     try:
-        health = send_admin_request("127.0.0.1", port, {"command": "health"})
-        return int(health.get("supervisor_pid") or health["pid"])
-    except (AdminUnreachable, KeyError):
+        health = NodetoolClient("127.0.0.1", port).send(GetHealth())
+    except AdminUnreachable:
         return None
+    return (health.supervisor_pid or health.pid or None) if isinstance(health, Health) else None
 
 
 def stop_node(pid: int, seconds: float) -> int:

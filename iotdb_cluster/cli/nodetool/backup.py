@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
 import click
+import msgspec
 
-from iotdb_cluster.cli.client.admin_client import NodetoolClient
-from iotdb_cluster.cli.nodetool.sizes import format_size
+from iotdb_cluster.cli.client.admin_client import NodetoolClient, exit_with
+from iotdb_cluster.common import nodetool
+from iotdb_cluster.common.wording import format_size
 from iotdb_cluster.server.exit_codes import REFUSED
 
 POLL_S = 0.2
@@ -19,13 +22,6 @@ POLL_TIMEOUT_S = 60.0
 CANCEL_TIMEOUT_S = 600.0  # the job waits for its running transfers
 LISTING_TIMEOUT_S = 600.0
 CONTENT_TIMEOUT_S = 3_600.0  # the digest reads all data
-_RESTORED = {
-    "users": "users",
-    "roles": "roles",
-    "templates": "templates",
-    "ttl_rules": "TTL rules",
-    "continuous_queries": "continuous queries",
-}
 
 
 def _not_empty(_context: click.Context, _option: click.Parameter, value: str | None) -> str | None:
@@ -55,22 +51,21 @@ def _require_one_location(options: dict[str, Any]) -> None:
 def backup(client: NodetoolClient, /, **options: Any) -> None:
     """Add a snapshot to a repository, or back up to a new directory on the connected node"""
     _require_one_location(options)
-    _run_job(client, "backup", options)
+    _run_job(client, nodetool.Backup, options)
 
 
-def _backup_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[str]:
-    groups = "1 group" if result["groups"] == 1 else f"{result['groups']} groups"
-    location = arguments.get("repository") or result["directory"]
-    lines = [f"created a new repository in {location}"] if result.get("created") else []
-    lines.append(f"backup of {groups}, {format_size(result['bytes'])}, in {location}")
-    if arguments.get("local_replicas"):
-        if "replicas_of" not in result:
-            click.echo("error: the node has copied the leaders' replicas: upgrade it for --local-replicas", err=True)
-            sys.exit(REFUSED)
-        lines.append(f"it has the metadata and the replicas of node {result['replicas_of']}")
-    if "snapshot" in result:
-        lines.append(f"snapshot {result['snapshot']} added {format_size(result['added_bytes'])}")
-    return lines + _warning_lines(result)
+def _backup_report(result: nodetool.BackupResult, request: nodetool.Backup) -> list[str]:
+    groups = "1 group" if result.groups == 1 else f"{result.groups} groups"
+    location = request.repository or result.directory
+    lines = [f"created a new repository in {location}"] if result.created else []
+    lines.append(f"backup of {groups}, {format_size(result.bytes)}, in {location}")
+    if request.local_replicas:
+        if not result.replicas_of:
+            exit_with("error: the node has copied the leaders' replicas: upgrade it for --local-replicas", REFUSED)
+        lines.append(f"it has the metadata and the replicas of node {result.replicas_of}")
+    if result.snapshot:
+        lines.append(f"snapshot {result.snapshot} added {format_size(result.added_bytes or 0)}")
+    return lines + _warning_lines(result.warnings or ())
 
 
 @click.command()
@@ -78,15 +73,13 @@ def _backup_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[st
 @click.pass_obj
 def backups(client: NodetoolClient, repository: str) -> None:
     """List the snapshots of a backup repository, oldest first"""
-    response = client("backups", repository=repository, timeout_s=LISTING_TIMEOUT_S)
+    response = client(nodetool.ListBackups(repository), LISTING_TIMEOUT_S)
     row = "{:<27}{:<21}{:<10}{:>15}{:>15}".format
     lines = [row("Snapshot", "Taken (UTC)", "Cluster", "Size", "Added")]
-    for item in response.get("snapshots", ()):
-        taken = f"{datetime.fromtimestamp(item['taken_ms'] // 1000, UTC):%Y-%m-%d %H:%M:%S}"
-        lines.append(
-            row(item["id"], taken, item["cluster_id"], format_size(item["bytes"]), format_size(item["added_bytes"]))
-        )
-    client.show(response, lines + [f"{name}  corrupt" for name in response.get("corrupt_snapshots", ())])
+    for item in response.snapshots:
+        taken = f"{datetime.fromtimestamp(item.taken_ms // 1000, UTC):%Y-%m-%d %H:%M:%S}"
+        lines.append(row(item.id, taken, item.cluster_id, format_size(item.bytes), format_size(item.added_bytes)))
+    client.show(lines + [f"{name}  corrupt" for name in response.corrupt_snapshots])
 
 
 @click.command()
@@ -95,21 +88,20 @@ def backups(client: NodetoolClient, repository: str) -> None:
 @click.pass_obj
 def verify(client: NodetoolClient, /, **options: Any) -> None:
     """Read the snapshots of a backup repository and report missing or corrupt objects"""
-    _run_job(client, "verify", options)
+    _run_job(client, nodetool.Verify, options)
 
 
-def _verify_report(result: dict[str, Any], _arguments: dict[str, Any]) -> list[str]:
-    missing = result.get("missing", ())  # older nodes do not report this
+def _verify_report(result: nodetool.VerifyResult) -> list[str]:
     lines = [
-        *result["problems"],
-        *(f"missing: {item['text']} (snapshot {', '.join(item['snapshots'])})" for item in missing),
+        *result.problems,
+        *(f"missing: {item.text} (snapshot {', '.join(item.snapshots or ())})" for item in result.missing),
     ]
-    if more := result.get("missing_count", 0) - len(missing):
+    if more := result.missing_count - len(result.missing):
         lines.append(f"missing: {more} more, which `restore --salvage` lists")
-    lines += [f"snapshot {name} is damaged, and needs `restore --salvage`" for name in result["corrupt_snapshots"]]
-    outcome = "all intact" if result["ok"] else f"{result['problem_count']} missing or corrupt"
-    size = format_size(result["bytes"])
-    lines.append(f"verified {result['snapshots']} snapshots, {result['objects']} objects, {size}: {outcome}")
+    lines += [f"snapshot {name} is damaged, and needs `restore --salvage`" for name in result.corrupt_snapshots]
+    outcome = "all intact" if result.ok else f"{result.problem_count} missing or corrupt"
+    size = format_size(result.bytes)
+    lines.append(f"verified {result.snapshots} snapshots, {result.objects} objects, {size}: {outcome}")
     return lines
 
 
@@ -125,14 +117,14 @@ def _verify_report(result: dict[str, Any], _arguments: dict[str, Any]) -> list[s
 @click.pass_obj
 def prune(client: NodetoolClient, /, **options: Any) -> None:
     """Remove old snapshots and unused objects from a backup repository"""
-    _run_job(client, "prune", options)
+    _run_job(client, nodetool.Prune, options)
 
 
-def _prune_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[str]:
-    verb = "would remove" if arguments.get("dry_run") else "removed"
-    lines = [f"{verb} snapshot {name}" for name in result["removed"]]
-    size = format_size(result["freed_bytes"])
-    lines.append(f"{verb} {result['objects']} objects, {size}; snapshots kept: {len(result['kept'])}")
+def _prune_report(result: nodetool.PruneResult, request: nodetool.Prune) -> list[str]:
+    verb = "would remove" if request.dry_run else "removed"
+    lines = [f"{verb} snapshot {name}" for name in result.removed]
+    size = format_size(result.freed_bytes)
+    lines.append(f"{verb} {result.objects} objects, {size}; snapshots kept: {len(result.kept)}")
     return lines
 
 
@@ -152,68 +144,70 @@ def restore(client: NodetoolClient, /, abort: bool, **options: Any) -> None:
     if not options["database"] and (abort or options["table"] or options["new_database"]):
         raise click.UsageError("--table, --as and --abort need --database")
     if abort:
-        response = client("abort-restore", database=options["database"], table=options["table"] or "")
-        client.show(response, [f"aborted the restore of {name}" for name in response.get("aborted", ())])
+        response = client(nodetool.AbortRestore(options["database"], options["table"] or ""))
+        client.show([f"aborted the restore of {name}" for name in response.aborted])
         return
     _require_one_location(options)
     if options["snapshot"] and not options["repository"]:
         raise click.UsageError("--snapshot needs --repository")
-    _run_job(client, "restore", options)
+    _run_job(client, nodetool.Restore, options)
 
 
-def restore_report(result: dict[str, Any], arguments: dict[str, Any]) -> list[str]:
+def restore_report(result: nodetool.RestoreResult, request: nodetool.Restore) -> list[str]:
     """Return the lines that describe the result of a restore."""
-    database = arguments.get("new_database") or arguments.get("database")
-    databases = result.get("databases", result.get("storage_groups"))  # older nodes report only the latter
-    subject = ", ".join(result.get("restored", ())) or database or f"{databases} databases"
-    rows = f"{result['rows']} table rows, " if result.get("rows") else ""
-    lines = [
-        f"restored {subject}, {result.get('series')} series, {rows}"
-        f"{result.get('points')} points; content matches the backup: {'yes' if result.get('equal') else 'NO'}"
-    ]
-    if "users" in result:  # older nodes do not report these
-        counts = (f"{result[key]} {name}" for key, name in _RESTORED.items())
-        lines.insert(0, f"restored {', '.join(counts)}")
-    if "snapshot" in result:
-        lines.insert(0, f"snapshot {result['snapshot']}")
-    if result.get("resumed_points"):
-        lines.append(f"an earlier attempt had already written {result['resumed_points']} of these points")
-    if skipped := result.get("left_out"):
-        more = result.get("left_out_count", len(skipped)) - len(skipped)
-        names = ", ".join(skipped) + (f" and {more} more" if more else "")
+    databases = result.storage_groups if result.databases is msgspec.UNSET else result.databases
+    subject = ", ".join(result.restored or ()) or request.new_database or request.database or f"{databases} databases"
+    rows = f"{result.rows} table rows, " if result.rows else ""
+    lines = [f"snapshot {result.snapshot}"] if result.snapshot else []
+    if result.users is not msgspec.UNSET:
+        lines.append(
+            f"restored {result.users} users, {result.roles} roles, {result.templates} templates, "
+            f"{result.ttl_rules} TTL rules, {result.continuous_queries} continuous queries"
+        )
+    lines.append(
+        f"restored {subject}, {result.series} series, {rows}"
+        f"{result.points} points; content matches the backup: {'yes' if result.equal else 'NO'}"
+    )
+    if result.resumed_points:
+        lines.append(f"an earlier attempt had already written {result.resumed_points} of these points")
+    if result.left_out:
+        more = result.left_out_count - len(result.left_out)
+        names = ", ".join(result.left_out) + (f" and {more} more" if more > 0 else "")
         lines.append(f"skipped because they were created or deleted during the backup: {names}")
         lines.append("everything else written before the backup began is restored; send later writes again")
-    if views := result.get("stopped_views"):
-        lines.append(f"not refreshed until you run CREATE OR REPLACE MATERIALIZED VIEW: {', '.join(views)}")
-        if result.get("missing"):
+    if result.stopped_views:
+        lines.append(
+            f"not refreshed until you run CREATE OR REPLACE MATERIALIZED VIEW: {', '.join(result.stopped_views)}"
+        )
+        if result.missing:
             lines.append(
                 "to keep their aggregates of the missing rows, first run ALTER MATERIALIZED VIEW ... FREEZE BEFORE"
             )
-    return lines + _warning_lines(result) + _absent_data_lines(result)
+    return lines + _warning_lines(result.warnings or ()) + _absent_data_lines(result)
 
 
-def _absent_data_lines(result: dict[str, Any]) -> list[str]:
+def _absent_data_lines(result: nodetool.RestoreResult) -> list[str]:
     """Return the lines about data that a user may expect after a restore, and will not find."""
-    lines = [] if result.get("points") or result.get("rows") else ["warning: no data was restored"]
-    if expired := result.get("expired"):
-        lines += [f"expired: {item['name']}: {item['count']} of {item['total']} {item['unit']}" for item in expired]
+    lines = [] if result.points or result.rows else ["warning: no data was restored"]
+    if result.expired:
+        lines += [f"expired: {item.name}: {item.count} of {item.total} {item.unit}" for item in result.expired]
         lines.append("expired data is older than its TTL and cannot be queried: to keep it, restore with --without-ttl")
-    if missing := result.get("missing"):
-        lines += [f"missing: {item['text']}" for item in missing]
+    if result.missing:
+        lines += [f"missing: {item.text}" for item in result.missing]
         lines.append("the backup is damaged: everything that is not listed as missing was restored and verified")
     return lines
 
 
-def _warning_lines(result: dict[str, Any]) -> list[str]:
-    return [f"warning: {text}" for text in result.get("warnings", ())]
+def _warning_lines(warnings: Sequence[str]) -> list[str]:
+    return [f"warning: {text}" for text in warnings]
 
 
 @click.command()
 @click.pass_obj
 def content(client: NodetoolClient) -> None:
     """Print a digest of each database's content, for comparing clusters"""
-    response = client("content", timeout_s=CONTENT_TIMEOUT_S)
-    client.show(response, [f"{digest}  {path}" for path, digest in sorted(response.get("storage_groups", {}).items())])
+    response = client(nodetool.GetContents(), CONTENT_TIMEOUT_S)
+    client.show([f"{digest}  {path}" for path, digest in sorted(response.digests.items())])
 
 
 @click.command()
@@ -221,48 +215,59 @@ def content(client: NodetoolClient) -> None:
 @click.pass_obj
 def job(client: NodetoolClient, cancel: bool) -> None:
     """Follow or cancel the connected node's latest backup, restore, verify or prune"""
-    state = client("cancel-job", timeout_s=CANCEL_TIMEOUT_S) if cancel else client("job")
-    if cancel and state.get("failure"):
-        client.show(state, [f"cancelled the {state['name']}"])
+    if cancel:
+        state = client(nodetool.CancelJob(), CANCEL_TIMEOUT_S, forming_exit_code=REFUSED)
     else:
-        _follow_job(client, state, state.get("arguments", {}))
+        state = client(nodetool.GetJob(), forming_exit_code=REFUSED)
+    if cancel and state.failure:
+        client.show([f"cancelled the {state.name}"])
+    else:
+        _follow_job(client, state, msgspec.convert(state.arguments, _JOB_REQUESTS[state.name]))
 
 
 COMMANDS = (backup, backups, verify, prune, restore, job, content)
-_REPORTS = {"backup": _backup_report, "verify": _verify_report, "prune": _prune_report, "restore": restore_report}
+_JOB_REQUESTS = {kind.command(): kind for kind in nodetool.JobRequest.__subclasses__()}
 
 
-def _run_job(client: NodetoolClient, command: str, options: dict[str, Any]) -> None:
-    arguments = {name: value for name, value in options.items() if value}
-    _follow_job(client, client(command, **arguments), arguments)
+def _run_job(client: NodetoolClient, kind: type[nodetool.JobRequest], options: dict[str, Any]) -> None:
+    request = kind(**{name: value for name, value in options.items() if value})
+    _follow_job(client, client(request, forming_exit_code=REFUSED), request)
 
 
-def _follow_job(client: NodetoolClient, state: dict[str, Any], arguments: dict[str, Any]) -> None:
+def _follow_job(client: NodetoolClient, state: nodetool.JobProgress, request: nodetool.JobRequest) -> None:
     """Show a job's progress and then its result. Exit with code 3 if it fails or finds corrupt data."""
     from iotdb_cluster.cli.nodetool.job_progress import progress_display  # slow to load
 
-    if state.get("forming"):
-        client.show(state, [])
-        sys.exit(REFUSED)
-    job_id = state["job"]
+    job_id = state.job
     reported_outage = ""
     with progress_display(quiet=client.as_json) as display:
-        while not state["ended"]:
-            if state["total"]:  # a job has no total before its first phase
+        while not state.ended:
+            if state.total:  # a job has no total before its first phase
                 display.show(state)
-            if state.get("outage", "") not in ("", reported_outage):
-                reported_outage = state["outage"]
+            if state.outage not in ("", reported_outage):
+                reported_outage = state.outage
                 click.echo(f"waiting for the repository: {reported_outage}", err=True)
             time.sleep(POLL_S)
-            state = client("job", job=job_id, timeout_s=POLL_TIMEOUT_S)
-            if state["job"] != job_id:  # older nodes report only their latest job
-                click.echo(
-                    f"error: another {state['name']} has started since, so the result of this one is unknown", err=True
-                )
-                sys.exit(REFUSED)
-    if state["failure"]:
-        click.echo(f"error: {state['failure']}", err=True)
+            state = client(nodetool.GetJob(job_id), POLL_TIMEOUT_S, forming_exit_code=REFUSED)
+            if state.job != job_id:  # older nodes report only their latest job
+                text = f"error: another {state.name} has started since, so the result of this one is unknown"
+                exit_with(text, REFUSED)
+    if state.failure:
+        exit_with(f"error: {state.failure}", REFUSED)
+    lines, is_intact = _job_report(state.result, request)
+    client.show(lines, state.result)
+    if not is_intact:
         sys.exit(REFUSED)
-    client.show(state["result"], _REPORTS[state["name"]](state["result"], arguments))
-    if not state["result"].get("ok", True):
-        sys.exit(REFUSED)
+
+
+def _job_report(result: object, request: nodetool.JobRequest) -> tuple[list[str], bool]:
+    """Decode the result of a job. Return the lines that describe it, and whether the data that it read was intact."""
+    if isinstance(request, nodetool.Backup):
+        return _backup_report(msgspec.convert(result, nodetool.BackupResult), request), True
+    if isinstance(request, nodetool.Prune):
+        return _prune_report(msgspec.convert(result, nodetool.PruneResult), request), True
+    if isinstance(request, nodetool.Restore):
+        restored = msgspec.convert(result, nodetool.RestoreResult)
+        return restore_report(restored, request), restored.ok
+    verified = msgspec.convert(result, nodetool.VerifyResult)
+    return _verify_report(verified), verified.ok

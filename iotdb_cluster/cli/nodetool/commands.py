@@ -5,21 +5,23 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Sequence
-from typing import Any
+from datetime import UTC, datetime
 
 import click
+from msgspec import UNSET
 
 from iotdb_cluster.cli.client.admin_client import NodetoolClient
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
 from iotdb_cluster.cli.nodetool import backup
 from iotdb_cluster.cli.nodetool import members as nodetool_members
-from iotdb_cluster.cli.nodetool.expiry import erase_expired
-from iotdb_cluster.cli.nodetool.placement import placement
+from iotdb_cluster.common import nodetool
+from iotdb_cluster.common.durations import rounded_duration
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.command_names import own_name
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, UNREACHABLE
 
 DIGEST_TIMEOUT_S = 3_600.0  # the digest reads all data
+_GRACE_CAUSES = {"ttl": "a new or shorter TTL", "clock": "a step of the clock"}
 
 
 @click.group(
@@ -37,7 +39,7 @@ DIGEST_TIMEOUT_S = 3_600.0  # the digest reads all data
 def main(context: click.Context, host: str, port: int, user: str, password: str, as_json: bool) -> None:
     """Inspect and administer a cluster."""
     del user, password  # accepted for compatibility; the nodetool port has no login
-    context.obj = NodetoolClient(host, port, as_json, selected_tls_context())
+    context.obj = NodetoolClient(host, port, selected_tls_context(), as_json=as_json)
     if context.invoked_subcommand is None:
         context.invoke(help_)
 
@@ -61,24 +63,24 @@ def help_(command: str | None = None) -> None:
 @click.pass_obj
 def ring(client: NodetoolClient) -> None:
     """Print information about the hash ring of nodes"""
-    response = client("ring")
+    response = client(nodetool.GetRing())
     lines = [f"{'Node Identifier':<20}  {'Node':>30}"]
     lines += [
-        f"{identifier:<20d}->{text:>30}{'' if state == 'normal' else f' ({state})'}"
-        for identifier, text, state in response.get("nodes", [])
+        f"{node.id:<20d}->{node.address:>30}{'' if node.state == 'normal' else f' ({node.state})'}"
+        for node in response.nodes
     ]
-    client.show(response, lines)
+    client.show(lines)
 
 
 @main.command()
 @click.pass_obj
 def status(client: NodetoolClient) -> None:
     """Print status of all nodes"""
-    response = client("status")
+    response = client(nodetool.GetStatus())
     lines = [f"{'Node':<30}  {'Status':>10}"]
-    lines += [f"{text:<30}->{state:>10}" for text, state in response.get("nodes", [])]
-    lines += [f"warning: {text}" for text in response.get("warnings", [])]
-    client.show(response, lines)
+    lines += [f"{node.address:<30}->{node.state:>10}" for node in response.nodes]
+    lines += [f"warning: {text}" for text in response.warnings]
+    client.show(lines)
 
 
 @main.command()
@@ -86,12 +88,12 @@ def status(client: NodetoolClient) -> None:
 @click.pass_obj
 def host(client: NodetoolClient, cluster_wide: bool) -> None:
     """Print the data groups that the connected node belongs to"""
-    response = client("host", all=cluster_wide)
+    response = client(nodetool.GetHostedGroups(cluster_wide))
     lines = [f"{'Raft group':<50}  {'Slot Number':>20}"]
-    for members, slots in response.get("groups", []):
-        text = f"({', '.join(members)})"
-        lines.append(f"{text:<50}->{slots:>20}")
-    client.show(response, lines)
+    for group in response.groups:
+        text = f"({', '.join(group.members)})"
+        lines.append(f"{text:<50}->{group.slots:>20}")
+    client.show(lines)
 
 
 @main.command()
@@ -105,48 +107,45 @@ def partition(client: NodetoolClient, path: str, starttime: int | None, endtime:
     now = time.time_ns() // 1_000_000  # for release 0.1; newer nodes use their own clock and precision
     start = now if starttime is None else starttime
     end = max(start, now if endtime is None else endtime)
-    until_now = {"from_now": starttime is None, "to_now": endtime is None}
-    response = client("partition", path=path, start=start, end=end, metadata=metadata, **until_now)
-    if not response.get("forming") and not response.get("known"):
-        client.show(response, [f"The storage group of path <{path}> doesn't exist."])
-        return
-    lines = []
-    for low, high, members in response.get("partitions", []):
-        label = f"META<{path}>" if metadata else f"DATA<{path}, {low}, {high}>"
-        lines.append(f"{label}\t->\t[{', '.join(members)}]")
-    client.show(response, [*lines, response["warning"]] if "warning" in response else lines)
+    response = client(
+        nodetool.GetPartitions(path, start, end, metadata, from_now=starttime is None, to_now=endtime is None)
+    )
+    lines = [] if response.known else [f"The storage group of path <{path}> doesn't exist."]
+    for shard in response.partitions or ():
+        label = f"META<{path}>" if metadata else f"DATA<{path}, {shard.first_time}, {shard.last_time}>"
+        lines.append(f"{label}\t->\t[{', '.join(shard.members)}]")
+    client.show([*lines, response.warning] if response.warning else lines)
 
 
 @main.command()
 @click.pass_obj
 def groups(client: NodetoolClient) -> None:
     """Print leader, term, commit, applied index and lag of each member of each Raft group"""
-    response = client("groups")
+    response = client(nodetool.GetGroups())
     lines = [f"{'Group':<8}{'Node':<32}{'Role':<12}{'Term':>8}{'Commit':>12}{'Applied':>12}{'Lag':>10}"]
     lines += [
-        f"{row['group']:<8}{row['node']:<32}{row['role']:<12}{row['term']:>8}{row['commit']:>12}{row['applied']:>12}"
-        f"{row['lag']:>10}"
-        for row in response.get("groups", [])
+        f"{row.group:<8}{row.node:<32}{row.role:<12}{row.term:>8}{row.commit:>12}{row.applied:>12}{row.lag:>10}"
+        for row in response.groups
     ]
-    for row in response.get("groups", []):
-        lines += [f"corrupt data on {row['node']}, group {row['group']}: {text}" for text in row.get("damaged", ())]
-        if row.get("waits"):
-            lines.append(f"the membership change of group {row['group']} is waiting: {row['waits']}")
-    client.show(response, lines)
+    for row in response.groups:
+        lines += [f"corrupt data on {row.node}, group {row.group}: {text}" for text in row.corrupt]
+        if row.waits:
+            lines.append(f"the membership change of group {row.group} is waiting: {row.waits}")
+    client.show(lines)
 
 
 @main.command()
 @click.pass_obj
 def snapshots(client: NodetoolClient) -> None:
     """Print the snapshot transfers in progress"""
-    response = client("snapshots")
+    response = client(nodetool.GetSnapshotTransfers())
     lines = [f"{'Group':<8}{'From':<32}{'To':<32}{'MiB':>10}{'of':>10}{'MiB/s':>8}"]
     lines += [
-        f"{row['group']:<8}{row['from']:<32}{row['to']:<32}"
-        f"{row['done'] / MIB:>10.1f}{row['total'] / MIB:>10.1f}{row['bytes_per_s'] / MIB:>8.1f}"
-        for row in response.get("snapshots", [])
+        f"{row.group:<8}{row.source:<32}{row.target:<32}"
+        f"{row.done / MIB:>10.1f}{row.total / MIB:>10.1f}{row.bytes_per_s / MIB:>8.1f}"
+        for row in response.snapshots
     ]
-    client.show(response, lines)
+    client.show(lines)
 
 
 @main.command()
@@ -154,21 +153,38 @@ def snapshots(client: NodetoolClient) -> None:
 @click.pass_obj
 def digest(client: NodetoolClient, meta: bool) -> None:
     """Compare the content digests of each group's replicas"""
-    response = client("meta-digest" if meta else "digest", timeout_s=DIGEST_TIMEOUT_S)
+    response = client(nodetool.CompareMeta() if meta else nodetool.CompareData(), DIGEST_TIMEOUT_S)
     lines = [f"{'Group':<8}{'Applied':>12}  {'Replicas':>8}  {'Equal':>6}  Digest"]
-    rows = response.get("groups", [])
+    rows = response.groups
     lines += map(_digest_line, rows)
-    for row in (row for row in rows if not row["equal"]):
-        lines += [f"group {row['group']} on {node}: {value}" for node, value in row["digests"].items()]
-    client.show(response, lines)
-    if not response.get("forming") and not all(row["equal"] for row in response["groups"]):
+    for row in (row for row in rows if not row.equal):
+        lines += [f"group {row.group} on {node}: {value}" for node, value in row.digests.items()]
+    client.show(lines)
+    if not all(row.equal for row in rows):
         sys.exit(UNREACHABLE)
 
 
-def _digest_line(row: dict[str, Any]) -> str:
-    values = " ".join(sorted(set(row["digests"].values())))
-    equal = "yes" if row["equal"] else "NO"
-    return f"{row['group']:<8}{row['applied']:>12}  {len(row['digests']):>8}  {equal:>6}  {values}"
+def _digest_line(row: nodetool.GroupDigest) -> str:
+    values = " ".join(sorted(set(row.digests.values())))
+    equal = "yes" if row.equal else "NO"
+    return f"{row.group:<8}{row.applied:>12}  {len(row.digests):>8}  {equal:>6}  {values}"
+
+
+@main.command("erase-expired")
+@click.option("-path", "--path", help="Only the TTL changes of this database, or of DATABASE.TABLE.")
+@click.option("--dry-run", is_flag=True, help="Only list what is pending.")
+@click.pass_obj
+def erase_expired(client: NodetoolClient, path: str | None, dry_run: bool) -> None:
+    """Erase now the rows that a shorter TTL or a clock step has hidden"""
+    response = client(nodetool.EraseExpired(dry_run, UNSET if path is None else path))
+    lines = []
+    for row in response.pending:
+        outcome = f"ends in {rounded_duration(row.left_ms)}" if dry_run else "has ended"
+        ttl = "" if row.ttl_ms is None else f"; its shortest TTL is {rounded_duration(row.ttl_ms)}"
+        lines.append(f"{row.name}: the grace period of {_GRACE_CAUSES[row.cause]} {outcome}{ttl}")
+    if lines:
+        lines.append(f"The cluster's time is {datetime.fromtimestamp(response.clock_ms // 1000, UTC).isoformat()}.")
+    client.show(lines or ["Nothing is pending."])
 
 
 @main.command()
@@ -182,7 +198,7 @@ def log(client: NodetoolClient, path: str, detail: bool) -> None:
     sys.exit(show_log(path, detail, client.as_json))
 
 
-for _command in (*backup.COMMANDS, *nodetool_members.COMMANDS, erase_expired, placement):
+for _command in (*backup.COMMANDS, *nodetool_members.COMMANDS):
     main.add_command(_command)
 
 

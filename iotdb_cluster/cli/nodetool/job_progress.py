@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import Any, Self
+from typing import Self
 
 import click
 from rich.console import Console
@@ -18,7 +18,8 @@ from rich.progress import (
     TransferSpeedColumn,
 )
 
-from iotdb_cluster.cli.nodetool.sizes import format_size
+from iotdb_cluster.common.nodetool import JobProgress
+from iotdb_cluster.common.wording import format_size
 
 LINE_INTERVAL_S = 3.0  # if the output is not a terminal
 
@@ -41,11 +42,11 @@ class _LineDisplay:
 
     def __exit__(self, *_: object) -> None: ...
 
-    def show(self, state: dict[str, Any]) -> None:
-        phase, now = str(state["phase"]), time.monotonic()
+    def show(self, state: JobProgress) -> None:
+        phase, now = state.phase, time.monotonic()
         if not self._quiet and (phase != self._last[0] or now - self._last[1] >= LINE_INTERVAL_S):
             self._last = (phase, now)
-            done, total, unit = state["done"], state["total"], state["unit"]
+            done, total, unit = state.done, state.total, state.unit
             amount = f"{format_size(done)} of {format_size(total)}" if unit == "bytes" else f"{done} of {total} {unit}"
             click.echo(f"{phase}: {amount}", err=True)
 
@@ -65,12 +66,12 @@ class _BarDisplay:
         if self._progress is not None:
             self._progress.stop()
 
-    def show(self, state: dict[str, Any]) -> None:
-        if state["phase"] != self._phase:
+    def show(self, state: JobProgress) -> None:
+        if state.phase != self._phase:
             if self._progress is not None:
                 self._progress.stop()
-            self._phase = state["phase"]
-            amount = (DownloadColumn(), TransferSpeedColumn()) if state["unit"] == "bytes" else (MofNCompleteColumn(),)
+            self._phase = state.phase
+            amount = (DownloadColumn(), TransferSpeedColumn()) if state.unit == "bytes" else (MofNCompleteColumn(),)
             columns = (
                 TextColumn("{task.description}"),
                 BarColumn(),
@@ -82,4 +83,4 @@ class _BarDisplay:
             self._progress.start()
             self._progress.add_task(self._phase)
         if self._progress is not None:
-            self._progress.update(self._progress.task_ids[0], total=max(1, state["total"]), completed=state["done"])
+            self._progress.update(self._progress.task_ids[0], total=max(1, state.total), completed=state.done)

@@ -7,12 +7,14 @@ import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any
+
+import msgspec
 
 from iotdb_cluster.cli.client.change_progress import format_work_left
 from iotdb_cluster.cluster.config import BadConfiguration, NodeAddress, Settings
-from iotdb_cluster.cluster.transport import NodePeers, PeerMethod, RequestT, messages
+from iotdb_cluster.cluster.transport import NodePeers, PeerMethod, RequestT, ResponseT, messages
 from iotdb_cluster.cluster.transport.peers import security_of
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.addresses import format_host_ports, normalize_host, parse_host_ports
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
@@ -113,7 +115,7 @@ class _ClusterClient:
         )
         self._addresses = list(settings.seeds)
 
-    async def send(self, method: PeerMethod[RequestT, Any], request: RequestT, timeout_ms: float) -> Any:
+    async def send(self, method: PeerMethod[RequestT, ResponseT], request: RequestT, timeout_ms: float) -> ResponseT:
         """Send a request to each known member in turn, and return the first response.
 
         Raise `CallerError` if the cluster refuses the request or no member responds.
@@ -121,25 +123,24 @@ class _ClusterClient:
         failures = []
         for address in list(self._addresses):
             try:
-                response = await self._peers.call_address(address, method, request, timeout_ms)
+                return await self._peers.call_address(address, method, request, timeout_ms)
             except CallerError as error:
                 if error.code in (Status.START_UP_ERROR, Status.ILLEGAL_PARAMETER):
                     raise
                 failures.append(f"{address.name}: {error.message}")
                 self._addresses = [*(other for other in self._addresses if other != address), address]
-                continue
-            if isinstance(response, dict):
-                self._add_members(response)
-            return response
         raise CallerError(Status.NO_CONNECTION, "; ".join(failures))
 
-    def _add_members(self, response: dict[str, Any]) -> None:
+    async def progress(self) -> nodetool.Migration:
+        """Return the progress of the membership change, and learn the addresses of the members from it."""
+        status = msgspec.convert(await self.send(messages.CHANGE, None, REQUEST_TIMEOUT_MS), nodetool.Migration)
         names = {address.name for address in self._addresses}
-        for _, text, *_ in response.get("nodes", ()):
-            host, ports = parse_host_ports(text)
+        for member in status.nodes:
+            host, ports = parse_host_ports(member.address)
             address = NodeAddress(host, *ports)
             if address.name not in names:
                 self._addresses.append(address)
+        return status
 
     async def close(self) -> None:
         await self._peers.close()
@@ -164,7 +165,7 @@ async def _remove(settings: Settings, arguments: _Arguments) -> int:
     cluster = _ClusterClient(world, settings, await _cluster_name(world, settings))
     try:
         try:
-            await cluster.send(messages.CHANGE, None, REQUEST_TIMEOUT_MS)  # discovers the members besides the seeds
+            await cluster.progress()  # discovers the members besides the seeds
             request = messages.LeaveRequest(arguments.target, arguments.accept_loss)
             response = await cluster.send(messages.LEAVE, request, LEAVE_TIMEOUT_MS)
         except CallerError as error:
@@ -173,36 +174,34 @@ async def _remove(settings: Settings, arguments: _Arguments) -> int:
                 return REFUSED
             print(f"no cluster member could start the removal: {error.message}", file=sys.stderr)
             return UNREACHABLE
-        removed = response.get("removed", [response])  # older releases remove one node
+        removed = response.removed or [response]
         for row in removed:
-            method = "it is unreachable and is removed as dead" if row["dead"] else "its data is moved first"
-            print(f"node {row['node']} ({row['name']}) will be removed; {method}", flush=True)
-        if response.get("lost"):
-            print(f"{response['lost']} slots whose only replica was on this node are recreated empty", flush=True)
-            print(f"dropped databases: {', '.join(response['dropped']) or 'none'}", flush=True)
+            method = "it is unreachable and is removed as dead" if row.dead else "its data is moved first"
+            print(f"node {row.node} ({row.name}) will be removed; {method}", flush=True)
+        if response.lost:
+            print(f"{response.lost} slots whose only replica was on this node are recreated empty", flush=True)
+            print(f"dropped databases: {', '.join(response.dropped) or 'none'}", flush=True)
         return await _wait_for_removal(cluster, removed, arguments.timeout_s)
     finally:
         await cluster.close()
         world.workers.close()
 
 
-async def _wait_for_removal(cluster: _ClusterClient, removed: Sequence[dict[str, Any]], timeout_s: float) -> int:
+async def _wait_for_removal(cluster: _ClusterClient, removed: Sequence[nodetool.RemovedNode], timeout_s: float) -> int:
     """Print the progress of a removal until it completes or times out. Return the exit code."""
     started_at = last_response_at = time.monotonic()
     last_line, last_work_left, progressed_at = "", None, started_at
     while True:
         now = time.monotonic()
         try:
-            status = await cluster.send(messages.CHANGE, None, REQUEST_TIMEOUT_MS)
+            status = await cluster.progress()
             last_response_at = now
-            if {row["node"] for row in removed}.isdisjoint(node for node, *_ in status["nodes"]):
+            if {row.node for row in removed}.isdisjoint(member.id for member in status.nodes):
                 for row in removed:
-                    print(
-                        f"node {row['node']} ({row['name']}) is successfully removed ({1000 * (now - started_at):.0f} "
-                        "ms)"
-                    )
+                    print(f"node {row.node} ({row.name}) is successfully removed ({1000 * (now - started_at):.0f} ms)")
                 return DONE
-            if (work_left := (status["slots_left"], status.get("bytes_left"))) != last_work_left:
+            work_left = status.slots_left, status.bytes_left
+            if work_left != last_work_left:
                 last_work_left, progressed_at = work_left, now
             line = _stalled_line(status) if now - progressed_at > STALLED_S else format_work_left(status)
             if line != last_line:
@@ -222,11 +221,11 @@ async def _wait_for_removal(cluster: _ClusterClient, removed: Sequence[dict[str,
         await asyncio.sleep(POLL_S)
 
 
-def _stalled_line(status: dict[str, Any]) -> str:
+def _stalled_line(status: nodetool.Migration) -> str:
     parts = [format_work_left(status)]
-    if status["steps"]:
-        parts.append(f"next: {status['steps'][0]}")
-    parts += status["waiting"][:3]
+    if status.steps:
+        parts.append(f"next: {status.steps[0]}")
+    parts += status.waiting[:3]
     return "; ".join(parts)
 
 

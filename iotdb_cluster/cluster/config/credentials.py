@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.runtime.certificates import Certificate, format_time
 from iotdb_cluster.runtime.tls import Tls
@@ -90,8 +91,8 @@ class Credentials:
             current.renew(reloaded)
         return descriptions
 
-    def warnings(self, now_s: float) -> list[str]:
-        """Return a warning, with its remedy, for each certificate that expires soon and each failed renewal."""
+    def warnings(self, now_s: float) -> list[Finding]:
+        """Return a warning for each certificate that expires soon and each failed renewal."""
         warnings = []
         for tls in self.configured_tls:
             warnings += [
@@ -100,10 +101,8 @@ class Credentials:
                 if certificate.expires_s - now_s <= EXPIRY_WARNING_S
             ]
             if tls.renewal_failure:
-                warnings.append(
-                    f"the changed files of {tls.setting} were not loaded, and the previous certificate stays in use: "
-                    f"correct them before the node restarts ({tls.renewal_failure})"
-                )
+                what = f"the changed files of {tls.setting} were not loaded, and the previous certificate stays in use"
+                warnings.append(Finding(True, what, f"correct them before the node restarts ({tls.renewal_failure})"))
         return warnings
 
 
@@ -115,7 +114,7 @@ def describe_renewal(current: LoadedTls, new: LoadedTls) -> str:
     return f"{description}; internal_tls_ca renewed" if has_new_authority else description
 
 
-def _expiry_warning(file: TlsFile, certificate: Certificate, now_s: float) -> str:
+def _expiry_warning(file: TlsFile, certificate: Certificate, now_s: float) -> Finding:
     left_s = certificate.expires_s - now_s
     time = format_time(certificate.expires_s)
     if left_s < 0:
@@ -126,4 +125,4 @@ def _expiry_warning(file: TlsFile, certificate: Certificate, now_s: float) -> st
         when = f"expires in {count_of(round(left_s / DAY_S), 'days')}, on {time}"
     name = f" {certificate.name.replace(': ', ' ')!r}" if certificate.name else ""  # a colon starts the remedy
     remedy = "replace it; the node loads the new file by itself"
-    return f"the certificate{name} in {file.path} ({file.setting}) {when}: {remedy}"
+    return Finding(True, f"the certificate{name} in {file.path} ({file.setting}) {when}", remedy)

@@ -19,6 +19,7 @@ from iotdb_cluster.cluster.maintenance.scrub_progress import (
     store_progress,
 )
 from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, ReplicaComparison
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.storage import ShardId
 
@@ -58,18 +59,22 @@ class Scrubber:
         age_ms = self._node.world.clock.wall_ms() - (progress.completed_ms or progress.created_ms)
         return 0 < OVERDUE_INTERVALS * interval_ms < age_ms
 
-    def findings(self) -> Iterator[tuple[bool, str, str]]:
-        """Yield (is a problem, description, remedy) for overdue passes, remaining damage and recent repairs."""
+    def findings(self) -> Iterator[Finding]:
+        """Yield findings for overdue passes, remaining damage and recent repairs."""
         progress, now_ms = self.progress, self._node.world.clock.wall_ms()
         if self.is_overdue:
             days = (now_ms - (progress.completed_ms or progress.created_ms)) / _DAY_MS
             remedy = "keep the node running, and raise scrub_throughput_mb_per_sec if a pass takes too long"
-            yield True, f"scrubbing is overdue: its files have not all been verified for {days:.1f} days", remedy
+            yield Finding(
+                True, f"scrubbing is overdue: its files have not all been verified for {days:.1f} days", remedy
+            )
         for _, reason in progress.unrepaired[:FINDINGS_MAX]:
-            yield True, f"scrubbing cannot repair this: {reason}", "see docs/recovery.md, Damage found by scrubbing"
+            yield Finding(
+                True, f"scrubbing cannot repair this: {reason}", "see docs/recovery.md, Damage found by scrubbing"
+            )
         if progress.last_repair and now_ms - progress.last_repair_ms < self._node.settings.scrub_interval_ms:
             remedy = "it is repaired automatically; check the disk, and replace it if this recurs"
-            yield False, f"scrubbing found damage: {progress.last_repair}", remedy
+            yield Finding(False, f"scrubbing found damage: {progress.last_repair}", remedy)
 
     def _record_repair(self, reason: str) -> None:
         logger.warning("scrubbing repairs damage: %s", reason)

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from iotdb_cluster.cluster.membership.assembly import Membership
-from iotdb_cluster.cluster.membership.forced_meta_recovery import FORCE_META
 from iotdb_cluster.cluster.membership.slot_reconciliation import pending_slot_decisions
 
 __all__ = [
-    "FORCE_META",
     "Membership",
     "pending_slot_decisions",
 ]

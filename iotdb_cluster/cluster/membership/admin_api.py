@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from msgspec import to_builtins
+from msgspec import structs
 
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
 from iotdb_cluster.cluster.membership.controller import MembershipController, describe_step
@@ -21,6 +21,7 @@ from iotdb_cluster.cluster.membership.remaining_work import RemainingWork, slots
 from iotdb_cluster.cluster.membership.removal_targets import members_named
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.addresses import parse_host_ports
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SLOTS
@@ -69,19 +70,19 @@ class MembershipApi:
         self._moves = moves
         self._remaining = remaining
         self._warned_unreachable = False  # the warning that no member responds is logged once
-        self.commands: Mapping[str, Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]] = {
-            "migration": self._progress_command,
-            "placement": self._placement,
-            "remove-node": self._remove_node,
-            "rebalance": self._rebalance,
-            "set-replication": self._set_replication,
-            "pause": self._pause,
-            "resume": self._resume,
-            "force-group": self._force_group,
-        }
+        self.commands = [
+            nodetool.GetMigration.served_by(lambda _: self._progress(None, self._deadline())),
+            nodetool.GetPlacement.served_by(self.placement),
+            nodetool.RemoveNode.served_by(self._remove_node),
+            nodetool.Rebalance.served_by(self._rebalance),
+            nodetool.SetReplication.served_by(self._set_replication),
+            nodetool.PauseChange.served_by(lambda _: self._alter_change(commands.pause_change)),
+            nodetool.ResumeChange.served_by(lambda _: self._alter_change(commands.resume_change)),
+            nodetool.ForceGroup.served_by(self._force_group),
+        ]
         node.calls.serve(messages.JOIN, self._join)
-        node.calls.serve(messages.LEAVE, self._serve_leave)
-        node.calls.serve(messages.CHANGE, self._serve_progress)
+        node.calls.serve(messages.LEAVE, self._leave)
+        node.calls.serve(messages.CHANGE, self._progress)
         node.calls.serve(messages.IS_MEMBER, self._is_member)
         node.calls.serve(messages.IS_REACHED, self._serve_probe)
         node.calls.serve(messages.DECOMMISSION, self._serve_decommission)
@@ -163,21 +164,15 @@ class MembershipApi:
 
     # --- leaving ------------------------------------------------------------------------------------------------------
 
-    async def _serve_leave(self, request: messages.LeaveRequest, deadline: Deadline) -> dict[str, Any]:
-        return await self._leave(request.target, request.accept_loss, deadline)
+    async def _remove_node(self, request: nodetool.RemoveNode) -> nodetool.Removal:
+        leave = messages.LeaveRequest(str(request.target), bool(request.accept_loss))
+        return await self._leave(leave, self._deadline(2 * PROPOSE_MS))
 
-    async def _remove_node(self, request: dict[str, Any]) -> dict[str, Any]:
-        target, accept_loss = str(request.get("target", "")), bool(request.get("accept_loss"))
-        return await self._leave(target, accept_loss, self._deadline(2 * PROPOSE_MS))
-
-    async def _leave(self, target: str, accept_loss: bool, deadline: Deadline) -> dict[str, Any]:
-        """Start the removal of the members that `target` names; each counts as dead if no other member reaches it.
-
-        In the result, `removed` lists them all; `node`, `name` and `dead` describe the first.
-        """
+    async def _leave(self, leave: messages.LeaveRequest, deadline: Deadline) -> nodetool.Removal:
+        """Start the removal of the members that a request names; each counts as dead if no other member reaches it."""
         self._require_bootstrapped()
         await self._node.meta.barrier(deadline.within(BARRIER_MS))  # shorter than the call, so the caller gets a reason
-        nodes = members_named(self._node.meta.state.nodes, target)
+        nodes = members_named(self._node.meta.state.nodes, leave.target)
         if len(nodes) > 1 and not self._node.meta.state.cluster.supports_domains:
             raise command_error("some nodes run an older release: upgrade them first, or remove one node at a time")
         verdicts = await asyncio.gather(*map(self._is_dead, nodes))
@@ -185,14 +180,15 @@ class MembershipApi:
 
         def command(request: RequestId) -> bytes:
             if len(nodes) == 1:
-                return commands.leave_node(request, nodes[0].id, bool(dead), accept_loss)
-            return commands.leave_nodes(request, [node.id for node in nodes], dead, accept_loss)
+                return commands.leave_node(request, nodes[0].id, bool(dead), leave.accept_loss)
+            return commands.leave_nodes(request, [node.id for node in nodes], dead, leave.accept_loss)
 
         value = await self._node.meta.propose(command, deadline.within(PROPOSE_MS / 2))
         warn_of_loss(min(dead, default=0), value)
         lost, dropped = int(value.get("lost", 0)), list(value.get("dropped", ()))
-        removed = [{"node": node.id, "name": node.address.text, "dead": node.id in dead} for node in nodes]
-        return {**removed[0], "removed": removed, "change": value["change"], "lost": lost, "dropped": dropped}
+        removed = [nodetool.RemovedNode(node.id, node.address.text, node.id in dead) for node in nodes]
+        first = structs.astuple(removed[0])
+        return nodetool.Removal(*first, removed=removed, change=value["change"], lost=lost, dropped=dropped)
 
     async def _is_dead(self, node: NodeRecord) -> bool:
         return node.dead or not await self._is_reachable(node.id)
@@ -331,46 +327,44 @@ class MembershipApi:
 
     # --- progress -----------------------------------------------------------------------------------------------------
 
-    async def _serve_progress(self, _: None, deadline: Deadline) -> dict[str, Any]:
-        return await self._progress(deadline)
-
-    async def _progress_command(self, request: dict[str, Any]) -> dict[str, Any]:
-        del request
-        return await self._progress(self._deadline())
-
-    async def _progress(self, deadline: Deadline) -> dict[str, Any]:
+    async def _progress(self, _: None, deadline: Deadline) -> nodetool.Migration | nodetool.Relayed:
         """Return the progress of the membership change from the meta leader, or from this node if that fails."""
         self._require_bootstrapped()
         leader = self._node.leaders.leader(META_GROUP)
         if leader and leader != self._node.id:
             try:
-                return dict(await self._node.calls.call(leader, messages.CHANGE, None, deadline))
+                return nodetool.Relayed(await self._node.calls.call(leader, messages.CHANGE, None, deadline))
             except CallerError as error:
                 logger.info("node %d did not report the progress of the change: %s", leader, error.message)
         return await self._local_progress(leader)
 
-    async def _local_progress(self, leader: int) -> dict[str, Any]:
+    async def _local_progress(self, leader: int) -> nodetool.Migration:
         state = self._node.meta.state
         change, view = state.change, cluster_view(state)
         plan = await self._remaining.plan(view)
         counts = state.table.counts()
-        return {
-            "leader": leader,
-            "nodes": [[node.id, node.address.text, str(node.state), node.dead] for node in state.nodes],
-            "replication": state.replication,
-            "change": None
+        estimate = self._remaining.estimate(view)
+        is_leader = leader == self._node.id
+        return nodetool.Migration(
+            leader=leader,
+            nodes=[nodetool.Member(node.id, node.address.text, str(node.state), node.dead) for node in state.nodes],
+            replication=state.replication,
+            change=None
             if change is None
-            else {"id": change.id, "kind": str(change.kind), "node": change.node, "paused": change.paused},
-            "slots_left": slots_left(view, plan),
-            **self._remaining.estimate(view),
-            "slots": {str(group.id): counts.get(group.id, 0) for group in state.groups},
-            "steps": [describe_step(step) for step in plan],
-            "waiting": [*self._controller.wait_reasons(), *await self._group_wait_reasons()]
-            if leader == self._node.id
-            else [],
-            "moves": await self._describe_moves(),
-            "losses": [[loss.meta_index, loss.node, list(loss.groups), loss.slots] for loss in state.losses],
-        }
+            else nodetool.MembershipChange(change.id, str(change.kind), change.node, change.paused),
+            slots_left=slots_left(view, plan),
+            bytes_left=estimate.bytes_left,
+            bytes_per_s=estimate.bytes_per_s,
+            left_s=estimate.left_s,
+            slots={str(group.id): counts.get(group.id, 0) for group in state.groups},
+            steps=[describe_step(step) for step in plan],
+            waiting=[*self._controller.wait_reasons(), *await self._group_wait_reasons()] if is_leader else [],
+            moves=await self._describe_moves(),
+            losses=[
+                nodetool.AcceptedLoss(loss.meta_index, loss.node, list(loss.groups), loss.slots)
+                for loss in state.losses
+            ],
+        )
 
     async def _group_wait_reasons(self) -> list[str]:
         """Return what each group's reconfiguration is waiting for, as reported by its leader."""
@@ -381,60 +375,41 @@ class MembershipApi:
         rows = sorted((row.group, row.waits) for rows in responses.values() for row in rows if row.waits)
         return [f"group {number}: {text}" for number, text in rows]
 
-    async def _describe_moves(self) -> list[dict[str, Any]]:
+    async def _describe_moves(self) -> list[nodetool.SlotMove]:
         """Describe each running slot move, with the progress that its driver reports."""
-        rows = {progress.move: to_builtins(progress) for progress in await self._moves()}
-        return [
-            {
-                **rows.get(move.id, {}),
-                "move": move.id,
-                "giver": move.source,
-                "receiver": move.target,
-                "slots": [[first, last] for first, last, _ in runs_of(move.slots)],
-                "count": len(move.slots),
-            }
-            for move in self._node.meta.state.moves
-        ]
+        reported = {progress.move: structs.asdict(progress) for progress in await self._moves()}
+        rows = []
+        for move in self._node.meta.state.moves:
+            slots = [(first, last) for first, last, _ in runs_of(move.slots)]
+            recorded = {"move": move.id, "source": move.source, "target": move.target, "slots": slots}
+            rows.append(nodetool.SlotMove(**reported.get(move.id, {}) | recorded, count=len(move.slots)))
+        return rows
 
-    async def _placement(self, request: dict[str, Any]) -> dict[str, Any]:
+    async def placement(self, _: nodetool.GetPlacement) -> nodetool.Placement:
         """Report each node's host, zone and replica count, and the hosts and zones that a quorum depends on."""
-        del request
         state = self._node.meta.state
         view, members = cluster_view(state), state.nodes
         replicas = Counter(replica.node for group in view.groups for replica in group.replicas if replica.in_target)
         nodes = [
-            {
-                "id": node.id,
-                "node": node.address.text,
-                **node.domain._asdict(),
-                "replicas": replicas[node.id],
-                "meta_voter": node.id in view.meta_voters,
-            }
+            nodetool.PlacedNode(
+                node.id, node.address.text, *node.domain, replicas[node.id], node.id in view.meta_voters
+            )
             for node in members
         ]
-        return {
-            "nodes": nodes,
-            "replication": view.replication,
-            "upgraded": state.cluster.supports_domains,
-            "changing": bool(view.change) and view.spread,
-            "risks": to_builtins(await self._node.world.workers.run(quorum_risks, view, pool=Pool.SHORT)),
-        }
+        return nodetool.Placement(
+            nodes=nodes,
+            replication=view.replication,
+            upgraded=state.cluster.supports_domains,
+            changing=bool(view.change) and view.spread,
+            risks=await self._node.world.workers.run(quorum_risks, view, pool=Pool.SHORT),
+        )
 
     # --- other changes ------------------------------------------------------------------------------------------------
 
-    async def _set_replication(self, request: dict[str, Any]) -> dict[str, Any]:
-        replication = int(request.get("replication", 0))
-        return await self._propose(lambda request: commands.set_replication(request, replication))
+    async def _set_replication(self, request: nodetool.SetReplication) -> nodetool.ChangeId:
+        return await self._alter_change(lambda request_id: commands.set_replication(request_id, request.replication))
 
-    async def _pause(self, request: dict[str, Any]) -> dict[str, Any]:
-        del request
-        return await self._propose(commands.pause_change)
-
-    async def _resume(self, request: dict[str, Any]) -> dict[str, Any]:
-        del request
-        return await self._propose(commands.resume_change)
-
-    async def _force_group(self, request: dict[str, Any]) -> dict[str, Any]:
+    async def _force_group(self, request: nodetool.ForceGroup) -> nodetool.ForcedGroup:
         """Recover a data group without its replicas on unreachable nodes. Losing points requires `accept_loss`."""
         self._require_bootstrapped()
         try:
@@ -442,7 +417,7 @@ class MembershipApi:
         except CallerError as error:
             text = f"the meta group is unavailable ({error.message}): if it lost its majority, run force-meta first"
             raise command_error(text) from None
-        group_id, state = int(request.get("group") or 0), self._node.meta.state
+        group_id, state = request.group or 0, self._node.meta.state
         record = state.group(group_id)
         if record is None or group_id == META_GROUP:
             raise command_error(f"data group {group_id} does not exist: run nodetool groups to list the groups")
@@ -452,20 +427,22 @@ class MembershipApi:
         dead = [replica for replica in record.replicas if not reached.get(replica.node, False)]
         if not dead:
             raise command_error(f"every member of group {group_id} is reachable: no forced recovery is needed")
-        generation, accept = record.generation + 1, bool(request.get("accept_loss"))
+        generation, accept = record.generation + 1, bool(request.accept_loss)
         ids, nodes = [replica.id for replica in dead], [replica.node for replica in dead]
-        value = await self._propose(lambda request: commands.force_group(request, group_id, generation, ids, accept))
+        value = await self._node.meta.propose(
+            lambda request_id: commands.force_group(request_id, group_id, generation, ids, accept), self._deadline()
+        )
         logger.warning(
             "forced recovery: group %d continues in generation %d without its replicas on nodes %s%s",
             group_id, generation, nodes, ", loss accepted" if accept else "",
         )  # fmt: skip
-        return {"group": group_id, "generation": generation, "left_out": nodes, **value}
+        return nodetool.ForcedGroup(group_id, generation, nodes, value["survivors"])
 
     async def _is_alive(self, node: int) -> bool:
         return node == self._node.id or await self._is_reachable(node)
 
-    async def _rebalance(self, request: dict[str, Any]) -> dict[str, Any]:
-        by = str(request.get("by", "slots"))
+    async def _rebalance(self, request: nodetool.Rebalance) -> nodetool.RebalancePlan:
+        by = request.by
         if by not in REBALANCE_CRITERIA:
             raise CallerError(
                 Status.ILLEGAL_PARAMETER, f"cannot rebalance by {by}: use {', '.join(REBALANCE_CRITERIA)}"
@@ -473,14 +450,14 @@ class MembershipApi:
         view = cluster_view(self._node.meta.state)
         planned = await self._plan_rebalance(view, by)
         moves = [(step.source, step.target, step.slots) for step in planned]
-        descriptions = [{"giver": source, "receiver": target, "slots": len(slots)} for source, target, slots in moves]
+        descriptions = [nodetool.PlannedMove(source, target, len(slots)) for source, target, slots in moves]
         repairs = await self._node.world.workers.run(placement_repairs, view)
-        summary = {"moves": descriptions, "repairs": [describe_step(step) for step in repairs]}
-        if request.get("dry_run"):
+        plan = nodetool.RebalancePlan(descriptions, [describe_step(step) for step in repairs])
+        if request.dry_run:
             pending = await self._node.world.workers.run(complete_plan, view)  # the change under way comes first
-            return {**summary, "steps": [describe_step(step) for step in [*pending, *repairs, *planned]], "change": 0}
-        value = await self._propose(lambda request: commands.rebalance(request, moves, bool(repairs)))
-        return {**summary, **value}
+            return structs.replace(plan, steps=[describe_step(step) for step in [*pending, *repairs, *planned]])
+        started = await self._alter_change(lambda request_id: commands.rebalance(request_id, moves, bool(repairs)))
+        return structs.replace(plan, change=started.change)
 
     async def _plan_rebalance(self, view: ClusterView, by: str) -> list[MoveSlots]:
         if by == "slots":
@@ -502,6 +479,7 @@ class MembershipApi:
         responses = await asyncio.gather(*(self._controller.slot_usage(group.id) for group in view.groups))
         return [row for rows in responses for row in rows]
 
-    async def _propose(self, command: Callable[[Any], bytes]) -> dict[str, Any]:
+    async def _alter_change(self, command: Callable[[RequestId], bytes]) -> nodetool.ChangeId:
+        """Propose a command that begins or alters the membership change."""
         self._require_bootstrapped()
-        return dict(await self._node.meta.propose(command, self._deadline()))
+        return nodetool.ChangeId((await self._node.meta.propose(command, self._deadline()))["change"])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any
 
 from iotdb_cluster.cluster.log import Identity
 from iotdb_cluster.cluster.membership.address_discovery import AddressDiscovery
@@ -46,10 +45,8 @@ class Membership:
         remaining = RemainingWork(node, self.controller.slot_usage, moves)
         api = MembershipApi(node, peers, self.controller, moves, remaining)
         recovery = ForcedMetaRecovery(node, replicas, machine)
-        self.commands: dict[str, Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]] = {
-            **api.commands,
-            **recovery.commands,
-        }
+        self.commands = [*api.commands, *recovery.commands]
+        self.placement = api.placement
         announcer = AddressDiscovery(node, identity, peers, known_nodes)
         parts = (self.reconcilers, self.reconfiguration, self.controller, api, recovery, announcer, ShardRecovery(node))
         self.loops = [part.run for part in parts]

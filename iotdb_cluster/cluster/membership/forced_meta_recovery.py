@@ -21,13 +21,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from iotdb_cluster.cluster.log import ConfigurationRecord, InstallRecord, ReplicaLog, StateRecord, submit_and_wait
 from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, Replicas
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, ResponseT, messages
 from iotdb_cluster.cluster.transport.messages import META_LOG_END, LogEnd, MetaLogEnd, NodeRequest
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import APPLY_BYTES_MAX
 from iotdb_cluster.meta import ReplicaRole, command_error
@@ -35,7 +35,6 @@ from iotdb_cluster.raft import ConfChangeType, ConfState, EntryType, HardState, 
 
 logger = logging.getLogger(__name__)
 
-FORCE_META = "force-meta"  # name of the nodetool command
 CALL_TIMEOUT_MS = 2_000
 PROBES, PROBE_INTERVAL_MS = 4, 500  # a node that responds to none of the probes counts as dead
 FOLLOW_MS = 20_000
@@ -93,9 +92,7 @@ class ForcedMetaRecovery:
         self._forcing = asyncio.Lock()
         node.calls.serve(META_LOG_END, self._serve_log_end)
         node.calls.serve(messages.FORCE_META, self._follow)
-        self.commands: Mapping[str, Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]] = {
-            FORCE_META: self._force_meta
-        }
+        self.commands = [nodetool.ForceMeta.served_by(self._force_meta)]
 
     @property
     def _view(self) -> ReplicaLog:
@@ -132,20 +129,20 @@ class ForcedMetaRecovery:
 
     # --- the operator's command ---------------------------------------------------------------------------------------
 
-    async def _force_meta(self, request: dict[str, Any]) -> dict[str, Any]:
+    async def _force_meta(self, request: nodetool.ForceMeta) -> nodetool.ForcedMeta:
         if self._forcing.locked():
             raise command_error("a forced recovery of the meta group is already running: wait for it to finish")
         await self._forcing.acquire()
         try:
-            plan = await self._plan(accept_loss=bool(request.get("accept_loss")))
+            plan = await self._plan(accept_loss=bool(request.accept_loss))
         except BaseException:
             self._forcing.release()
             raise
-        result: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
+        result: asyncio.Future[nodetool.ForcedMeta] = asyncio.get_running_loop().create_future()
         self._node.tasks.start(self._execute(plan, result))
         return await result
 
-    async def _execute(self, plan: _RecoveryPlan, result: asyncio.Future[dict[str, Any]]) -> None:
+    async def _execute(self, plan: _RecoveryPlan, result: asyncio.Future[nodetool.ForcedMeta]) -> None:
         """Execute a recovery plan and set `result`. This is a separate task, so it survives a client disconnect."""
         try:
             summary = await self._begin(plan)
@@ -274,7 +271,7 @@ class ForcedMetaRecovery:
                 return None
             raise command_error(f"node {node} refused the request: {error.message}; try again") from None
 
-    async def _begin(self, plan: _RecoveryPlan) -> dict[str, Any]:
+    async def _begin(self, plan: _RecoveryPlan) -> nodetool.ForcedMeta:
         """Begin the new generation. This node switches last, so nothing is committed before all survivors have."""
         own_id = self._node.id
         view = await self._replicas.stop_meta()
@@ -304,7 +301,7 @@ class ForcedMetaRecovery:
             )
         finally:
             await self._replicas.start_meta()
-        return {**plan._asdict(), "node": own_id, "term": term, "last": last}
+        return nodetool.ForcedMeta(*plan, own_id, term, last)
 
     # --- served to the node that runs the command ---------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import NamedTuple
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import messages
@@ -20,6 +21,14 @@ SAMPLE_MS = 1_000
 SAMPLES_MAX = 120  # the speed is the mean over this many samples
 SIZES_AGE_MS_MAX = 60_000  # collecting the sizes of all slots is too expensive for every sample
 REQUEST_TIMEOUT_MS = 1_000
+
+
+class Estimate(NamedTuple):
+    """The bytes that all replicas still have to receive, their rate and the time left. Each is None while unknown."""
+
+    bytes_left: int | None
+    bytes_per_s: float | None
+    left_s: float | None
 
 
 class RemainingWork:
@@ -55,15 +64,14 @@ class RemainingWork:
             self._planned = view, await self._node.world.workers.run(complete_plan, view)
         return self._planned[1]
 
-    def estimate(self, view: ClusterView) -> dict[str, float | None]:
-        """Return `bytes_left` for all replicas, `bytes_per_s` and `left_s`. Each is None while it is unknown."""
+    def estimate(self, view: ClusterView) -> Estimate:
         left = speed = left_s = None
         if self._samples and view.change == self._change:
             (first_ms, first_left), (last_ms, left) = self._samples[0], self._samples[-1]
             if first_left > left and not view.paused:
                 speed = 1000 * (first_left - left) / (last_ms - first_ms)
                 left_s = left / speed
-        return {"bytes_left": left, "bytes_per_s": speed, "left_s": left_s}
+        return Estimate(left, speed, left_s)
 
     async def run(self) -> None:
         """Sample the remaining bytes during a change while this node leads the meta group, until cancelled."""

@@ -30,6 +30,7 @@ from iotdb_cluster.cluster.transport import (
 )
 from iotdb_cluster.cluster.transport.messages import ConfirmedIndex
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.group import DataGroup
@@ -234,14 +235,14 @@ class ReplicaComparison:
         if (machine := self._node.machines.get(group_id)) is not None:
             await self.compare(group_id, _unconfirmed(machine.data.store, shards))
 
-    def findings(self) -> Iterator[tuple[bool, str, str]]:
-        """Yield (is a problem, description, remedy) for the shards that have or had fewer points than elsewhere."""
+    def findings(self) -> Iterator[Finding]:
+        """Yield findings for the shards that have or had fewer points than elsewhere."""
         differences = sorted(self._differences.values(), key=lambda difference: difference.outvoted_ms is not None)
         for difference in differences[:FINDINGS_MAX]:
             if difference.outvoted_ms is None:
-                yield True, f"replicas differ: {difference.text}", _REMEDY
+                yield Finding(True, f"replicas differ: {difference.text}", _REMEDY)
             else:
-                yield False, f"repaired from the other replicas: {difference.text}", "check this node's disk"
+                yield Finding(False, f"repaired from the other replicas: {difference.text}", "check this node's disk")
 
     # --- one batch ----------------------------------------------------------------------------------------------------
 

@@ -14,6 +14,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod, WithBuffers
+from iotdb_cluster.common.nodetool import CheckupReport, Removal, ReplicaReport
 from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.data.correction_entries import PartialCorrection
@@ -457,22 +458,6 @@ class GossipUpdate(PeerMessage, frozen=True, omit_defaults=True):
     vitals: NodeVitals | None = None
 
 
-class ReplicaReport(PeerMessage, frozen=True, rename={"corrupt": "damaged"}):
-    """The status of a replica, for nodetool.
-
-    `corrupt` lists the shards with corrupt files, and `waits` describes what a membership change waits for.
-    """
-
-    group: int
-    role: str
-    term: int
-    commit: int
-    applied: int
-    first: int
-    corrupt: Sequence[str] = ()
-    waits: str = ""
-
-
 class SentSnapshot(PeerMessage, frozen=True):
     """The progress of an outgoing snapshot transfer."""
 
@@ -524,26 +509,6 @@ class HottestDevices(PeerMessage, frozen=True):
 
     seconds: float
     devices: list[tuple[str, int]]
-
-
-class CheckupReport(PeerMessage, frozen=True):
-    """A node's health report for `iotdb doctor`.
-
-    `sync_ms` is the median time of a small synced write next to its log, or None if not measured. `unreached` lists the
-    members to which it has no connection. `settings` has the settings that are usually equal on all nodes.
-    """
-
-    version: str
-    sync_ms: float | None
-    disk_free_bytes: int
-    disk_reserve_bytes: int
-    unreached: list[int]
-    machine: Mapping[str, float]
-    settings: Mapping[str, str]
-    warnings: list[str]
-    line_findings: Sequence[tuple[bool, str, str]] = ()  # see `LineCounters.findings`
-    zone_rules: str = ""  # the version of its time zone rules; 0.5.0 reports none
-    scrubbed_ms: int = 0  # the Unix time at which its last complete pass of scrubbing ended; 0 if there was none
 
 
 class RelayedCall(WithBuffers, frozen=True, kw_only=True):
@@ -768,8 +733,8 @@ class ForceMeta(PeerMessage, frozen=True):
 NODE_INFO = PeerMethod("tale", NoneType, NodeInfo)
 # the value of `join_node`, or {"busy": why not yet}
 JOIN: PeerMethod[JoinRequest, Any] = PeerMethod("join", JoinRequest, object)
-LEAVE: PeerMethod[LeaveRequest, Any] = PeerMethod("leave", LeaveRequest, object)
-# progress of the membership change, for nodetool
+LEAVE = PeerMethod("leave", LeaveRequest, Removal)
+# The response is a `nodetool.Migration`. It is not decoded, so that a node can relay fields that it does not know.
 CHANGE: PeerMethod[None, Any] = PeerMethod("change", NoneType, object)
 IS_MEMBER = PeerMethod("is member", IsMember, MemberList)
 EXCHANGE_ADDRESSES = PeerMethod("whereabouts", AnnouncedAddresses, AnnouncedAddresses)

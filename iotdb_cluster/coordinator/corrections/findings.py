@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.corrections import partial_corrections
@@ -18,19 +19,23 @@ def corrections_of(data: DataGroup) -> list[PartialCorrection]:
     return [item for number, schema in data.schemas().items() for item in partial_corrections(number, schema)]
 
 
-def correction_findings(node: NodeContext) -> Iterator[tuple[bool, str, str]]:
-    """Yield (is a problem, description, remedy) for each half-done correction whose schema slot this node leads."""
+def correction_findings(node: NodeContext) -> Iterator[Finding]:
+    """Yield findings for each half-done correction whose schema slot this node leads."""
     groups = [group for group in node.driver.groups.values() if group.id and group.leads]
     corrections = [item for group in groups for item in corrections_of(node.machines[group.id].data)]
     for table, correction in _with_tables(node.meta.state, corrections):
         text = _describe(node.meta.state, table, correction)
         forget = f"ALTER TABLE {table.full_name} FORGET CORRECTIONS"
         if correction.is_running:
-            yield False, f"still changing rows: {text}", "wait for it; if it does not end, this node's log says why"
+            yield Finding(
+                False, f"still changing rows: {text}", "wait for it; if it does not end, this node's log says why"
+            )
         elif correction.is_restored:
-            yield True, f"partly restored: {text}", f"check and correct the rows, then run {forget}"
+            yield Finding(True, f"partly restored: {text}", f"check and correct the rows, then run {forget}")
         else:
-            yield True, f"interrupted: {text}", f"run it again to change only those rows, or leave them with {forget}"
+            yield Finding(
+                True, f"interrupted: {text}", f"run it again to change only those rows, or leave them with {forget}"
+            )
 
 
 def backup_warnings(backup: MetaState, corrections: Iterable[PartialCorrection]) -> list[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
@@ -20,6 +21,7 @@ from iotdb_cluster.cluster.transport import (
     RollupStatus,
 )
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob, is_permanent
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
@@ -224,17 +226,18 @@ class RollupJobs:
         await self._require_leadership(deadline)
         return list(map(self.status, self.progress.values()))
 
-    def warnings(self) -> list[str]:
-        """Return warnings for the operator about views that need a user's action."""
+    def warnings(self) -> Iterator[Finding]:
+        """Yield warnings for the operator about views that need a user's action."""
         count = sum(item.failure is not None and item.failure.is_lasting for item in self.progress.values())
         advice = "see last_error in information_schema.materialized_views"
-        texts = [f"{count} of {len(self.progress)} materialized views cannot be refreshed: {advice}"] if count else []
+        if count:
+            yield Finding(True, f"{count} of {len(self.progress)} materialized views cannot be refreshed", advice)
         defects = [(item.view.full_name, defect) for item in self.progress.values() if (defect := self._defect(item))]
         for state, problem in ((STUCK, "are stuck and ignore new rows"), (INCOMPLETE, "have gaps in their history")):
             if names := [name for name, defect in defects if defect.state == state]:
                 listed = ", ".join(names[:VIEWS_NAMED_MAX])
-                texts.append(f"{len(names)} of {len(self.progress)} materialized views {problem} ({listed}): {advice}")
-        return texts
+                what = f"{len(names)} of {len(self.progress)} materialized views {problem} ({listed})"
+                yield Finding(True, what, advice)
 
     def gap_count(self, progress: ViewProgress) -> int:
         view = self._node.meta.state.tables.by_id(progress.view.database, progress.view.id)

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import asdict
 from typing import Any, Protocol, TypeAlias
 
 import msgspec
 from aiohttp import web
 
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.findings import LocatedFinding
 from iotdb_cluster.common.histogram import BOUNDS_MS
 from iotdb_cluster.coordinator.table_queries.function_names import table_function_names
 from iotdb_cluster.rpc.handler import Session
@@ -22,15 +23,24 @@ from iotdb_cluster.sql.lexer import KEYWORDS as LATER_KEYWORDS
 from iotdb_cluster.sql.v012.lexer import KEYWORDS
 
 CONSOLE = "/console/"
-OVERVIEW_COMMANDS = ("load", "hottest", "status", "groups", "host", "migration", "placement", "snapshots")
+OVERVIEW_REQUESTS: tuple[nodetool.Request[Any], ...] = (
+    nodetool.GetLoad(),
+    nodetool.GetBusiestDevices(),
+    nodetool.GetStatus(),
+    nodetool.GetGroups(),
+    nodetool.GetHostedGroups(all=True),
+    nodetool.GetMigration(),
+    nodetool.GetPlacement(),
+    nodetool.GetSnapshotTransfers(),
+)
 Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class OverviewSource(Protocol):
     """A node that provides the console's cluster reports."""
 
-    async def overview(self, session: Session, commands: Sequence[str]) -> dict[str, Any]:
-        """Return the result of each nodetool command. Runs on the node's loop, and fails with 602 if not permitted."""
+    async def overview(self, session: Session, requests: Sequence[nodetool.Request[Any]]) -> list[nodetool.Response]:
+        """Return the response to each request. Runs on the node's loop, and fails with 602 if not permitted."""
         ...
 
 
@@ -46,17 +56,24 @@ def add_console(
     router.add_get("/", _redirect_to_console)
 
     async def overview(_: CallService, session: Session, __: None) -> dict[str, Any]:
-        reports = await node.overview(session, OVERVIEW_COMMANDS)
-        problems = [*group_findings(reports["groups"].get("groups", ())), *placement_findings(reports["placement"])]
-        return {**reports, "findings": [asdict(finding) for finding in problems], "bounds_ms": BOUNDS_MS}
+        responses = await node.overview(session, OVERVIEW_REQUESTS)
+        problems: list[LocatedFinding] = []
+        for response in responses:
+            if isinstance(response, nodetool.Groups):
+                problems += group_findings(response)
+            elif isinstance(response, nodetool.Placement):
+                problems += [finding.at("") for finding in placement_findings(response)]
+        reports = {request.command(): response for request, response in zip(OVERVIEW_REQUESTS, responses, strict=True)}
+        return {**reports, "findings": problems, "bounds_ms": BOUNDS_MS}
 
     async def checkup(_: CallService, session: Session, __: None) -> dict[str, Any]:
         """Return the findings that `iotdb doctor` would print."""
-        reports = await node.overview(session, ("checkup", "groups"))
-        for part in reports.values():
-            if "error" in part or part.get("forming"):
-                raise CallerError(Status.PARTITION_NOT_READY, part.get("error", "the cluster is still bootstrapping"))
-        return {"findings": [asdict(finding) for finding in findings(reports["checkup"], reports["groups"])]}
+        match await node.overview(session, (nodetool.RunCheckup(), nodetool.GetGroups())):
+            case [nodetool.ClusterCheckup() as report, nodetool.Groups() as groups]:
+                return {"findings": findings(report, groups)}
+            case [nodetool.Failure(error), _] | [_, nodetool.Failure(error)]:
+                raise CallerError(Status.PARTITION_NOT_READY, error)
+        raise CallerError(Status.PARTITION_NOT_READY, "the cluster is still bootstrapping")
 
     for name, run in (("overview", overview), ("checkup", checkup), ("table-functions", _table_functions)):
         report = RestCall(lambda _: None, run, msgspec.json.encode, is_query=True)

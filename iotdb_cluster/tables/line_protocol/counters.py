@@ -6,6 +6,7 @@ import logging
 from collections.abc import Iterator
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.dialects.write_outcomes import exceeds_limit
 from iotdb_cluster.tables.errors import TableStatus, fine_timestamp, time_collision
 
@@ -92,10 +93,10 @@ class LineCounters:
         outcome, remedy = ADJUSTMENTS.get(reason) or (f"rejected ({reason})", REMEDIES[reason])
         return f"{count:,} Influx line{'s' * (count > 1)} {outcome}", remedy
 
-    def findings(self, now_ms: float) -> Iterator[tuple[bool, str, str]]:
-        """Yield (is a problem, description, remedy) for each recent kind of rejected, adjusted or suspect write."""
+    def findings(self, now_ms: float) -> Iterator[Finding]:
+        """Yield findings for each recent kind of rejected, adjusted or suspect write."""
         for reason, (time_ms, example) in self._latest.items():
             if (age_ms := now_ms - time_ms) < REPORTED_MS:
                 summary, remedy = self._describe(reason)
                 text = f"{summary}; last {age_ms // 60_000:.0f} min ago: {example}"
-                yield reason not in ADJUSTMENTS and age_ms < PROBLEM_MS, text, remedy
+                yield Finding(reason not in ADJUSTMENTS and age_ms < PROBLEM_MS, text, remedy)

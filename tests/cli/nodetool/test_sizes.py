@@ -1,6 +1,6 @@
 """The sizes that nodetool prints."""
 
-from iotdb_cluster.cli.nodetool.sizes import format_size
+from iotdb_cluster.common.wording import format_size
 
 
 def test_a_size_has_the_largest_unit_that_it_reaches() -> None:

@@ -9,8 +9,8 @@ import pytest
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import V0_12
-from iotdb_cluster.server.findings import findings
 from tests.coordinator.views.support import DAY, HOUR, WEEK, advance_clocks, refreshed, status
+from tests.support.doctor import findings
 from tests.support.simulated_backups import run_job
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

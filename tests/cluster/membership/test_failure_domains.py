@@ -6,9 +6,11 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from msgspec import convert
 
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.membership import registration, upgrade_guard
+from iotdb_cluster.common.nodetool import Placement
 from iotdb_cluster.meta import LEVEL, META_GROUP, META_VOTERS_MAX
 from iotdb_cluster.meta.cluster import DOMAINS_LEVEL
 from iotdb_cluster.server.findings import placement_findings
@@ -55,7 +57,7 @@ class Machines(Trial):
         return self.state().groups, self.record(META_GROUP), self.state().table.dump()
 
     def findings(self) -> list[tuple[bool, str, str]]:
-        return [(item.wrong, item.what, item.do) for item in placement_findings(self.send_command(1, "placement"))]
+        return list(placement_findings(convert(self.send_command(1, "placement"), Placement)))
 
 
 def test_an_upgrade_moves_nothing_until_rebalance(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner
 from msgspec import to_builtins
 
+from iotdb_cluster.cli.client import admin_client
 from iotdb_cluster.cli.nodetool import members
 from iotdb_cluster.cluster.config.settings import NodeAddress, Settings
 from iotdb_cluster.cluster.log import Identity
@@ -206,28 +207,21 @@ def test_membership_steps_have_readable_descriptions() -> None:
 # --- nodetool ---------------------------------------------------------------------------------------------------------
 
 
-class FakeNodetool:
-    """A fake nodetool connection to a node that is moving slots."""
-
-    as_json = False
+def test_nodetool_shows_moves(monkeypatch: pytest.MonkeyPatch) -> None:
     move = to_builtins(MoveProgress(7, 1, 4, 3, "copying", 2, 1 << 20, 2 << 20))
-
-    def __call__(self, command: str, **_: Any) -> dict[str, Any]:
-        if command == "rebalance":
-            return {"moves": [self.move], "change": 5}
-        moves = [{**self.move, "count": 3, "slots": [[0, 2]]}]
-        status = {"moves": moves, "slots_left": 3, "steps": [], "waiting": [], "losses": []}
-        change = {"id": 5, "kind": "join", "node": 4, "paused": False}
-        return {"change": change, "replication": 3, **status}
-
-    def show(self, _: dict[str, Any], lines: list[str]) -> None:
-        print("\n".join(lines))
-
-
-def test_nodetool_shows_moves() -> None:
-    shown = CliRunner().invoke(members.migration, obj=FakeNodetool(), catch_exceptions=False).output
+    moves = [{**move, "count": 3, "slots": [[0, 2]]}]
+    change = {"id": 5, "kind": "join", "node": 4, "paused": False}
+    responses = {
+        "migration": {"nodes": [], "change": change, "replication": 3, "moves": moves, "slots_left": 3},
+        "rebalance": {"moves": [move], "change": 5},
+    }
+    monkeypatch.setattr(
+        admin_client, "send_admin_request", lambda _host, _port, request, *_: responses[request["command"]]
+    )
+    client = admin_client.NodetoolClient("node1", 1)
+    shown = CliRunner().invoke(members.migration, obj=client, catch_exceptions=False).output
     assert f"{3:<20}->{1:>14} to {4:<12}\nmove 7: slots 0-2; copying, 1.0 of 2.0 MiB\n" in shown
-    shown = CliRunner().invoke(members.rebalance, obj=FakeNodetool(), catch_exceptions=False).output
+    shown = CliRunner().invoke(members.rebalance, obj=client, catch_exceptions=False).output
     assert shown.startswith("3 slots from group 1 to group 4\n")
 
 

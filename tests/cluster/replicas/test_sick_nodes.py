@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.server.findings import findings
 from iotdb_cluster.simulation.nodes import node_address, node_name
+from tests.support.doctor import findings
 from tests.support.simulated_cluster import Trial
 
 pytestmark = pytest.mark.slow

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from msgspec import convert
 
 from iotdb_cluster.cli.client.change_progress import format_work_left
 from iotdb_cluster.cluster.slot_moves import fence_timeouts
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.nodetool import Migration
 from iotdb_cluster.simulation.nodes import PARTITION_MS, node_name
 from tests.support.simulated_cluster import Trial
 
@@ -61,6 +63,8 @@ def test_join_reports_the_time_that_it_still_takes() -> None:
 
 @pytest.mark.parametrize(("left_s", "text"), [(0.2, "1 s"), (610, "11 min"), (7_190, "2 h 0 min")])
 def test_progress_line_has_the_time_remaining(left_s: float, text: str) -> None:
-    status = {"slots_left": 7, "bytes_left": 1_500 * MIB, "bytes_per_s": 2 * MIB, "left_s": left_s}
+    older = {"nodes": [], "replication": 3, "change": None, "slots_left": 1}
+    estimate = {"slots_left": 7, "bytes_left": 1_500 * MIB, "bytes_per_s": 2 * MIB, "left_s": left_s}
+    status = convert(older | estimate, Migration)
     assert format_work_left(status) == f"7 slots left, 1,500.0 MiB to copy at 2.0 MiB/s, about {text} remaining"
-    assert format_work_left({"slots_left": 1}) == "1 slot left"  # from an older release
+    assert format_work_left(convert(older, Migration)) == "1 slot left"

@@ -25,6 +25,7 @@ from iotdb_cluster.cluster.transport import messages as m
 from iotdb_cluster.cluster.transport import receipt_messages as receipts
 from iotdb_cluster.cluster.transport import rollup_messages as rollups
 from iotdb_cluster.cluster.transport.failures import error_response, unwrap_response
+from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.packing import join, pack, unpack
 from iotdb_cluster.common.positions import LogPosition
@@ -54,7 +55,7 @@ SETTINGS = {
 }
 TRANSFER = {"group": 2, "generation": 1, "replica": 100006, "leader_term": 7, "transfer": 7323706102237549777}
 ADMITTED = {"node": 2, "founders": [1], "nodes": [[1, "a", 9003, 40010, 55560], [2, "b", 9003, 40010, 55560]]}
-LEAVING = {"node": 3, "name": "c:9003:40010:55560", "dead": True, "change": 40, "lost": 2, "dropped": ["root.sg"]}
+LEAVING = nodetool.Removal(3, "c:9003:40010:55560", True, change=40, lost=2, dropped=["root.sg"])
 CHANGE = {"leader": 3, "nodes": [[1, "a:9003:40010:55560", "normal", False]], "change": None, "slots": {"1": 10000}}
 REQUEST = [b'\1\0\0\0\13["Last",[],5]']  # `query.codec` writes it
 READ_POINTS = m.ReadPoints(
@@ -376,7 +377,7 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         "state",
         '[{"applied":14,"commit":15,"damaged":["root.a from 0 to 9: gone"],"first":2,"group":1,'
         '"role":"pre-candidate","term":4,"waits":"for node 2"}]',
-        [m.ReplicaReport(1, "pre-candidate", 4, 15, 14, 2, ["root.a from 0 to 9: gone"], "for node 2")],
+        [nodetool.ReplicaReport(1, "pre-candidate", 4, 15, 14, 2, ["root.a from 0 to 9: gone"], "for node 2")],
     ),
     (
         "snapshots",
@@ -410,7 +411,9 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         "checkup",
         '{"version":"0.2.0","sync_ms":1.5,"disk_free_bytes":7,"disk_reserve_bytes":1,"unreached":[3],'
         '"machine":{"backlog_max":4096.0},"settings":{"consistency_level":"strong"},"warnings":["x: y"]}',
-        m.CheckupReport("0.2.0", 1.5, 7, 1, [3], {"backlog_max": 4096.0}, {"consistency_level": "strong"}, ["x: y"]),
+        nodetool.CheckupReport(
+            "0.2.0", 1.5, 7, 1, [3], {"backlog_max": 4096.0}, {"consistency_level": "strong"}, ["x: y"]
+        ),
     ),
     (
         "list backends",

@@ -9,9 +9,9 @@ import pytest
 
 from iotdb_cluster.common.zone_rules import load_all_rules, region, rules_of
 from iotdb_cluster.meta.levels import LEVEL, PREVIOUS_LEVEL
-from iotdb_cluster.server.findings import findings
 from iotdb_cluster.table_sql.execute.engine import EngineConnection
 from tests.coordinator.views.support import DAY, HOUR, create_meters, insert, metric, refreshed
+from tests.support.doctor import findings
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 from tests.support.time_zones import bucket_starts, updated_package

@@ -1,0 +1,99 @@
+"""Passes the requests of the nodetool port and of the console to the handlers of their commands."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+import msgspec
+
+from iotdb_cluster.backup import redact_location
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common import nodetool
+from iotdb_cluster.common.errors import CallerError, Status, check
+from iotdb_cluster.coordinator import Coordinator
+from iotdb_cluster.operations.admin_port import AdminPort, Arguments
+from iotdb_cluster.rpc.handler import Session
+
+AUDITED_REQUESTS = (
+    nodetool.AbortRestore,
+    nodetool.Backup,
+    nodetool.CancelJob,
+    nodetool.EraseExpired,
+    nodetool.ForceGroup,
+    nodetool.ForceMeta,
+    nodetool.PauseChange,
+    nodetool.Prune,
+    nodetool.Rebalance,
+    nodetool.RemoveNode,
+    nodetool.Restore,
+    nodetool.ResumeChange,
+    nodetool.SetReplication,
+)
+CONSOLE_COMMANDS = frozenset(
+    ("checkup", "groups", "host", "hottest", "load", "migration", "placement", "snapshots", "status")
+)
+PRIVILEGE_TIMEOUT_MS = 1_000
+
+
+class Dispatcher:
+    """Serves `health` and the given commands on the nodetool port, and some read-only ones for the console."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        coordinator: Coordinator,
+        port: AdminPort,
+        serving: Callable[[], bool],
+        commands: Iterable[nodetool.Command],
+    ) -> None:
+        self._node = node
+        self._coordinator = coordinator
+        self._port = port
+        self._serving = serving
+        self._handlers = dict([*commands, nodetool.GetHealth.served_by(self._health)])
+        self._kinds = {kind.command(): kind for kind in self._handlers}
+        port.handler = self._handle
+
+    async def _handle(self, arguments: Arguments) -> nodetool.Response:
+        """Execute a request of the nodetool port and return its response. Raises CallerError."""
+        command = arguments.get("command")
+        kind = self._kinds.get(str(command))
+        if kind is None:
+            raise CallerError(Status.UNSUPPORTED_OPERATION, f"unknown command {command!r}")
+        request = msgspec.convert(arguments, kind)
+        if not self._can_serve(request):
+            return nodetool.Forming()
+        work = self._handlers[kind](request)
+        if kind not in AUDITED_REQUESTS or getattr(request, "dry_run", False):
+            return await work
+        details = {name: redact_location(str(value)) for name, value in arguments.items() if name != "command"}
+        return await self._coordinator.audit.run_operation("nodetool", "this machine", kind.command(), details, work)
+
+    def _can_serve(self, request: nodetool.Request[Any]) -> bool:
+        # force-meta reads the log itself
+        return self._node.meta.state.bootstrapped or isinstance(request, nodetool.GetHealth | nodetool.ForceMeta)
+
+    async def _health(self, _: nodetool.GetHealth) -> nodetool.Health:
+        record = self._node.meta.state.node(self._node.id)
+        return self._port.health(self._serving(), self._node.id, "" if record is None else str(record.state))
+
+    async def overview(self, session: Session, requests: Sequence[nodetool.Request[Any]]) -> list[nodetool.Response]:
+        """Return the response to each of the console's requests, or its `Failure`.
+
+        Raises 602 unless the user may maintain the cluster.
+        """
+        commands = [request.command() for request in requests]
+        check(CONSOLE_COMMANDS.issuperset(commands), "the console is read-only, but it requested %s", commands)
+        deadline = self._node.patient_deadline(PRIVILEGE_TIMEOUT_MS)
+        await self._coordinator.privileges.require(session, "SHOW_NODES", deadline=deadline)
+        return await asyncio.gather(*map(self._run_for_console, requests))
+
+    async def _run_for_console(self, request: nodetool.Request[Any]) -> nodetool.Response:
+        if not self._can_serve(request):
+            return nodetool.Forming()
+        try:
+            return await self._handlers[type(request)](request)
+        except CallerError as error:
+            return nodetool.Failure(error.message)
