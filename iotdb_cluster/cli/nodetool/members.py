@@ -11,6 +11,7 @@ from iotdb_cluster.cli.client.admin_client import NodetoolClient
 from iotdb_cluster.cli.client.change_progress import format_time_left, format_work_left
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.server.exit_codes import REFUSED
 
 CHANGE_TIMEOUT_S = 60.0
 POLL_S = 0.3
@@ -171,7 +172,7 @@ def resume(client: NodetoolClient) -> None:
 @click.pass_obj
 def force_meta(client: NodetoolClient, accept_loss: bool) -> None:
     """Rebuild the meta group without its dead members; run it on a surviving node"""
-    response = client(nodetool.ForceMeta(accept_loss), CHANGE_TIMEOUT_S)
+    response = client(nodetool.ForceMeta(accept_loss), CHANGE_TIMEOUT_S, forming_exit_code=REFUSED)
     lines = [
         f"the meta group has started generation {response.generation} with the log of node {response.node}, "
         f"which ends with entry {response.last} of term {response.term}",
@@ -188,7 +189,7 @@ def force_meta(client: NodetoolClient, accept_loss: bool) -> None:
 @click.pass_obj
 def force_group(client: NodetoolClient, group: int, accept_loss: bool) -> None:
     """Force a data group to continue without its dead replicas, which may lose data"""
-    response = client(nodetool.ForceGroup(group, accept_loss), CHANGE_TIMEOUT_S)
+    response = client(nodetool.ForceGroup(group, accept_loss), CHANGE_TIMEOUT_S, forming_exit_code=REFUSED)
     excluded = ", ".join(f"node {node}" for node in response.left_out)
     lines = [
         f"group {group} starts generation {response.generation} without its replicas on {excluded}",
