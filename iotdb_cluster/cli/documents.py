@@ -14,6 +14,7 @@ from iotdb_cluster.query.functions.reference import reference_page
 from iotdb_cluster.table_sql.bind.table_dialect import TABLE_DIALECT
 from iotdb_cluster.table_sql.functions.reference import postgres_reference_page, table_reference_page
 from iotdb_cluster.table_sql.postgres.dialect import POSTGRES_DIALECT
+from iotdb_cluster.table_sql.postgres.type_names import postgres_type
 
 ROOT = Path(__file__).parents[2]
 
@@ -96,7 +97,9 @@ def generated_files() -> dict[Path, str]:
         ROOT / "docs" / "configuration.md": _configuration_page(),
         ROOT / "docs" / "sql-functions.md": reference_page(),
         ROOT / "docs" / "table-functions.md": table_reference_page(TABLE_DIALECT.functions),
-        ROOT / "docs" / "postgres-functions.md": postgres_reference_page(POSTGRES_DIALECT.functions),
+        ROOT / "docs" / "postgres-functions.md": postgres_reference_page(
+            POSTGRES_DIALECT.functions, lambda kind: postgres_type(kind).sql_name
+        ),
         ROOT / "conf" / CLUSTER_FILE: _sample_properties(CLUSTER_FILE),
         ROOT / "conf" / ENGINE_FILE: _sample_properties(ENGINE_FILE),
     }

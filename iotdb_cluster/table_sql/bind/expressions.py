@@ -256,22 +256,26 @@ class BoundFunction(SqlScalarFunction):
     binder: Binder
 
 
-def bound_function(signature: str, binder: Binder, **traits: Any) -> BoundFunction:
+def bound_function(signature: str, binder: Binder, description: str = "", **traits: Any) -> BoundFunction:
     """Define a function by a signature such as `f(a [, b], ...)`. It is `fallible` unless the traits say otherwise."""
     name, _, rest = signature.partition("(")
     parameters = tuple(Parameter(word, optional=bool(bracket)) for bracket, word in re.findall(r"(\[,? ?)?(\w+)", rest))
-    function = BoundFunction(name, parameters, None, variadic="..." in rest, fallible=True, binder=binder)
-    return replace(function, **traits)
+    function = BoundFunction(name, parameters, None, None, description, variadic="..." in rest, binder=binder)
+    return replace(function, **{"fallible": True, **traits})
 
 
-def value_function(signature: str, build: Callable[..., SqlValue], **traits: Any) -> BoundFunction:
+def value_function(
+    signature: str, build: Callable[..., SqlValue], description: str = "", **traits: Any
+) -> BoundFunction:
     """Define a function whose `build` takes the type rules and the arguments, and checks their types."""
-    return bound_function(signature, lambda compiler, node: build(compiler.rules, *compiler.arguments(node)), **traits)
+    return bound_function(
+        signature, lambda compiler, node: build(compiler.rules, *compiler.arguments(node)), description, **traits
+    )
 
 
-def with_binder(name: str, binder: Binder) -> BoundFunction:
+def with_binder(shared_name: str, binder: Binder, **changes: Any) -> BoundFunction:
     """Return the record of a shared scalar function with another translation."""
-    return BoundFunction(**vars(SCALARS[name]), binder=binder)
+    return BoundFunction(**vars(SCALARS[shared_name]) | changes, binder=binder)
 
 
 def _structure(part: Any, workspace: Workspace, key_of: Callable[[exp.Expr], Hashable] = lambda _: None) -> Hashable:

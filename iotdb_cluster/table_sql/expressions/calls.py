@@ -241,10 +241,14 @@ class TableSqlFunction:
         if is_too_many or count < sum(not parameter.optional for parameter in self.parameters):
             raise semantic_error(f"wrong number of arguments for {self.signature}: {count}", "42883")
 
+    def with_parameters(self, values: Sequence[SqlValue]) -> list[tuple[Parameter, SqlValue]]:
+        """Pair each argument with its parameter."""
+        return [(self.parameters[min(index, len(self.parameters) - 1)], value) for index, value in enumerate(values)]
+
     def check_arguments(self, values: Sequence[SqlValue]) -> list[SqlValue]:
         """Validate arguments and convert them to their parameters' types. Raises CallerError."""
         self.check_count(len(values))
-        pairs = [(self.parameters[min(index, len(self.parameters) - 1)], value) for index, value in enumerate(values)]
+        pairs = self.with_parameters(values)
         for parameter, value in pairs:
             if parameter.accepts and value.type is not None and value.type not in parameter.accepts:
                 raise semantic_error(

@@ -69,12 +69,15 @@ def _get_byte(call: SqlCall) -> Sql:
 
 _function = partial(SqlScalarFunction, fallible=True)
 _DATA, _TEXT, _FORMAT = Parameter("data", (BLOB,)), string_parameter("s"), string_parameter("format")
+# fmt: off
 BYTEA_FUNCTIONS = postgres_functions(
     "Bytes",
-    _function("encode", (_DATA, _FORMAT), STRING, _encode, fallible=False, result_size=expanded_size(2)),
-    _function("decode", (_TEXT, _FORMAT), BLOB, _decode),
-    _function("convert_to", (_TEXT, _FORMAT), BLOB, _convert),
-    _function("convert_from", (_DATA, _FORMAT), STRING, _convert, repeats=True),
-    _function("get_byte", (_DATA, Parameter("index", (INT32,))), INT32, _get_byte, repeats=True),
-    _function("sha256", (_DATA,), BLOB, "unhex(sha256({0}))"),
+    SqlScalarFunction("encode", (_DATA, _FORMAT), STRING, _encode, "Encodes as `'hex'` or `'base64'`.",
+        result_size=expanded_size(2)),
+    _function("decode", (_TEXT, _FORMAT), BLOB, _decode, "Reverses `encode`."),
+    _function("convert_to", (_TEXT, _FORMAT), BLOB, _convert, "The bytes of a string in `'UTF8'`."),
+    _function("convert_from", (_DATA, _FORMAT), STRING, _convert, "Reverses `convert_to`.", repeats=True),
+    _function("get_byte", (_DATA, Parameter("index", (INT32,))), INT32, _get_byte, "A byte, from 0.", repeats=True),
+    _function("sha256", (_DATA,), BLOB, "unhex(sha256({0}))", "The SHA-256 hash."),
 )
+# fmt: on

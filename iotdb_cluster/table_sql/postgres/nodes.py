@@ -19,6 +19,7 @@ from iotdb_cluster.table_sql.bind.expressions import (
     SqlCompiler,
     bound_function,
     call_function,
+    value_function,
     visible_fields,
     with_binder,
 )
@@ -26,6 +27,7 @@ from iotdb_cluster.table_sql.errors import shorten, unsupported
 from iotdb_cluster.table_sql.expressions import operators
 from iotdb_cluster.table_sql.expressions.calls import Volatility
 from iotdb_cluster.table_sql.expressions.operators import any_of, between
+from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.tree import COORDINATOR, RANDOM, VOLATILE, EngineFunction, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import (
     BOOLEAN,
@@ -325,10 +327,8 @@ def _greatest_or_least(of_list: str, compiler: SqlCompiler, node: exp.Anonymous)
     return computed_value(bind(first, l=Sql("[{}]", joined(values))), NUMERIC)
 
 
-def _count_nulls(test: str, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    return computed_value(
-        joined(("0", *(Sql("CAST({} {} AS INTEGER)", value, test) for value in compiler.arguments(node))), " + "), INT32
-    )
+def _count_nulls(test: str, _rules: TypeRules, *values: SqlValue) -> SqlValue:
+    return computed_value(joined(("0", *(Sql("CAST({} {} AS INTEGER)", x, test) for x in values)), " + "), INT32)
 
 
 def _cast_call(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
@@ -347,13 +347,13 @@ def _concatenation(compiler: SqlCompiler, node: exp.DPipe) -> SqlValue:
 _CAST_NAMES = ("date", "text", "bool", "int2", "int4", "int8", "float4", "float8", "timestamptz")
 GENERAL_FUNCTIONS = postgres_functions(
     "General",
-    *(bound_function(f"{name}(x)", _cast_call) for name in _CAST_NAMES),
+    *(bound_function(f"{name}(x)", _cast_call, f"Same as `x::{name}`.") for name in _CAST_NAMES),
     with_binder("greatest", partial(_greatest_or_least, "list_max(l)")),
     with_binder("least", partial(_greatest_or_least, "list_min(l)")),
     with_binder("nullif", _nullif),
-    bound_function("random()", _random, volatility=Volatility.VOLATILE),
-    bound_function("num_nulls(x, ...)", partial(_count_nulls, "IS NULL"), fallible=False),
-    bound_function("num_nonnulls(x, ...)", partial(_count_nulls, "IS NOT NULL"), fallible=False),
+    bound_function("random()", _random, "A number that is at least 0 and less than 1.", volatility=Volatility.VOLATILE),
+    value_function("num_nulls(x, ...)", partial(_count_nulls, "IS NULL"), "Counts the nulls.", fallible=False),
+    value_function("num_nonnulls(x, ...)", partial(_count_nulls, "IS NOT NULL"), "Counts the values.", fallible=False),
 )
 POSTGRES_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     **PATTERN_NODES,

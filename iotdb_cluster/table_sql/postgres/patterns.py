@@ -11,7 +11,7 @@ from sqlglot import exp
 
 from iotdb_cluster.table_sql.bind.arrays.expansion import array_rows
 from iotdb_cluster.table_sql.bind.arrays.set_functions import set_function
-from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, bound_function
+from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, bound_function, value_function
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.arrays import ELEMENT_BYTES, with_reservation
 from iotdb_cluster.table_sql.expressions.operators import all_of, any_of, like
@@ -194,24 +194,18 @@ PATTERN_OPERATORS = {
     **{symbol: partial(_search, symbol) for symbol in ("~", "~*", "!~", "!~*")},
     **{symbol: partial(_like, symbol) for symbol in ("~~", "~~*", "!~~", "!~~*")},
 }
+# fmt: off
 PATTERN_FUNCTIONS = postgres_functions(
     "Patterns",
-    bound_function(
-        "regexp_split_to_array(s, pattern [, flags])",
-        lambda compiler, node: _regexp_split(compiler.rules, *compiler.arguments(node)),
-    ),
-    set_function(
-        "regexp_split_to_table(s, pattern [, flags])",
-        lambda workspace, *values: array_rows(workspace, _regexp_split(workspace.rules, *values)),
-    ),
-    bound_function("regexp_like(s, pattern [, flags])", _regexp_like, result_size=no_size, fallible=False),
-    bound_function("regexp_substr(s, pattern)", _regexp_substr, has_longer_forms=True),
-    bound_function("regexp_count(s, pattern)", _regexp_count, has_longer_forms=True),
-    bound_function("regexp_match(s, pattern [, flags])", _regexp_match),
-    bound_function(
-        "regexp_replace(s, pattern, replacement [, flags])",
-        _regexp_replace,
-        has_longer_forms=True,
-        result_size=replaced_size,
-    ),
+    value_function("regexp_split_to_array(s, pattern [, flags])", _regexp_split, "The parts between the matches."),
+    set_function("regexp_split_to_table(s, pattern [, flags])",
+        lambda workspace, *values: array_rows(workspace, _regexp_split(workspace.rules, *values))),
+    bound_function("regexp_like(s, pattern [, flags])", _regexp_like, "Whether a part of s matches.",
+        result_size=no_size, fallible=False),
+    bound_function("regexp_substr(s, pattern)", _regexp_substr, "The first match.", has_longer_forms=True),
+    bound_function("regexp_count(s, pattern)", _regexp_count, "The number of matches.", has_longer_forms=True),
+    bound_function("regexp_match(s, pattern [, flags])", _regexp_match, "The groups of the first match, as an array."),
+    bound_function("regexp_replace(s, pattern, replacement [, flags])", _regexp_replace,
+        "Replaces the first match, or all with the flag `g`.", has_longer_forms=True, result_size=replaced_size),
 )
+# fmt: on

@@ -290,9 +290,7 @@ class PostgresRules(TypeRules):
     def arguments(self, function: TableSqlFunction, values: Sequence[SqlValue]) -> Sequence[SqlValue]:
         if len(values) > len(function.parameters) and not function.variadic:
             raise no_function(function.name, values)
-        pairs = [
-            (function.parameters[min(index, len(function.parameters) - 1)], value) for index, value in enumerate(values)
-        ]
+        pairs = function.with_parameters(values)
         shared = iter(self.unify([value for parameter, value in pairs if parameter.shared], function.name.upper()))
         arguments = []
         for parameter, value in pairs:

@@ -113,31 +113,26 @@ def _to_hex(call: SqlCall) -> Sql:
     return Sql("lower(right(hex(CAST({} AS BIGINT)), {}))", call.sql[0], 8 if call.values[0].type is INT32 else 16)
 
 
+_S, _ANY = string_parameter("s"), Parameter("s")
+_OVERLAY = (_S, string_parameter("new"), Parameter("start", (INT32,)), Parameter("length", (INT32,), optional=True))
+# fmt: off
 POSTGRES_STRING_FUNCTIONS = postgres_functions(
     "Strings",
     replace(SCALARS["upper"], build=_upper, repeats=True),
-    SqlScalarFunction("octet_length", _BYTES_OR_TEXT, INT32, partial(_size, 1)),
-    SqlScalarFunction("bit_length", _BYTES_OR_TEXT, INT32, partial(_size, 8)),
-    SqlScalarFunction("chr", (Parameter("code", (INT32,)),), STRING, _chr, fallible=True, repeats=True),
-    SqlScalarFunction(
-        "overlay",
-        (
-            string_parameter("s"),
-            string_parameter("new"),
-            Parameter("start", (INT32,)),
-            Parameter("length", (INT32,), optional=True),
-        ),
-        STRING,
-        _overlay,
-        result_size=concatenated_size,
-        fallible=True,
-        repeats=True,
-    ),
-    SqlScalarFunction("to_hex", (Parameter("n", INTEGERS),), STRING, _to_hex, result_size=expanded_size(2)),
+    SqlScalarFunction("octet_length", _BYTES_OR_TEXT, INT32, partial(_size, 1), "Number of bytes."),
+    SqlScalarFunction("bit_length", _BYTES_OR_TEXT, INT32, partial(_size, 8), "Number of bits."),
+    SqlScalarFunction("chr", (Parameter("code", (INT32,)),), STRING, _chr, "The character with this code point.",
+        fallible=True, repeats=True),
+    SqlScalarFunction("overlay", _OVERLAY, STRING, _overlay, "Replaces the characters from a position on.",
+        result_size=concatenated_size, fallible=True, repeats=True),
+    SqlScalarFunction("to_hex", (Parameter("n", INTEGERS),), STRING, _to_hex, "Hexadecimal digits.",
+        result_size=expanded_size(2)),
     *(replace(SCALARS[name], build=partial(_trim, name)) for name in ("ltrim", "rtrim")),
     replace(SCALARS["trim"], name="btrim", build=partial(_trim, "trim")),
-    with_binder("concat", _concat),
-    with_binder("concat_ws", _concat_ws),
-    replace(with_binder("substring", partial(_substring, takes_pattern=True)), aliases=()),
-    replace(with_binder("substring", partial(_substring, takes_pattern=False)), name="substr", aliases=()),
+    with_binder("concat", _concat, parameters=(_ANY,), description="Joins the values that are not null."),
+    with_binder("concat_ws", _concat_ws, parameters=(Parameter("separator"), _ANY)),
+    with_binder("substring", partial(_substring, takes_pattern=True), aliases=(),
+        description="Counts from 1. With a pattern in place of start, it returns the match or its first group."),
+    with_binder("substring", partial(_substring, takes_pattern=False), name="substr", aliases=()),
 )
+# fmt: on

@@ -7,7 +7,7 @@ from functools import partial
 
 from sqlglot import exp
 
-from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, bound_function
+from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, bound_function, value_function
 from iotdb_cluster.table_sql.bind.temporal.constructors import (
     age,
     current_time,
@@ -19,6 +19,7 @@ from iotdb_cluster.table_sql.bind.temporal.constructors import (
     statement_time,
 )
 from iotdb_cluster.table_sql.expressions.calls import Volatility
+from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import (
     BOOLEAN,
@@ -92,10 +93,9 @@ def _age(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return rules.arithmetic("-", constant(rules.system.read_catalog().transaction_id, INT64), values[0])
 
 
-def _is_finite(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    (value,) = compiler.arguments(node)
+def _is_finite(_rules: TypeRules, value: SqlValue) -> SqlValue:
     if value.type not in (*DATE_TIMES, INTERVAL):
-        raise no_function(node.name, [value])
+        raise no_function("isfinite", [value])
     return computed_value(Sql("nullif({} IS NOT NULL, false)", value), BOOLEAN)  # no time here can be infinite
 
 
@@ -103,17 +103,23 @@ _stable = partial(bound_function, volatility=Volatility.STABLE)
 _FIELDS = "year, month, day, hour, min, sec"
 POSTGRES_TIME_FUNCTIONS = postgres_functions(
     "Time",
-    _stable("current_timestamp([precision])", partial(_clock, current_time)),
-    _stable("localtimestamp([precision])", partial(_clock, local_timestamp)),
-    _stable("localtime([precision])", partial(_clock, local_time)),
-    _stable("transaction_timestamp()", current_time),
-    _stable("statement_timestamp()", statement_time, aliases=("clock_timestamp",)),
-    _stable("age(time [, start])", _age),
-    bound_function("isfinite(time)", _is_finite, fallible=False),
-    bound_function("justify_days(interval)", partial(justify, carries_hours=False)),
-    bound_function("justify_hours(interval)", partial(justify, carries_days=False)),
-    bound_function("justify_interval(interval)", justify),
-    bound_function("make_interval([years], ...)", make_interval),
-    bound_function(f"make_timestamp({_FIELDS})", make_timestamp),
-    bound_function(f"make_timestamptz({_FIELDS} [, zone])", partial(make_timestamp, as_instant=True)),
+    _stable("current_timestamp([precision])", partial(_clock, current_time), "The start of the transaction."),
+    _stable("localtimestamp([precision])", partial(_clock, local_timestamp), "The wall-clock time of `now()`."),
+    _stable("localtime([precision])", partial(_clock, local_time), "The time of day of `now()`."),
+    *(_stable(f"{name}()", current_time, "The start of the transaction.") for name in ("now", "transaction_timestamp")),
+    _stable("statement_timestamp()", statement_time, "The start of the statement.", aliases=("clock_timestamp",)),
+    _stable("age(time [, start])", _age, "The difference in months, days and time; without start, until today."),
+    value_function("isfinite(time)", _is_finite, "True, because no time here is infinite.", fallible=False),
+    bound_function("justify_days(interval)", partial(justify, carries_hours=False), "Turns 30 days into a month."),
+    bound_function("justify_hours(interval)", partial(justify, carries_days=False), "Turns 24 hours into a day."),
+    bound_function("justify_interval(interval)", justify, "Applies both `justify_hours` and `justify_days`."),
+    bound_function(
+        "make_interval([years], ...)", make_interval, "Takes years, months, weeks, days, hours, mins, secs."
+    ),
+    bound_function(f"make_timestamp({_FIELDS})", make_timestamp, "The wall-clock time with these fields."),
+    bound_function(
+        f"make_timestamptz({_FIELDS} [, zone])",
+        partial(make_timestamp, as_instant=True),
+        "The instant with these fields.",
+    ),
 )

@@ -135,9 +135,7 @@ class TableRules(TypeRules):
             return values
         if function.coercion is Coercion.AS_COMPARED:
             return self._compatible(*values)
-        pairs = [
-            (function.parameters[min(index, len(function.parameters) - 1)], value) for index, value in enumerate(values)
-        ]
+        pairs = function.with_parameters(values)
         shared = iter(self._compatible(*(value for parameter, value in pairs if parameter.shared)))
         return [
             next(shared) if parameter.shared else self._stored(value) if parameter.accepts else value

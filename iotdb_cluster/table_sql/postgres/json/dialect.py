@@ -12,7 +12,7 @@ from sqlglot import exp
 from iotdb_cluster.table_sql.bind.arrays.expansion import RowSet, array_rows
 from iotdb_cluster.table_sql.bind.arrays.set_functions import set_function
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
-from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, bound_function
+from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, value_function
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.arrays import build_array, constant_elements, map_elements
@@ -95,8 +95,8 @@ def _build_object(rules: JsonRules, *values: SqlValue) -> SqlValue:
     return _enclose("{", _members(rules, values), "}")
 
 
-def _construct(build: Callable[..., SqlValue], kind: Type, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    return compiler.rules.cast(build(compiler.rules, *compiler.arguments(node)), kind)
+def _construct(build: Callable[..., SqlValue], kind: Type, rules: JsonRules, *values: SqlValue) -> SqlValue:
+    return rules.cast(build(rules, *values), kind)
 
 
 def _aggregate(kind: Type, rules: JsonRules, values: Sequence[SqlValue], apply: Callable[..., SqlValue]) -> SqlValue:
@@ -164,9 +164,10 @@ def _elements(rules: JsonRules, document: SqlValue) -> SqlValue:
     return rules.apply(documents.elements, ArrayType(document.type), document)
 
 
-def _read(build: Callable[..., SqlValue], kind: Type, compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    values = compiler.arguments(node)
-    return build(compiler.rules, _document(compiler.rules, values[0], kind), *values[1:])
+def _read(
+    build: Callable[..., SqlValue], kind: Type, rules: JsonRules, document: SqlValue, *keys: SqlValue
+) -> SqlValue:
+    return build(rules, _document(rules, document, kind), *keys)
 
 
 def _expand(build: Callable[..., SqlValue], kind: Type, workspace: Workspace, document: SqlValue) -> RowSet:
@@ -194,12 +195,12 @@ def _functions(prefix: str, kind: Type, *conversion_aliases: str) -> tuple[Table
     aggregate = replace(ARRAY_AGG, compose=partial(_aggregate, kind), dialects=Dialects.POSTGRES)
     scalars = postgres_functions(
         "JSON",
-        bound_function(
+        value_function(
             f"to_{prefix}(x)", partial(_construct, _to_json, kind), aliases=conversion_aliases, accepts=("JSON ROW",)
         ),
-        bound_function(f"{prefix}_build_array([x], ...)", partial(_construct, _build_array, kind)),
-        bound_function(f"{prefix}_build_object([x], ...)", partial(_construct, _build_object, kind)),
-        *(bound_function(f"{prefix}_{ending}", partial(_read, build, kind)) for ending, build in _READERS.items()),
+        value_function(f"{prefix}_build_array([x], ...)", partial(_construct, _build_array, kind)),
+        value_function(f"{prefix}_build_object([x], ...)", partial(_construct, _build_object, kind)),
+        *(value_function(f"{prefix}_{ending}", partial(_read, build, kind)) for ending, build in _READERS.items()),
         set_function(f"{prefix}_array_elements(j)", partial(_expand, _elements, kind), "value"),
         set_function(f"{prefix}_array_elements_text(j)", partial(_expand, _element_texts, kind), "value"),
         set_function(f"{prefix}_object_keys(j)", partial(_expand, _object_keys, kind)),

@@ -13,12 +13,13 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME
 from iotdb_cluster.table_sql.bind.arrays.expansion import RowSet, array_rows
 from iotdb_cluster.table_sql.bind.arrays.set_functions import set_function
-from iotdb_cluster.table_sql.bind.expressions import BoundFunction, SqlCompiler, bound_function
+from iotdb_cluster.table_sql.bind.expressions import BoundFunction, SqlCompiler, bound_function, value_function
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.arrays import element_type, output_text
 from iotdb_cluster.table_sql.expressions.calls import Parameter, Volatility
 from iotdb_cluster.table_sql.expressions.result_sizes import copied_size, formatted_size
+from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import (
     INDEXED_ELEMENT,
@@ -101,8 +102,7 @@ def _argument(rules: CatalogRules, value: SqlValue, parameter: str) -> SqlValue 
     return replace(rules.cast(value, target), placeholder=value.placeholder) if is_accepted else None
 
 
-def _type_of(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    (value,) = compiler.arguments(node)
+def _type_of(_rules: TypeRules, value: SqlValue) -> SqlValue:
     kind = TYPES_BY_NAME["unknown"] if is_unknown(value) else postgres_type(value.type)
     return constant(kind.oid, QueryType.REGTYPE)
 
@@ -169,7 +169,7 @@ CATALOG_FUNCTIONS = postgres_functions(
     "System",
     *map(_record, SYSTEM_FUNCTIONS.values()),
     *(bound_function(signature, _misplaced_call, volatility=Volatility.VOLATILE) for signature in _EFFECTS),
-    bound_function("pg_typeof(x)", _type_of),
+    value_function("pg_typeof(x)", _type_of),
     set_function("_pg_expandarray(a)", _expand_array),
     set_function("pg_partition_ancestors(regclass)", _partition_ancestors),
 )
