@@ -29,7 +29,7 @@ from iotdb_cluster.coordinator.table_queries.small_queries import SmallTableQuer
 from iotdb_cluster.query import codec
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.table_sql.expressions import decimals
-from iotdb_cluster.table_sql.functions.byte_codecs import BYTE_CODECS
+from iotdb_cluster.table_sql.functions.callbacks import BYTE_CODECS
 from tests.support import memory_tables
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

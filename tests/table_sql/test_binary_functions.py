@@ -12,7 +12,7 @@ import mmh3
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.table_sql.functions.byte_codecs import DIGESTS
+from iotdb_cluster.table_sql.functions.callbacks import DIGESTS
 from tests.support.memory_tables import MemoryTables
 
 BLOBS = [b"", b"a", b"\xff\xfe\x00\xfb", bytes(range(200, 256))]

@@ -8,7 +8,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.table_sql.bind.expressions import BoundFunction
 from iotdb_cluster.table_sql.bind.table_dialect import TABLE_DIALECT
 from iotdb_cluster.table_sql.expressions.calls import Dialects, SqlAggregateFunction, SqlWindowFunction
-from iotdb_cluster.table_sql.functions.records import functions_by_name
+from iotdb_cluster.table_sql.functions.registry import functions_by_name
 from iotdb_cluster.table_sql.generate.string_sizes import StringSizes
 from iotdb_cluster.table_sql.postgres.dialect import POSTGRES_DIALECT
 from tests.support.memory_tables import MemoryTables

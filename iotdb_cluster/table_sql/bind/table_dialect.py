@@ -28,8 +28,7 @@ from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import BLOB, DATE, INT64, STRING
 from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value, constant
 from iotdb_cluster.table_sql.functions.binary import codec_template
-from iotdb_cluster.table_sql.functions.records import functions_by_name, with_traits
-from iotdb_cluster.table_sql.functions.registry import SCALARS
+from iotdb_cluster.table_sql.functions.registry import SCALARS, functions_by_name, with_traits
 from iotdb_cluster.table_sql.parse.literals import split_statement
 from iotdb_cluster.table_sql.parse.parser import operands
 

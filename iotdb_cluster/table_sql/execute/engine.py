@@ -34,9 +34,7 @@ from iotdb_cluster.table_sql.expressions.temporal.zone_calls import (
     converted_in_row_zones,
     has_row_zones,
 )
-from iotdb_cluster.table_sql.functions.byte_codecs import BYTE_CODECS
-from iotdb_cluster.table_sql.functions.sorted_lists import sort_lists
-from iotdb_cluster.table_sql.functions.variation import VariationState
+from iotdb_cluster.table_sql.functions.callbacks import BYTE_CODECS, VariationState, sort_lists
 from iotdb_cluster.tables.arrays import array_of, from_arrow, integer_array, to_int64
 from iotdb_cluster.tables.errors import TableStatus, postgres_error, semantic_error, table_error
 

@@ -23,7 +23,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     Type,
 )
 from iotdb_cluster.table_sql.expressions.values import bind, failure
-from iotdb_cluster.table_sql.functions.byte_codecs import BYTE_CODECS, DIGESTS
+from iotdb_cluster.table_sql.functions.callbacks import BYTE_CODECS, DIGESTS
 from iotdb_cluster.table_sql.functions.strings import string_parameter
 
 _DATA, _TEXT, _BYTES = Parameter("data", (*STRING_TYPES, BLOB)), string_parameter("s"), Parameter("data", (BLOB,))

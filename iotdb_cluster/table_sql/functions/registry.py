@@ -1,12 +1,16 @@
-"""The functions that are built from their arguments' values. `bind` and `postgres` add those that read syntax."""
+"""The functions that are built from their arguments' values, and the tables of functions by name.
+
+`bind` and `postgres` add the functions that read syntax.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
+from iotdb_cluster.common.errors import check
 from iotdb_cluster.table_sql.expressions.calls import (
     NUMBER,
     REAL,
@@ -18,6 +22,7 @@ from iotdb_cluster.table_sql.expressions.calls import (
     SqlCall,
     SqlScalarFunction,
     SqlWindowFunction,
+    TableSqlFunction,
     X,
     Y,
 )
@@ -43,23 +48,47 @@ from iotdb_cluster.table_sql.expressions.types import (
     STRING_TYPES,
 )
 from iotdb_cluster.table_sql.expressions.values import bind, failure
-from iotdb_cluster.table_sql.functions.aggregates.chosen_rows import CHOSEN_ROWS
 from iotdb_cluster.table_sql.functions.aggregates.counts import COUNTS
-from iotdb_cluster.table_sql.functions.aggregates.extremes import EXTREMES
-from iotdb_cluster.table_sql.functions.aggregates.moments import MOMENTS
+from iotdb_cluster.table_sql.functions.aggregates.extremes import CHOSEN_ROWS, EXTREMES
+from iotdb_cluster.table_sql.functions.aggregates.moments import MOMENTS, REGRESSIONS
 from iotdb_cluster.table_sql.functions.aggregates.percentiles import PERCENTILES
 from iotdb_cluster.table_sql.functions.aggregates.readings import COUNTER_DIFF, READING_AGGREGATES
-from iotdb_cluster.table_sql.functions.aggregates.regression import REGRESSIONS
 from iotdb_cluster.table_sql.functions.aggregates.strings import STRING_AGGREGATES
 from iotdb_cluster.table_sql.functions.aggregates.sums import SUMS
 from iotdb_cluster.table_sql.functions.arrays import ARRAY_AGG
 from iotdb_cluster.table_sql.functions.binary import BINARY_FUNCTIONS
 from iotdb_cluster.table_sql.functions.java_format import SPECIFIER_BYTES_MAX, format_sql
 from iotdb_cluster.table_sql.functions.moving import offset_value
-from iotdb_cluster.table_sql.functions.records import functions_by_name, with_traits
 from iotdb_cluster.table_sql.functions.strings import STRING_FUNCTIONS, limit_growth, string_parameter
 
+_Function = TypeVar("_Function", bound=TableSqlFunction)
 SHARED = Parameter("x", shared=True)
+
+
+def with_traits(functions: Iterable[_Function], **traits: Any) -> tuple[_Function, ...]:
+    return tuple(replace(function, **traits) for function in functions)
+
+
+def postgres_functions(subject: str, *functions: SqlScalarFunction) -> tuple[SqlScalarFunction, ...]:
+    """Return these functions as records of the PostgreSQL dialect alone."""
+    return with_traits(functions, dialects=Dialects.POSTGRES, subject=subject)
+
+
+def functions_by_name(dialect: Dialects, functions: Iterable[_Function]) -> dict[str, _Function]:
+    """Return a dialect's functions by their names and aliases."""
+    shared: dict[str, _Function] = {}
+    own: dict[str, _Function] = {}
+    for function in functions:
+        if dialect in function.dialects:
+            names = own if function.dialects is dialect else shared
+            for name in (
+                function.name,
+                *function.aliases,
+                *(function.table_aliases if dialect is Dialects.TABLE else ()),
+            ):
+                check(name not in names, f"two functions are named {name}")
+                names[name] = function
+    return shared | own
 
 
 def _integer(name: str, *, optional: bool = False) -> Parameter:
@@ -173,7 +202,6 @@ _of_row = partial(SqlWindowFunction, accepts=("IGNORE NULLS",))
 _CHARACTERS = string_parameter("characters", optional=True)
 _OFFSET = (SHARED, _integer("offset", optional=True), Parameter("default", shared=True, optional=True))
 _BITS = (Parameter("x", INTEGERS, INT64), Parameter("y", INTEGERS, INT64))
-_PAIR = (replace(REAL, name="y"), REAL)
 
 # fmt: off
 _NUMBERS = (
@@ -202,8 +230,8 @@ _NUMBERS = (
     _math("asin", "Inverse sine.", "-0.524, 0.0, 1.571"),
     _math("acos", "Inverse cosine.", "2.094, 1.571, 0.0"),
     _math("atan", "Inverse tangent.", "-0.464, 0.0, 0.785"),
-    SqlScalarFunction("atan2", _PAIR, DOUBLE, "atan2", "The angle of the point (x, y) in radians.",
-        "atan2(1, x) -> 2.034, 1.571, 0.785"),
+    SqlScalarFunction("atan2", (replace(REAL, name="y"), REAL), DOUBLE, "atan2",
+        "The angle of the point (x, y) in radians.", "atan2(1, x) -> 2.034, 1.571, 0.785"),
     _math("sinh", "Hyperbolic sine.", "-0.521, 0.0, 1.175"),
     _math("cosh", "Hyperbolic cosine.", "1.128, 1.0, 1.543"),
     _math("tanh", "Hyperbolic tangent.", "-0.462, 0.0, 0.762"),

@@ -50,8 +50,7 @@ from iotdb_cluster.table_sql.expressions.values import (
     evaluate_once,
     failure,
 )
-from iotdb_cluster.table_sql.functions.records import with_traits
-from iotdb_cluster.table_sql.functions.registry import AGGREGATES, WINDOWS
+from iotdb_cluster.table_sql.functions.registry import AGGREGATES, WINDOWS, with_traits
 from iotdb_cluster.table_sql.postgres.casts import is_number
 from iotdb_cluster.table_sql.postgres.numerics import (
     WHOLE,

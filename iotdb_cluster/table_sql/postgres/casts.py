@@ -10,6 +10,7 @@ from decimal import Decimal
 from functools import partial
 from typing import Any
 
+from iotdb_cluster.common.postgres.doubles import MIDPOINT_RANGE
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.casts import INTEGER_TEXT
 from iotdb_cluster.table_sql.expressions.decimals import NUMERIC_DIGITS_MAX, calculate
@@ -23,6 +24,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     CHAR,
     DATE,
     DOUBLE,
+    FLOAT,
     FLOATS,
     INT16,
     INT32,
@@ -74,7 +76,6 @@ from iotdb_cluster.table_sql.postgres.text_input import (
     parse_input,
     wall_clock_of,
 )
-from iotdb_cluster.table_sql.postgres.text_output import text_of
 from iotdb_cluster.table_sql.postgres.type_names import postgres_type, sql_name
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -102,7 +103,7 @@ def convert(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
         if source is INTERVAL:
             return _from_string(computed_value(interval_text_sql(value.sql), STRING), target, calendar)
         value = convert(value, MICRO_TIMESTAMP, calendar) if source is TIMESTAMP else value
-        return _from_string(computed_value(text_of(value, calendar), STRING), target, calendar)
+        return _from_string(computed_value(_text_of(value, calendar), STRING), target, calendar)
     if (is_number(source) and is_number(target)) or {source, target} <= {OID, *ALL_INTEGERS}:
         return _number(value, target)
     if {source, target} == {INT32, BOOLEAN}:
@@ -247,3 +248,51 @@ def _time_from_text(kind: Type, calendar: Calendar) -> Sql:
         sql = Sql("CASE WHEN regexp_full_match(v, '{}') THEN {} {} END", _ISO_LOCAL, sql, zoned)
     invalid = failure("this text is not a time in the format YYYY-MM-DD HH:MM:SS+HH: ", "v")
     return Sql("coalesce({}, CASE WHEN v IS NOT NULL THEN {} END)", sql, invalid)
+
+
+def _text_of(value: SqlValue, calendar: Calendar) -> Sql:
+    """Return SQL for the text of a value that is not an interval or array. Instants must be in microseconds."""
+    kind = value.type
+    if kind is BLOB:
+        return Sql(r"'\x' || lower(hex({}))", value)
+    if kind in FLOATS:
+        digits = _real_digits(value.sql) if kind is FLOAT else _double_digits(value.sql)
+        return bind(_float_text(6 if kind is FLOAT else 15), t=digits)
+    if kind is LOCAL_TIMESTAMP:
+        return Sql("CAST(make_timestamp({}) AS VARCHAR)", value)
+    if kind is TIME_OF_DAY:
+        return Sql("CAST(to_microseconds({}) AS VARCHAR)", value)
+    if kind is MICRO_TIMESTAMP:
+        offset = "regexp_replace(CAST(to_microseconds(abs(epoch_us(w) - t)) AS VARCHAR), '(:00)+$', '')"
+        text = f"CAST(w AS VARCHAR) || CASE WHEN epoch_us(w) < t THEN '-' ELSE '+' END || {offset}"
+        return bind(bind(text, w=replace(calendar, precision="us").local("t")), t=value.sql)
+    return numeric_text(value) if kind is NUMERIC else Sql("CAST({} AS VARCHAR)", value)
+
+
+def _double_digits(double: Sql) -> Sql:
+    (low, high), text = MIDPOINT_RANGE, "CAST(d AS VARCHAR)"
+    large = f"exact_numeric('double_digits', {text}, '0') || '.0'"
+    return bind(f"if(abs(d) BETWEEN {low} AND {high}, {large}, {text})", d=double)
+
+
+def _real_digits(real: Sql) -> Sql:
+    """Return SQL for the shortest text that is nearer to a real than to any other.
+
+    For the difficult cases, DuckDB's own cast prints all the digits of the equal double.
+    """
+    roundings = ", ".join(f"CAST(printf('%.{digits}g', r) AS DOUBLE)" for digits in range(6, 10))
+    is_nearest = " AND ".join(f"TRY_CAST(d * (1 {sign} 2e-16) AS FLOAT) = r" for sign in "+-")
+    shortest = f"CAST(list_filter([{roundings}], lambda d: {is_nearest})[1] AS VARCHAR)"
+    text = "CAST(r AS VARCHAR)"
+    return bind(f"if(strlen({text}) > 7 AND CAST({text} AS DOUBLE) = r, {shortest}, {text})", r=real)
+
+
+def _float_text(plain_digits: int) -> str:
+    """Return SQL that rewrites DuckDB's text `t`, which uses an exponent only from 17 digits before the point."""
+    exponent = "strpos(ltrim(t, '-'), '.') - 2"
+    mantissa = r"rtrim(regexp_replace(rtrim(replace(t, '.', ''), '0'), '[0-9]', '\0.'), '.')"
+    return (
+        "CASE WHEN contains(t, 'nan') THEN 'NaN' WHEN contains(t, 'inf') THEN replace(t, 'inf', 'Infinity') "
+        f"WHEN {exponent} >= {plain_digits} THEN {mantissa} || printf('e+%02d', {exponent}) "
+        "ELSE regexp_replace(t, '[.]0$', '') END"
+    )

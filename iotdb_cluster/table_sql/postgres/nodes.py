@@ -55,8 +55,7 @@ from iotdb_cluster.table_sql.expressions.values import (
 )
 from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive, pinned
 from iotdb_cluster.table_sql.functions.arrays import concatenate_arrays
-from iotdb_cluster.table_sql.functions.records import postgres_functions
-from iotdb_cluster.table_sql.functions.registry import SCALARS
+from iotdb_cluster.table_sql.functions.registry import SCALARS, postgres_functions
 from iotdb_cluster.table_sql.parse.literals import string_content
 from iotdb_cluster.table_sql.parse.parser import Conversion, UnaryPlus, operands, unsupported_node
 from iotdb_cluster.table_sql.postgres.casts import DATE_TIMES, apply_modifiers, is_number

@@ -28,7 +28,7 @@ from iotdb_cluster.table_sql.expressions.values import (
     evaluate_once,
     widen,
 )
-from iotdb_cluster.table_sql.functions.records import postgres_functions
+from iotdb_cluster.table_sql.functions.registry import postgres_functions
 from iotdb_cluster.table_sql.functions.strings import replace_matches
 from iotdb_cluster.table_sql.postgres.regexes import Regex, translate_regex
 from iotdb_cluster.table_sql.postgres.rules import converts_implicitly, no_function, no_operator

@@ -58,7 +58,6 @@ from iotdb_cluster.table_sql.expressions.values import (
 from iotdb_cluster.table_sql.expressions.variables import Late, derive
 from iotdb_cluster.table_sql.postgres.arithmetic import float_arithmetic, integer_arithmetic
 from iotdb_cluster.table_sql.postgres.casts import DATE_TIMES, convert, is_number
-from iotdb_cluster.table_sql.postgres.long_literals import LongLiterals, check_use
 from iotdb_cluster.table_sql.postgres.numerics import (
     ALL_INTEGERS,
     WHOLE,
@@ -68,6 +67,7 @@ from iotdb_cluster.table_sql.postgres.numerics import (
     numeric_text,
     to_fixed,
 )
+from iotdb_cluster.table_sql.postgres.text_input import LongLiterals, check_use
 from iotdb_cluster.table_sql.postgres.type_names import sql_name
 from iotdb_cluster.tables.errors import semantic_error
 

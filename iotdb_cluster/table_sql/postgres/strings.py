@@ -1,4 +1,4 @@
-"""PostgreSQL's string functions and the operator ||."""
+"""PostgreSQL's functions of text and bytea, and the operator ||."""
 
 from __future__ import annotations
 
@@ -17,13 +17,16 @@ from iotdb_cluster.table_sql.expressions.result_sizes import STRING_GROWTH_BYTES
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import BLOB, INT32, INTEGERS, JSONB, STRING, STRING_TYPES
 from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, computed_value, constant, failure
-from iotdb_cluster.table_sql.functions.records import postgres_functions
-from iotdb_cluster.table_sql.functions.registry import SCALARS
+from iotdb_cluster.table_sql.functions.registry import SCALARS, postgres_functions
 from iotdb_cluster.table_sql.functions.strings import limit_growth, string_parameter
 from iotdb_cluster.table_sql.postgres.patterns import matching_substring
 from iotdb_cluster.table_sql.postgres.rules import converts_implicitly, no_operator
 
 _BYTES_OR_TEXT = (Parameter("s", (*STRING_TYPES, BLOB)),)
+_DECODERS = {
+    "hex": ("([0-9a-fA-F]{2})*", "unhex"),
+    "base64": ("([0-9a-zA-Z+/]{4})*([0-9a-zA-Z+/]{2}[0-9a-zA-Z+/=]=)?", "from_base64"),
+}
 
 
 def _join(compiler: SqlCompiler, strings: Sequence[SqlValue]) -> SqlValue:
@@ -134,5 +137,69 @@ POSTGRES_STRING_FUNCTIONS = postgres_functions(
     with_binder("substring", partial(_substring, takes_pattern=True), aliases=(),
         description="Counts from 1. With a pattern in place of start, it returns the match or its first group."),
     with_binder("substring", partial(_substring, takes_pattern=False), name="substr", aliases=()),
+)
+# fmt: on
+
+
+def _format_name(value: SqlValue) -> str:
+    name = "hex" if value.placeholder else str(value.constant).lower()
+    if name not in _DECODERS:
+        raise unsupported("an encoding other than 'hex' and 'base64'")
+    return name
+
+
+def _encode(call: SqlCall) -> Sql:
+    if _format_name(call.values[1]) == "hex":
+        return Sql("lower(hex({}))", call.sql[0])
+    return Sql(r"regexp_replace(base64({}), '.{{75}}[^=]', '\0' || chr(10), 'g')", call.sql[0])
+
+
+def _decode(call: SqlCall) -> Sql:
+    name = _format_name(call.values[1])
+    (pattern, function), invalid = _DECODERS[name], failure(f"invalid {name} data: ", "t", "22023")
+    body = Sql("if(NOT regexp_full_match(t, '{}'), {}, {}(t))", pattern, invalid, function)
+    return bind(body, t=Sql(r"regexp_replace({}, '[ \t\n\r]', '', 'g')", call.sql[0]))
+
+
+def _convert(call: SqlCall) -> Sql:
+    data, encoding = call.values
+    if str(encoding.constant).upper() not in ("UTF8", "UTF-8") and not encoding.placeholder:
+        raise unsupported("a character encoding other than UTF8")
+    if data.type is not BLOB:
+        return Sql("encode({})", data)
+    text, invalid = Sql("try(decode({}))", data), failure("invalid byte sequence for encoding UTF8", sqlstate="22021")
+    return Sql(
+        "CASE WHEN NOT contains({text}, chr(0)) THEN {text} WHEN {data} IS NOT NULL THEN {invalid} END",
+        text,
+        data,
+        invalid,
+    )
+
+
+def _get_byte(call: SqlCall) -> Sql:
+    data, index = call.sql
+    outside = failure("the index of get_byte is out of range", sqlstate="2202E")
+    byte = Sql("CAST('0x' || substr(hex({}), 2 * {} + 1, 2) AS INTEGER)", data, index)
+    return Sql(
+        "if({data} IS NOT NULL AND {index} NOT BETWEEN 0 AND octet_length({data}) - 1, {outside}, {byte})",
+        data,
+        index,
+        outside,
+        byte,
+    )
+
+
+_fallible = partial(SqlScalarFunction, fallible=True)
+_DATA, _FORMAT = Parameter("data", (BLOB,)), string_parameter("format")
+# fmt: off
+BYTEA_FUNCTIONS = postgres_functions(
+    "Bytes",
+    SqlScalarFunction("encode", (_DATA, _FORMAT), STRING, _encode, "Encodes as `'hex'` or `'base64'`.",
+        result_size=expanded_size(2)),
+    _fallible("decode", (_S, _FORMAT), BLOB, _decode, "Reverses `encode`."),
+    _fallible("convert_to", (_S, _FORMAT), BLOB, _convert, "The bytes of a string in `'UTF8'`."),
+    _fallible("convert_from", (_DATA, _FORMAT), STRING, _convert, "Reverses `convert_to`.", repeats=True),
+    _fallible("get_byte", (_DATA, Parameter("index", (INT32,))), INT32, _get_byte, "A byte, from 0.", repeats=True),
+    _fallible("sha256", (_DATA,), BLOB, "unhex(sha256({0}))", "The SHA-256 hash."),
 )
 # fmt: on

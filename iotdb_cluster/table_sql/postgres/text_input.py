@@ -1,4 +1,4 @@
-"""Parses quoted literals and parameters, which are in PostgreSQL's text formats."""
+"""Parses quoted literals and parameters, which are in PostgreSQL's text formats, and limits their length."""
 
 from __future__ import annotations
 
@@ -10,8 +10,11 @@ from decimal import Decimal
 import numpy as np
 
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.postgres.zones import parse_zone
+from iotdb_cluster.table_sql.bind.constants import LITERAL_CHARS_MAX
 from iotdb_cluster.table_sql.errors import shorten
+from iotdb_cluster.table_sql.expressions.arrays import parse_array
 from iotdb_cluster.table_sql.expressions.types import (
     BLOB,
     BOOLEAN,
@@ -23,6 +26,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     NUMERIC,
     OID,
     TIME_OF_DAY,
+    ArrayType,
     Type,
     fits,
 )
@@ -52,6 +56,9 @@ _MONTH_NAMES = "january february march april may june july august september octo
 _MONTHS = {form: number for number, name in enumerate(_MONTH_NAMES.split(), 1) for form in (name, name[:3])}
 _OTHER_TIME_FORMATS = re.compile(r"\d|now|today|tomorrow|yesterday|infinity|allballs", re.IGNORECASE)
 _BYTE_ESCAPE = re.compile(rb"\\(\\|[0-3][0-7]{2})?")
+ARRAY_CHARS_MAX = 1 * MIB
+ARRAY_ELEMENTS_MAX = 32_768
+ALL_ARRAYS_CHARS_MAX = 8 * MIB  # long arrays in one statement; each use of a parameter counts, since it is copied
 
 
 def parse_input(text: Late[str], kind: Type, zone: tzinfo, date_order: str = "MDY") -> SqlValue:
@@ -179,3 +186,44 @@ def _bytes(text: str) -> bytes:
         return bytes.fromhex(text[2:]) if text.startswith("\\x") else _BYTE_ESCAPE.sub(unescape, text.encode())
     except ValueError:
         raise _invalid(text, BLOB, "22023") from None
+
+
+class LongLiterals:
+    """Limits the texts of one statement that are longer than `LITERAL_CHARS_MAX`."""
+
+    def __init__(self) -> None:
+        self._chars = 0
+
+    def admit(self, text: str) -> None:
+        """Raise 54000 unless the text is short, or is an array within the limits."""
+        if len(text) <= LITERAL_CHARS_MAX:
+            return
+        if len(text) > ARRAY_CHARS_MAX:
+            raise _too_long()
+        self._chars += len(text)
+        if self._chars > ALL_ARRAYS_CHARS_MAX:
+            raise semantic_error(f"the arrays of a query may have at most {ALL_ARRAYS_CHARS_MAX} characters", "54000")
+        try:
+            elements = parse_array(text)
+        except CallerError:
+            raise _too_long() from None
+        if len(elements) > ARRAY_ELEMENTS_MAX or any(len(element or "") > LITERAL_CHARS_MAX for element in elements):
+            raise _too_long()
+
+
+def check_use(value: SqlValue, target: Type) -> None:
+    """Raise 54000 if a text that was admitted as an array is given another type."""
+    if value.is_untyped and not isinstance(target, ArrayType) and assume(_is_long, value.known):
+        raise _too_long()
+
+
+def _is_long(text: str | None) -> bool:
+    return len(text or "") > LITERAL_CHARS_MAX
+
+
+def _too_long() -> CallerError:
+    return semantic_error(
+        f"a literal or parameter may have at most {LITERAL_CHARS_MAX} characters; an array may have {ARRAY_CHARS_MAX}, "
+        f"in up to {ARRAY_ELEMENTS_MAX} elements",
+        "54000",
+    )

@@ -32,7 +32,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     TIMESTAMP,
 )
 from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, computed_value, constant, evaluate_once
-from iotdb_cluster.table_sql.functions.records import postgres_functions
+from iotdb_cluster.table_sql.functions.registry import postgres_functions
 from iotdb_cluster.table_sql.postgres.casts import DATE_TIMES, apply_modifiers
 from iotdb_cluster.table_sql.postgres.rules import no_function
 from iotdb_cluster.tables.errors import syntax_error

@@ -37,7 +37,7 @@ from iotdb_cluster.table_sql.expressions.types import (
 )
 from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue, computed_value, constant, failure, widen
 from iotdb_cluster.table_sql.functions.java_format import SPECIFIER_BYTES_MAX
-from iotdb_cluster.table_sql.functions.records import postgres_functions
+from iotdb_cluster.table_sql.functions.registry import postgres_functions
 from iotdb_cluster.table_sql.postgres.numerics import WHOLE
 from iotdb_cluster.table_sql.postgres.rules import converts_implicitly, is_unknown, no_function
 from iotdb_cluster.table_sql.postgres.system.rules import CatalogRules
