@@ -46,9 +46,8 @@ from iotdb_cluster.coordinator.views.creation import RollupStatements
 from iotdb_cluster.coordinator.views.history import HistoryStatements
 from iotdb_cluster.coordinator.views.jobs import RollupJobs
 from iotdb_cluster.coordinator.views.services import RefreshServices
-from iotdb_cluster.coordinator.views.source_changes import SourceChangeGuard
+from iotdb_cluster.coordinator.views.source_changes import SourceChangeGuard, view_field_types
 from iotdb_cluster.coordinator.views.source_deletes import tree_delete_warning
-from iotdb_cluster.coordinator.views.widening import view_field_types
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.coordinator.write.writer import BlockWriter
 

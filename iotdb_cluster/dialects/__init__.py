@@ -1,7 +1,7 @@
 """What differs between client versions: one frozen `Dialect` record per version.
 
 A session gets its record at login. Code outside this package reads named fields and never compares versions. To add a
-difference, add a field to `record`, `grammar` or `queries` and give it a value for each version.
+difference, add a field to `record` or `queries` and give it a value for each version.
 
 `write_outcomes` classifies the errors of writes, and the status codes that each version receives for them.
 """

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.value_types import ClientType, Compressor, DataType, Encoding
-from iotdb_cluster.dialects import grammar, queries, show_columns
-from iotdb_cluster.dialects.record import Dialect
+from iotdb_cluster.dialects import queries, show_columns
+from iotdb_cluster.dialects.record import GRAMMAR_0_12, GRAMMAR_0_13, GRAMMAR_1_0, Dialect
 from iotdb_cluster.dialects.status_codes import RENUMBERED_CODES, StatusCodes
 
 V0_12 = Dialect(
@@ -15,7 +15,7 @@ V0_12 = Dialect(
     login_name="V_0_12",
     server_version="0.12.5",
     build_info=None,
-    grammar=grammar.GRAMMAR_0_12,
+    grammar=GRAMMAR_0_12,
     query=queries.QUERY_0_12,
     status=StatusCodes(),
     exact_patterns=False,
@@ -55,7 +55,7 @@ V0_13 = replace(
     name="0.13",
     login_name="V_0_13",
     server_version="0.13.0",
-    grammar=grammar.GRAMMAR_0_13,
+    grammar=GRAMMAR_0_13,
     query=queries.QUERY_0_13,
     # 1.0.x clients also log in as 0.13, and they treat 400 as a success.
     status=StatusCodes(mapped={Status.EXECUTE_STATEMENT_ERROR: Status.QUERY_PROCESS_ERROR}),
@@ -77,7 +77,7 @@ V1_0 = replace(
     login_name="V_1_0",
     server_version="2.0.1-beta",
     build_info="5f31648",
-    grammar=grammar.GRAMMAR_1_0,
+    grammar=GRAMMAR_1_0,
     query=queries.QUERY_1_0,
     status=StatusCodes(
         mapped=RENUMBERED_CODES,

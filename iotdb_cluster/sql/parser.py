@@ -21,11 +21,10 @@ from iotdb_cluster.sql.lexer import GRAMMAR, TERMINALS, ContextualLexer, has_wor
 from iotdb_cluster.sql.rules.continuous import ANY_WINDOW, ContinuousRules, within_window
 from iotdb_cluster.sql.rules.data import DataRules
 from iotdb_cluster.sql.rules.legacy_select import LegacySelectRules
-from iotdb_cluster.sql.rules.schema import SchemaRules
+from iotdb_cluster.sql.rules.schema import SchemaRules, TemplateRules
 from iotdb_cluster.sql.rules.select import ExpressionRules, GroupRules, SelectRules
 from iotdb_cluster.sql.rules.show import ShowRules
 from iotdb_cluster.sql.rules.system import AccountRules, SystemRules
-from iotdb_cluster.sql.rules.templates import TemplateRules
 from iotdb_cluster.sql.source import ParseSource
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.sql.v012 import lexer as legacy_lexer

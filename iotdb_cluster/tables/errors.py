@@ -6,7 +6,7 @@ import string
 from enum import IntEnum
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.postgres.errors import LexicalError
+from iotdb_cluster.common.postgres.quoting import LexicalError
 
 
 class TableStatus(IntEnum):

@@ -11,8 +11,7 @@ from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.coordinator.read import local_queries, read_indexes
 from iotdb_cluster.coordinator.read.dependencies import Dependencies
-from iotdb_cluster.coordinator.read.local_queries import LocalQueries
-from iotdb_cluster.coordinator.read.result_cache import ResultCache
+from iotdb_cluster.coordinator.read.local_queries import LocalQueries, ResultCache
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.simulation.client import SimulatedClient

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.cluster.maintenance.freed_memory import REUSE_DELAY_MS
+from iotdb_cluster.cluster.maintenance.memory_pressure import REUSE_DELAY_MS
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.common.limits import MIB

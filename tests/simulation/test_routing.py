@@ -36,7 +36,7 @@ def opened(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> s
         return reader(self, database, key, *rest)
 
     set_fast_path(monkeypatch, works=request.param)
-    monkeypatch.setattr("iotdb_cluster.coordinator.read.result_cache.ResultCache.get", lambda *_: None)
+    monkeypatch.setattr("iotdb_cluster.coordinator.read.local_queries.ResultCache.get", lambda *_: None)
     monkeypatch.setattr(DataGroup, "reader", recording)
     return partitions
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable
+from functools import cache
 from pathlib import Path
 
 from prompt_toolkit import PromptSession
@@ -18,15 +19,35 @@ from prompt_toolkit.key_binding.key_processor import KeyPressEvent
 from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused
-from iotdb_cluster.cli.shell.keywords import keywords
 from iotdb_cluster.cli.shell.shell import LOCAL_COMMANDS, PROMPT, Quit, Shell, completions
 from iotdb_cluster.cli.shell.splitter import is_incomplete, split_lines, split_statements
+from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
 from iotdb_cluster.dialects import Dialect
+from iotdb_cluster.sql import lexer
+from iotdb_cluster.sql.v012 import lexer as old_lexer
+
+# Words that the current dialect recognizes by their position, so that its grammars do not list them.
+_CONTEXTUAL = """
+COMPRESSOR CONDITION DATATYPE ENCODING FREEZE KEEP LINEAR MATERIALIZED PREVIOUS REFRESH SESSION VARIATION
+READ READ_DATA READ_SCHEMA WRITE WRITE_DATA WRITE_SCHEMA MAINTAIN MANAGE_DATABASE MANAGE_ROLE MANAGE_USER USE_CQ
+"""
 
 CONTINUATION_PROMPT = "     > "
 _PATH = re.compile(r"root(?:\.[^\s.,;()='\"]*)*\Z", re.IGNORECASE)
 _WORD = re.compile(r"[A-Za-z_]+\Z")
 _SECRET = re.compile(r"\b(?:create\s+user|set\s+password)\b", re.IGNORECASE)
+
+
+@cache
+def keywords(dialect: Dialect) -> list[str]:
+    """Return the sorted keywords of a dialect. 0.12 also gets the current ones, which its fallback accepts."""
+    from iotdb_cluster.query.functions.registry import FUNCTIONS  # slow to import
+
+    words = {*lexer.KEYWORDS, *FUNCTIONS, *_CONTEXTUAL.split()}
+    words.update(ClientType.__members__, Encoding.__members__, Compressor.__members__)
+    if dialect.grammar.legacy_keywords:
+        words.update(old_lexer.KEYWORDS)
+    return sorted(words)
 
 
 class _History(FileHistory):

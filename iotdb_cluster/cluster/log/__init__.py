@@ -8,8 +8,15 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.log.durable_log import DurableLog, LogOptions, submit_and_wait
 from iotdb_cluster.cluster.log.evidence_file import EvidenceFile
-from iotdb_cluster.cluster.log.identity import Identity, open_identity, set_identifier
-from iotdb_cluster.cluster.log.log_end import describe_lost_end
+from iotdb_cluster.cluster.log.identity import (
+    Identity,
+    MissingDisk,
+    advising_on_lost_files,
+    lost_files_advice,
+    open_identity,
+    outdated_advice,
+    set_identifier,
+)
 from iotdb_cluster.cluster.log.record import (
     AppendRecord,
     CompactRecord,
@@ -19,11 +26,10 @@ from iotdb_cluster.cluster.log.record import (
     RemoveRecord,
     StateRecord,
 )
-from iotdb_cluster.cluster.log.remedies import MissingDisk, advising_on_lost_files, lost_files_advice, outdated_advice
+from iotdb_cluster.cluster.log.recovery import describe_lost_end, verify_segment
 from iotdb_cluster.cluster.log.replica_log import ReplicaLog
 from iotdb_cluster.cluster.log.segment import segment_numbers
 from iotdb_cluster.cluster.log.starts import StartHistory
-from iotdb_cluster.cluster.log.verification import verify_segment
 
 __all__ = [
     "AppendRecord",

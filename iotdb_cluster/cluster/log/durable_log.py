@@ -14,7 +14,6 @@ from typing import Any, Final, NamedTuple
 from iotdb_cluster.cluster.log import recovery
 from iotdb_cluster.cluster.log.batch import BATCH_HEADER_BYTES, RecordLocation, batch_bytes, encode_batch, padded_length
 from iotdb_cluster.cluster.log.latency import SyncLatency
-from iotdb_cluster.cluster.log.log_end import RecordedEnd, describe_lost_end, end_file
 from iotdb_cluster.cluster.log.reads import SegmentReader
 from iotdb_cluster.cluster.log.record import (
     AppendRecord,
@@ -25,6 +24,7 @@ from iotdb_cluster.cluster.log.record import (
     StateRecord,
     content_bytes,
 )
+from iotdb_cluster.cluster.log.recovery import RecordedEnd, SegmentContent, describe_lost_end, end_file
 from iotdb_cluster.cluster.log.replica_log import EntryCache, ReplicaLog
 from iotdb_cluster.cluster.log.segment import (
     FIRST_BATCH_OFFSET,
@@ -35,7 +35,6 @@ from iotdb_cluster.cluster.log.segment import (
     segment_numbers,
     segment_path,
 )
-from iotdb_cluster.cluster.log.verification import SegmentContent
 from iotdb_cluster.common.errors import CorruptData, SystemFault, check
 from iotdb_cluster.common.histogram import Stopwatch
 from iotdb_cluster.common.limits import (

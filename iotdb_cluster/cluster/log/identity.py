@@ -1,4 +1,4 @@
-"""A node's identity: its identifier, a random incarnation, and a count of its starts.
+"""A node's identity: its identifier, a random incarnation, and a count of its starts; and advice on lost state.
 
 The log directory holds `identity` (big-endian: "ICID", u8 version (1), u8 flags, u16 promise in ms, u64 identifier, u64
 incarnation, u64 start number, u32 CRC32C). Every data directory holds `incarnation` ("ICIN", u8 version (1), three zero
@@ -12,17 +12,20 @@ import logging
 import posixpath
 import random
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
 from crc32c import crc32c
 
-from iotdb_cluster.cluster.log.remedies import MissingDisk
-from iotdb_cluster.common.errors import CorruptData, check
+from iotdb_cluster.common.errors import CorruptData, SystemFault, check
 from iotdb_cluster.runtime.world import FileSystem, make_durable_directories, read_file, replace_file
 
 logger = logging.getLogger(__name__)
+
+_PAGE: Final = "docs/recovery.md"
+
 
 VERSION: Final = 1
 SKIPPED_STARTS: Final = 1_000  # added to a start number that may have gone back, since request ids must not repeat
@@ -31,6 +34,42 @@ _MARK_FILE: Final = "incarnation"
 _NODE: Final = struct.Struct(">4sBBHQQQ")
 _MARK: Final = struct.Struct(">4sBxxxQ")
 _MARKING: Final = 1
+
+
+class MissingDisk(SystemFault):
+    """One of a node's directories is empty or belongs to another node, as when a disk is not mounted."""
+
+
+def replacement_advice(node: int) -> str:
+    """Return the advice to replace a node. `node` is 0 if its identifier is unknown."""
+    return f"empty this node's directories and replace it: iotdb add --replace {node or 'NODE'}"
+
+
+def lost_files_advice(node: int) -> str:
+    """Return the advice for a node that lacks files, whether or not it has peers."""
+    return (
+        f"Put back the current files if you have them. Otherwise, if other nodes have the data, "
+        f"{replacement_advice(node)}. Without other nodes, restore a backup into a new cluster ({_PAGE})"
+    )
+
+
+def outdated_advice(node: int) -> str:
+    """Return the advice for a node whose directories are older than its peers know them to be."""
+    return (
+        f"It must not start from an older copy or a VM snapshot. Put back its current directories, or "
+        f"{replacement_advice(node)}. If no other node has its data, see {_PAGE}"
+    )
+
+
+@contextmanager
+def advising_on_lost_files(node: int) -> Iterator[None]:
+    """Add the advice for lost files to the message of any CorruptData or MissingDisk that the block raises."""
+    try:
+        yield
+    except MissingDisk as error:
+        raise MissingDisk(f"{error}. {lost_files_advice(node)}") from error
+    except CorruptData as error:
+        raise CorruptData(f"{error}. {lost_files_advice(node)}") from error
 
 
 @dataclass(frozen=True, slots=True)

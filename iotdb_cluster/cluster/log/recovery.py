@@ -1,4 +1,4 @@
-"""Recovers the log from its segments: where it begins and ends, and the state of each replica.
+"""Recovers the log from its segments: where it begins and ends, and the state of each replica. Verifies segments.
 
 The scan examines every block boundary of every segment. The batch with the highest sequence number names the oldest one
 that is still needed, and all batches in between must be intact. If one is missing, or if a batch was started although
@@ -9,14 +9,25 @@ from __future__ import annotations
 
 import posixpath
 import struct
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+import msgspec
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.cluster.log.batch import MAGIC, BatchHeader, RecordLocation, padded_length, read_header, read_table
+from iotdb_cluster.cluster.log.batch import (
+    BATCH_HEADER_BYTES,
+    MAGIC,
+    BatchHeader,
+    RecordLocation,
+    padded_length,
+    read_header,
+    read_table,
+)
+from iotdb_cluster.cluster.log.evidence_file import EvidenceFile
 from iotdb_cluster.cluster.log.record import (
     AppendRecord,
     InstallRecord,
@@ -27,10 +38,68 @@ from iotdb_cluster.cluster.log.record import (
     decode_terms,
 )
 from iotdb_cluster.cluster.log.replica_log import ReplicaLog
-from iotdb_cluster.cluster.log.segment import FIRST_BATCH_OFFSET, Segment
+from iotdb_cluster.cluster.log.segment import FIRST_BATCH_OFFSET, Segment, open_segment
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.common.limits import LOG_BLOCK_BYTES
+from iotdb_cluster.common.limits import LOG_BLOCK_BYTES, MIB
 from iotdb_cluster.runtime.world import FileSystem, read_file
+
+END_FILE: Final = "end"
+
+STEP_BYTES = MIB
+
+
+class RecordedEnd(msgspec.Struct, frozen=True):
+    """The number of a synced batch of the log.
+
+    The segments alone cannot show that the newest of them was deleted or replaced by an older version.
+    """
+
+    sequence: int
+
+
+def end_file(files: FileSystem, directory: str) -> EvidenceFile[RecordedEnd]:
+    """Return the file that records the end of the log in a directory."""
+    return EvidenceFile(files, directory, END_FILE, RecordedEnd)
+
+
+def describe_lost_end(location: str, last: int, recorded: int) -> str:
+    """Return the error message for a log that ends at batch `last`, although it has had batch `recorded`."""
+    text = (
+        f"{location}: the log ends at batch {last}, but it had reached batch {recorded}: a segment was deleted, is "
+        "corrupt, or was replaced by an older version"
+    )
+    return f"{text}; if its data has no other copy, --accept-loss starts with what is left" if last else text
+
+
+class SegmentContent(NamedTuple):
+    """A segment, and the sequence numbers of the synced batches that it must have. A free segment has none."""
+
+    segment: Segment
+    batches: range
+
+
+def verify_segment(files: FileSystem, content: SegmentContent) -> Generator[int, None, None]:
+    """Read a segment from the disk in steps, yielding the bytes of each. Raises CorruptData or OSError."""
+    segment = content.segment
+    files.drop_cache(segment.path)
+    stored = open_segment(files, segment.path.rpartition("/")[0], segment.number)
+    with closing(stored.file) as file:
+        if (stored.log_id, stored.size) != (segment.log_id, segment.size):
+            raise CorruptData(f"{segment.path}: this segment belongs to another log")
+        offset = reported = FIRST_BATCH_OFFSET
+        for sequence in content.batches:
+            header = read_header(file.read(offset, BATCH_HEADER_BYTES), 0)
+            if (
+                header is None
+                or (header.log_id, header.sequence) != (segment.log_id, sequence)
+                or read_table(file.read(offset, header.total_bytes), 0, header) is None
+            ):
+                raise CorruptData(f"{segment.path} offset {offset}: batch {sequence} of the log is missing or corrupt")
+            offset += padded_length(header.total_bytes)
+            if offset - reported >= STEP_BYTES:
+                yield offset - reported
+                reported = offset
+    yield offset - reported
 
 
 class ScannedAppend(NamedTuple):

@@ -10,10 +10,9 @@ from iotdb_cluster.cluster.maintenance.cleanup import MetadataCleanup
 from iotdb_cluster.cluster.maintenance.clock_keeper import ClockKeeper
 from iotdb_cluster.cluster.maintenance.compaction import Compaction
 from iotdb_cluster.cluster.maintenance.expiry import Expiry
-from iotdb_cluster.cluster.maintenance.freed_memory import FreedMemory
 from iotdb_cluster.cluster.maintenance.freezing import stores_view
 from iotdb_cluster.cluster.maintenance.grace_timer import GraceTimer
-from iotdb_cluster.cluster.maintenance.memory_pressure import MemoryPressure
+from iotdb_cluster.cluster.maintenance.memory_pressure import FreedMemory, MemoryPressure
 from iotdb_cluster.cluster.maintenance.memtable_sorting import sort_memtables
 from iotdb_cluster.cluster.maintenance.scrubber import Scrubber
 from iotdb_cluster.cluster.replicas import (

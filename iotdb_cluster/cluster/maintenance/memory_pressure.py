@@ -1,4 +1,7 @@
-"""Keeps a node within its memory budget by shrinking what can be read again. See docs/design/memory.md."""
+"""Keeps a node within its memory budget by shrinking what can be read again, and returns freed memory.
+
+See docs/design/memory.md.
+"""
 
 from __future__ import annotations
 
@@ -6,12 +9,17 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable
+from functools import partial
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.budget_accounts import UNLIMITED
 from iotdb_cluster.common.limits import GIB, MIB
 
 logger = logging.getLogger(__name__)
+
+URGENT_DELAY_MS = 50  # lets a cancelled query free its buffers first
+REUSE_DELAY_MS = 3_000  # the next scan reuses the pages meanwhile; mapping them again can cost more than the scan
+
 
 CHECK_EVERY_MS = 100
 CHECK_AGAIN_MS = 5  # while caches are being shrunk, which is done in steps
@@ -23,6 +31,26 @@ SHRINK_BUDGET_SHARE = 15 / 16  # the rest absorbs the growth between two checks
 CACHE_GROWTH_MAX = 8  # growing caches get a multiple of their size for each GiB of the node, up to this
 RELEASE_BYTES = 32 * MIB  # free memory is returned to the system once caches and buffers have shrunk by this much, ...
 RELEASE_EVERY_MS = 1_000  # ... and at this interval while the process is large
+
+
+class FreedMemory:
+    """Trims the heap some seconds after large queries, and at once if the node is short of memory."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._pending_delays: set[int] = set()
+        node.query_budget.on_drop = partial(self._schedule, REUSE_DELAY_MS)
+        node.query_budget.on_pressure = partial(self._schedule, URGENT_DELAY_MS)
+
+    def _schedule(self, delay_ms: int) -> None:
+        if delay_ms not in self._pending_delays:
+            self._pending_delays.add(delay_ms)
+            self._node.tasks.start(self._trim(delay_ms))
+
+    async def _trim(self, delay_ms: int) -> None:
+        await asyncio.sleep(delay_ms / 1000)
+        self._pending_delays.remove(delay_ms)
+        await self._node.world.workers.run(self._node.world.release_memory)
 
 
 class MemoryPressure:

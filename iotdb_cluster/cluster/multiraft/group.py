@@ -105,7 +105,7 @@ class RaftGroup:
     leader_seen: int = 0
     closed: bool = False  # removed from the driver: the core gets no more input
     stored: HardState = field(default_factory=HardState)  # as last written to the log
-    # Owned by `deferral`.
+    # Owned by `Deferral`.
     proposed_at: float = -math.inf  # on a leader: loop time of the last entry on the fast path
     is_streaming: bool = False  # whether that entry closely followed the previous one
     member_reads_until: int = 0  # on a leader: the tick until which members count as serving reads

@@ -23,7 +23,7 @@ from iotdb_cluster.cluster.replicas.comparison import (
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.data_replica import NO_COPY_REMEDY, DataMachine
 from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery
-from iotdb_cluster.cluster.replicas.gossip import Gossip, LowWaterMarks
+from iotdb_cluster.cluster.replicas.gossip import Gossip, LowWaterMarks, Vitals
 from iotdb_cluster.cluster.replicas.health import Health
 from iotdb_cluster.cluster.replicas.leadership import Leadership
 from iotdb_cluster.cluster.replicas.lifecycle import Replicas, promise_ms
@@ -34,7 +34,6 @@ from iotdb_cluster.cluster.replicas.parallel_syncs import run_syncs
 from iotdb_cluster.cluster.replicas.sickness import SLOW_MARGIN_MS, Cause, Symptom
 from iotdb_cluster.cluster.replicas.snapshots import SnapshotProgress, SnapshotReceiver, SnapshotSender
 from iotdb_cluster.cluster.replicas.step_down import StepDown
-from iotdb_cluster.cluster.replicas.vitals import Vitals
 
 __all__ = [
     "DISK_FULL_ADVICE",

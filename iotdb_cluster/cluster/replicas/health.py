@@ -10,8 +10,8 @@ from typing import NamedTuple
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.gossip import Gossip
+from iotdb_cluster.cluster.replicas.leadership import FORGOTTEN_MS, Probation
 from iotdb_cluster.cluster.replicas.links import Links
-from iotdb_cluster.cluster.replicas.probation import FORGOTTEN_MS, Probation
 from iotdb_cluster.cluster.replicas.sickness import Cause, Diagnosis, Symptom, diagnose, explains_delay
 from iotdb_cluster.cluster.transport.messages import NodeVitals
 

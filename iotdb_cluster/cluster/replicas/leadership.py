@@ -24,12 +24,15 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from iotdb_cluster.cluster.multiraft import RaftDriver, RaftGroup
-from iotdb_cluster.cluster.replicas.probation import Probation
 from iotdb_cluster.cluster.replicas.sickness import SLOW_FACTOR
 from iotdb_cluster.raft import ProgressState
 from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger(__name__)
+
+PROBATION_MS_MAX = 16 * 60_000
+FORGOTTEN_MS = 30 * 60_000  # a setback this long after the previous one counts as the first
+
 
 ROUND_MS = 1_000
 # Long enough for gossip to report which disks are full. Those nodes could not even store their votes for another
@@ -43,6 +46,37 @@ LAG_ENTRIES_MAX = 64  # entries that a header may lack; it must fetch them befor
 # leader severely slow, so a node with a slow CPU always passes over the members that are on probation for the same.
 RELAPSE_MS = 60_000
 SEVERE_MS = 250
+
+
+@dataclass(slots=True)
+class _Record:
+    since_ms: float
+    duration_ms: float
+
+
+class Probation:
+    """The probation periods of the members, as this node has observed them."""
+
+    def __init__(self) -> None:
+        self._records: dict[int, _Record] = {}
+
+    def begin(self, node: int, now_ms: float, first_ms: float) -> None:
+        """Start a node's probation again. It lasts `first_ms`, or twice as long as one that had already ended."""
+        record = self._records.get(node)
+        duration_ms = first_ms
+        if record is not None and now_ms - record.since_ms < FORGOTTEN_MS:
+            factor = 1 if self.is_running(node, now_ms) else 2
+            duration_ms = min(max(first_ms, factor * record.duration_ms), PROBATION_MS_MAX)
+        self._records[node] = _Record(now_ms, duration_ms)
+
+    def is_running(self, node: int, now_ms: float, limit_ms: float = PROBATION_MS_MAX) -> bool:
+        """Return whether a node is on probation, which is taken to last at most `limit_ms`."""
+        record = self._records.get(node)
+        return record is not None and now_ms - record.since_ms < min(record.duration_ms, limit_ms)
+
+    def forget(self, node: int) -> None:
+        """End a node's probation and forget its history."""
+        self._records.pop(node, None)
 
 
 class MemberHealth(Protocol):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from iotdb_cluster.cluster.transport import messages
-from iotdb_cluster.cluster.transport.calls import Calls, Deadline
+from iotdb_cluster.cluster.transport.calls import Calls, Deadline, Waits
 from iotdb_cluster.cluster.transport.comparison_messages import (
     CONFIRM_SHARDS,
     COUNT_POINTS,
@@ -25,11 +25,11 @@ from iotdb_cluster.cluster.transport.proposals import (
     Outcomes,
     Proposals,
     ProposedEntry,
+    RequestIds,
     RetryStep,
     step_after,
 )
 from iotdb_cluster.cluster.transport.receipt_messages import TRACE_RESULTS, ResultFate, TraceResults
-from iotdb_cluster.cluster.transport.request_ids import RequestIds
 from iotdb_cluster.cluster.transport.rollup_messages import (
     AWAIT_REFRESH,
     READ_TRACKER,
@@ -46,7 +46,6 @@ from iotdb_cluster.cluster.transport.schema_messages import (
     ReadSchema,
     SchemaResponse,
 )
-from iotdb_cluster.cluster.transport.wait_report import Waits
 
 __all__ = [
     "AWAIT_REFRESH",

@@ -14,9 +14,9 @@ from iotdb_cluster.cluster.transport.failures import error_of
 from iotdb_cluster.cluster.transport.leaders import Leaders
 from iotdb_cluster.cluster.transport.messages import PROPOSE, PROPOSE_TOGETHER
 from iotdb_cluster.cluster.transport.methods import PeerMethod
-from iotdb_cluster.cluster.transport.request_ids import RequestIds
 from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
+from iotdb_cluster.common.limits import REQUESTS_AHEAD_MAX
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.outcomes import NotReady, Retiring
@@ -31,6 +31,46 @@ PAUSE_MS_FIRST = 5
 PAUSE_MS_MAX = 100
 # the status of an entry that has not been proposed yet
 _NOT_SENT = NotLeader(0, "the request was not sent to the group")
+
+
+class RequestIds:
+    """An allocator of request ids that tracks the lowest sequence number still in use."""
+
+    def __init__(self, node: int, start: int) -> None:
+        self._node = node
+        self.start = start
+        self._next = 1
+        self._low = 1
+        self._finished: set[int] = set()
+
+    def take(self) -> RequestId:
+        """Allocate a request id.
+
+        Raises CallerError 413 if the oldest open request is `REQUESTS_AHEAD_MAX` behind, as groups track no more ids.
+        """
+        if self._next - self._low >= REQUESTS_AHEAD_MAX:
+            raise CallerError(
+                Status.WRITE_PROCESS_REJECT,
+                f"a request of this node is still pending after {REQUESTS_AHEAD_MAX} newer ones, try again",
+            )
+        sequence = self._next
+        self._next += 1
+        return RequestId(self._node, self.start, sequence, self._low)
+
+    def finish(self, request: RequestId) -> None:
+        """Release the id of a completed or abandoned request, which will not be retried."""
+        if request.sequence == self._low:
+            self._low += 1
+            while self._low in self._finished:
+                self._finished.remove(self._low)
+                self._low += 1
+        elif request.sequence > self._low:
+            self._finished.add(request.sequence)
+
+    @property
+    def open(self) -> int:
+        """The number of unfinished requests."""
+        return self._next - self._low - len(self._finished)
 
 
 @dataclass(slots=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from iotdb_cluster.common.postgres.errors import LexicalError
+from iotdb_cluster.common.errors import CallerError, Status
 
 # Parts of the lexers' patterns.
 LETTER = r"(?:[A-Za-z_]|[^\x00-\x7f])"
@@ -17,6 +17,14 @@ _ESCAPE = re.compile(
     re.DOTALL,
 )
 _CONTROLS = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t"}
+
+
+class LexicalError(CallerError):
+    """An unclosed quote or comment, or an invalid escape."""
+
+    def __init__(self, message: str, sqlstate: str = "42601") -> None:
+        super().__init__(Status.SQL_PARSE_ERROR, message)
+        self.sqlstate = sqlstate
 
 
 def quote_name(name: str) -> str:

@@ -7,8 +7,7 @@ import string
 from collections.abc import Generator, Iterator
 from typing import NamedTuple
 
-from iotdb_cluster.common.postgres.errors import LexicalError
-from iotdb_cluster.common.postgres.quoting import DOLLAR_TAG, ESCAPED_STRING, LETTER, unquote
+from iotdb_cluster.common.postgres.quoting import DOLLAR_TAG, ESCAPED_STRING, LETTER, LexicalError, unquote
 
 _TOKEN = re.compile(
     rf"""(?P<hint>/\*\+\s*+(?i:NO_PUSHDOWN)\s*+\*/)

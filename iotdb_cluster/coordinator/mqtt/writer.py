@@ -28,8 +28,14 @@ from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import TableStatus
-from iotdb_cluster.tables.mqtt.blocks import assign_times, attribute_values, pack_rows
-from iotdb_cluster.tables.mqtt.rows import MessageRow, MessageRows, ReadContext
+from iotdb_cluster.tables.mqtt.rows import (
+    MessageRow,
+    MessageRows,
+    ReadContext,
+    assign_times,
+    attribute_values,
+    pack_rows,
+)
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes
 
 INLINE_BYTES_MAX = 16 * KIB  # longer payloads are converted on a worker thread

@@ -12,19 +12,53 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, ResponseT, encode_body, messages
 from iotdb_cluster.common.errors import CallerError, StaleSchema, Status
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
-from iotdb_cluster.coordinator.read.revalidation import is_still_valid
+from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import shortage_key
 from iotdb_cluster.query.requests import PointRequest
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables.layout import INTERNAL_SERIES, field_series
+
+DEVICES_PER_LOOKUP = 1_000
 
 T = TypeVar("T")
 
 MID_TIMEOUT_MS = 1_000  # at consistency `mid`, other members are read if no leader is found within this time
 SHORTAGE_PAUSES_MS = (20, 50, 100, 200, 400, 800, 1_600)  # delays between retries while a node lacks memory
 LOST_CODES = (Status.NO_CONNECTION, Status.NO_LEADER, Status.QUERY_ID_NOT_EXIST)
+
+
+def _columns(request: PointRequest) -> list[tuple[dict[str, str], list[str]]]:
+    """Return the declared type of each measurement that a request reads, with the devices that it is read from."""
+    return [({item.name: item.declared_type for item in part.measurements}, part.devices) for part in request.parts]
+
+
+async def is_still_valid(node: NodeContext, database: DatabaseRef, request: PointRequest, deadline: Deadline) -> bool:
+    """Return whether the columns that a request has read still match its plan's schema. Raises CallerError.
+
+    A read continues although series or devices were deleted after it was planned. Deleted points are then missing from
+    the rest of the result, as after a concurrent DELETE. The plan is outdated only if it reads a column that was
+    dropped, or a series that was created again with another type.
+    """
+    columns = await node.world.workers.run(_columns, request, pool=Pool.SHORT)
+    if is_table_path(database.path):
+        await node.meta.barrier(deadline)
+        tables = node.meta.state.tables.stored_at(database.path)
+        names = INTERNAL_SERIES.union(*(field_series(*table.fields) for table in tables))
+        return all(names.issuperset(types) for types, _ in columns)
+    for types, devices in columns:
+        for start in range(0, len(devices), DEVICES_PER_LOOKUP):
+            batch = dict.fromkeys(devices[start : start + DEVICES_PER_LOOKUP], types)
+            by_device = (await SchemaCatalog(node).look_up(database, batch, deadline)).types.values()
+            distinct = dict(zip(map(id, by_device), by_device, strict=True)).values()  # devices share these maps
+            if any(ClientType(kind).name != types[name] for current in distinct for name, kind in current.items()):
+                return False
+    return True
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,19 +8,29 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Hashable
+from dataclasses import dataclass
 from functools import partial
 from typing import Generic, NamedTuple, TypeVar
 
-from iotdb_cluster.common.columns import RowBatch
+import numpy as np
+
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.columns import Column, RowBatch, TextColumn
 from iotdb_cluster.common.errors import CallerError, CorruptData
-from iotdb_cluster.common.limits import INLINE_SKIPS_FIRST, INLINE_SKIPS_MAX, INLINE_SLOW_SHAPES_MAX, MATCHES_CACHED_MAX
+from iotdb_cluster.common.limits import (
+    CACHED_RESULT_BYTES_MAX,
+    INLINE_SKIPS_FIRST,
+    INLINE_SKIPS_MAX,
+    INLINE_SLOW_SHAPES_MAX,
+    MATCHES_CACHED_MAX,
+    RESULT_CACHE_BYTES,
+)
 from iotdb_cluster.coordinator.buffered_result import BufferedResult, result_header
 from iotdb_cluster.coordinator.read.dependencies import Dependencies, DependencyRecorder
 from iotdb_cluster.coordinator.read.local_reads import LocalReads, MatchCache
 from iotdb_cluster.coordinator.read.local_transport import BarrierNeeded, FastPathUnavailable
 from iotdb_cluster.coordinator.read.query_privileges import QueryPrivileges
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
-from iotdb_cluster.coordinator.read.result_cache import CachedResult, ResultCache
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.read.statement_statistics import RowsRead
 from iotdb_cluster.dialects import Dialect
@@ -28,11 +38,16 @@ from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query import QueryContext, QueryPlan, Steps, prepare
 from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.query.requests import Request
+from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.runtime.cancellation import Abandoned, renew_inline_limit
 from iotdb_cluster.runtime.turns import TurnGate
 from iotdb_cluster.runtime.world import Clock
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import Statement
+
+OVERHEAD_BYTES = 2_000  # estimated size of a result without its values
+COLUMN_BYTES = 600  # estimated overhead per column
+SHARD_BYTES = 300  # estimated overhead per shard read
 
 T = TypeVar("T")
 
@@ -40,6 +55,44 @@ PLANS_MAX = 3  # attempts to plan one statement while schemas keep changing
 SLICE_MS = 2  # after this long, a query lets other tasks run before its next request or step
 SLICES_MAX = 8
 _LITERAL = re.compile(r"\d+|'[^']*'")
+
+
+@dataclass(frozen=True, slots=True)
+class CachedResult:
+    """A cached query result. Lookups must also compare `statement`, since a text with now() changes its meaning."""
+
+    statement: Statement
+    dependencies: Dependencies
+    header: ResultHeader
+    rows: RowBatch
+
+
+def _is_view(column: Column) -> bool:
+    """Return whether a column is a view that keeps a larger buffer in memory."""
+    values = column.values
+    return len(values.data) > values.nbytes if isinstance(values, TextColumn) else values.base is not None
+
+
+class ResultCache(Cache[Hashable, CachedResult]):
+    """A cache of small query results. The caller must validate a result's dependencies, and evict it if stale.
+
+    Dashboards repeat their queries, mostly over time ranges that no longer receive writes.
+    """
+
+    def __init__(self, bytes_max: int = RESULT_CACHE_BYTES) -> None:
+        super().__init__("query_results", bytes_max=bytes_max, grows=True)
+
+    def add(
+        self, key: Hashable, statement: Statement, dependencies: Dependencies, header: ResultHeader, rows: RowBatch
+    ) -> None:
+        """Cache the result unless it exceeds the size limit for one entry."""
+        if rows.nbytes > CACHED_RESULT_BYTES_MAX:
+            self.pop(key)
+            return
+        size = OVERHEAD_BYTES + rows.nbytes + COLUMN_BYTES * len(rows.columns) + SHARD_BYTES * len(dependencies.shards)
+        if any(map(_is_view, rows.columns)):
+            rows = rows[np.arange(len(rows))]  # a copy
+        self.put(key, CachedResult(statement, dependencies, header, rows), size)
 
 
 class _SlowShapes:

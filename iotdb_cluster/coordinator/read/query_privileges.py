@@ -8,11 +8,11 @@ from typing import Any
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.privileges import no_permission
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
-from iotdb_cluster.coordinator.read.visible_schema import VisibleSchema
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.planner.newer_syntax import dialect_for
 from iotdb_cluster.query.requests import (
+    IsTag,
     ListQueries,
     ListStatements,
     MatchSeries,
@@ -20,9 +20,38 @@ from iotdb_cluster.query.requests import (
     OpenScan,
     PointRequest,
     Request,
+    SeriesInfo,
 )
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.schema import ROOT, SeriesFilter, split_path
 from iotdb_cluster.sql.ast.queries import Explain, Query
 from iotdb_cluster.sql.ast.statements import Statement
+
+
+class VisibleSchema:
+    """Runs the requests of one statement for a user who may read only the series that `readable` matches.
+
+    The statement is SHOW TIMESERIES of the 0.12 dialect. Other listings send the readable patterns to the data groups.
+    The reads of this statement do not apply them.
+    """
+
+    def __init__(self, reads: StatementReads, readable: tuple[str, ...]) -> None:
+        self._reads = reads
+        self._choice = SeriesFilter(readable=readable)
+
+    async def execute(self, request: Request) -> Any:
+        """Run a schema request as if only the readable series existed."""
+        match request:
+            case MatchSeries(exact=False):
+                return [(await self._visible_series(pattern))[: request.limit] for pattern in request.patterns]
+            case IsTag():
+                return any(key == request.key for series in await self._visible_series(ROOT) for key, _ in series.tags)
+        return await self._reads.execute(request)
+
+    async def _visible_series(self, pattern: str) -> list[SeriesInfo]:
+        (matches,) = await self._reads.execute(MatchSeries((pattern,)))
+        readable = (series for series in matches if self._choice.is_readable(split_path(series.path)))
+        return await self._reads.node.world.workers.run(lambda: list(readable), pool=Pool.LONG)
 
 
 class QueryPrivileges:

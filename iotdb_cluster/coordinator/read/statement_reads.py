@@ -19,13 +19,12 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.coordinator.read.group_reader import MID_TIMEOUT_MS, GroupReader
-from iotdb_cluster.coordinator.read.live_devices import list_live_devices
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.coordinator.read.remote_transport import RemoteTransport
 from iotdb_cluster.coordinator.read.router import HANDLERS
 from iotdb_cluster.coordinator.read.routing import RoutingContext
 from iotdb_cluster.coordinator.read.statement_statistics import list_statements
-from iotdb_cluster.coordinator.read.table_listings import TableListings, list_table_devices
+from iotdb_cluster.coordinator.read.table_listings import TableListings, list_live_devices, list_table_devices
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query.requests import (

@@ -1,22 +1,65 @@
-"""Lists the devices of a table through either transport, reusing a cached list while its schema is unchanged."""
+"""Lists the devices of a table: all of them, from a cache while its schema is unchanged, or those that have rows."""
 
 from __future__ import annotations
 
+import asyncio
+from bisect import bisect_right
+from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, TypeAlias
 
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.transport.messages import LIVE_DEVICES, DevicePage, FindLiveDevices
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.shard_keys import key_bucket
+from iotdb_cluster.coordinator.read.group_reader import GroupReader, OwnedShards
 from iotdb_cluster.coordinator.read.routing import RoutingContext
 from iotdb_cluster.query.metadata.schema_reads import SchemaRead
-from iotdb_cluster.query.metadata.table_listing import TableListing
-from iotdb_cluster.query.requests import ListTableDevices
+from iotdb_cluster.query.metadata.table_listing import TableListing, split_lines
+from iotdb_cluster.query.requests import ListLiveDevices, ListTableDevices
 from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.storage.rows.device_names import sorted_union
 from iotdb_cluster.tables.scans.schema_reads import NamedTableDevices, TableDevices
 
 LISTING_PAGE_CHARS = 4 * MIB
 
 TableListings: TypeAlias = Cache[tuple[int, tuple[str, ...], str], TableListing]
+
+
+async def list_live_devices(
+    node: NodeContext, owners: GroupReader, targets: Sequence[OwnedShards], request: ListLiveDevices
+) -> tuple[list[str], bool] | None:
+    """Return a sorted page of the devices that have rows in these shards, and whether more pages follow.
+
+    Returns None if an owner found its part of `request.enough` devices.
+    """
+    buckets = len({key_bucket(key) for target in targets for key, _, _ in target.shards})
+
+    async def attempt(target: OwnedShards, member: int, deadline: Deadline, consistency: str) -> DevicePage:
+        prefixes = () if request.prefixes == (target.database.path,) else request.prefixes
+        enough = request.enough and request.enough // min(buckets, len(targets))
+        criteria = request.low, request.high, prefixes, request.after, enough
+        message = FindLiveDevices(target.owner, target.database.id, target.shards, consistency, *criteria)
+        return await node.calls.call(member, LIVE_DEVICES, message, deadline)
+
+    pages = await asyncio.gather(
+        *(owners.read_with_memory_retries(target.owner, partial(attempt, target)) for target in targets)
+    )
+    if any(page.has_enough for page in pages):
+        return None
+    return await node.world.workers.run(_merge_pages, pages, pool=Pool.LONG)
+
+
+def _merge_pages(pages: Sequence[DevicePage]) -> tuple[list[str], bool]:
+    """Merge pages of devices, up to the earliest end of an incomplete page. Also return whether more follow."""
+    lists = [split_lines(page.lines) for page in pages]
+    end = min((devices[-1] for devices, page in zip(lists, pages, strict=True) if page.more), default=None)
+    merged = lists[0] if len(lists) == 1 else sorted_union(lists)
+    return (merged, False) if end is None else (merged[: bisect_right(merged, end)], True)
 
 
 async def list_table_devices(routing: RoutingContext, cache: TableListings, request: ListTableDevices) -> TableListing:

@@ -28,8 +28,7 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.statements import Cell, CellKind, TableInsertStatement
 from iotdb_cluster.tables.writes.assignments import assigned_values
-from iotdb_cluster.tables.writes.inserts import cell_of, inserted_columns, literal_rows, rows_of
-from iotdb_cluster.tables.writes.merged_rows import MergedRowCounter
+from iotdb_cluster.tables.writes.inserts import MergedRowCounter, cell_of, inserted_columns, literal_rows, rows_of
 
 EXPRESSIONS_PER_QUERY = 100
 

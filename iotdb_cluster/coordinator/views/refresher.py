@@ -8,11 +8,12 @@ from contextlib import closing
 from dataclasses import dataclass
 from itertools import islice
 
-from iotdb_cluster.cluster.replicas import confirm_databases
-from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.replicas import NodeContext, confirm_databases
+from iotdb_cluster.cluster.transport import READ_TRACKER, Deadline, ProposedEntry, ReadTracker, TrackerResponse
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, intersect, subtract, unite
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
@@ -21,9 +22,10 @@ from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_ro
 from iotdb_cluster.coordinator.views.gaps import Interruption, MissedWindows
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
-from iotdb_cluster.coordinator.views.trackers import TrackerClient
 from iotdb_cluster.coordinator.write.ttl import OutOfTtl
-from iotdb_cluster.data.change_tracking import RANGES_MAX, ChangeTracker, TrackedSource
+from iotdb_cluster.data.bodies import EntryBody
+from iotdb_cluster.data.change_tracking import RANGES_MAX, ChangeTracker, ClaimChanges, ReleaseChanges, TrackedSource
+from iotdb_cluster.data.entries import EntryHeader, encode
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.query.budget import MemoryAccount, is_over_budget
 from iotdb_cluster.runtime.tasks import gather_all
@@ -31,12 +33,49 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.views.differences import RowDifferences, compare_rows, keep_expired_steps, keep_frozen_rows
 from iotdb_cluster.tables.layout import attribute_key
 
+CALL_TIMEOUT_MS = 10_000
+
 PHASE_MS = 10_000  # of each refresh, for new changes, for the backlog, and for windows that failed before
 FAILED_WINDOWS_MAX = 8  # per phase
 SLICE_BYTES, SLICE_MS = 48 * MIB, 5_000  # the targets for the windows that are computed together
 SLICE_SPAN_MS_MAX = 7 * 86_400_000
 SLICE_GROWTH = 8
 DELETES_RUNNING_MAX = 8  # concurrent deletes share their log syncs
+
+
+class TrackerClient:
+    """A client of one view's change trackers in all data groups. `view` is the id of its hidden database."""
+
+    def __init__(self, node: NodeContext, view: int) -> None:
+        self._node = node
+        self._view = view
+
+    async def read(self) -> list[TrackerResponse]:
+        node, deadline = self._node, self._node.deadline(CALL_TIMEOUT_MS)
+        return await gather_all(
+            node.send_to_leader(group.id, READ_TRACKER, ReadTracker(group.id, self._view), deadline)
+            for group in node.meta.state.groups
+        )
+
+    async def claim(self, source: TrackedSource) -> dict[int, ChangeTracker]:
+        """Claim the pending changes, and return the resulting trackers by group."""
+        groups = [group.id for group in self._node.meta.state.groups]
+        trackers = await gather_all(self._propose(group, ClaimChanges(source)) for group in groups)
+        return dict(zip(groups, convert_json(trackers, list[ChangeTracker]), strict=True))
+
+    async def release(
+        self, claims: Mapping[int, ChangeTracker], refreshed: Intervals, device_ranges: Intervals
+    ) -> None:
+        # Groups that had no changes at the claim may have received copies of some through a slot move.
+        await gather_all(
+            self._propose(group, ReleaseChanges(tracker.claim, refreshed, device_ranges))
+            for group, tracker in claims.items()
+            if self._node.meta.state.group(group) is not None
+        )
+
+    async def _propose(self, group: int, body: EntryBody) -> object:
+        entry = ProposedEntry(lambda request: encode(EntryHeader(request, self._view), body))
+        return await self._node.proposals.propose_once(lambda: group, entry, self._node.deadline(CALL_TIMEOUT_MS))
 
 
 @dataclass(slots=True)

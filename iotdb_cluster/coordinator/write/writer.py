@@ -1,4 +1,4 @@
-"""Executes inserts on the coordinator: resolves the series, splits the rows by shard, and sends them to the owners."""
+"""Executes inserts and row changes: resolves the series, splits the rows by shard, and sends them to the owners."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline, RetryStep, step_after
+from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, RetryStep, step_after
 from iotdb_cluster.common.blocks import Block, span_of, times_of
-from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status
+from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status, check
+from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
 from iotdb_cluster.coordinator.schema.resolved_series import (
@@ -25,7 +26,6 @@ from iotdb_cluster.coordinator.write.block_resolver import (
     RoutedRows,
     convert_block,
 )
-from iotdb_cluster.coordinator.write.change_entries import ChangeEntries
 from iotdb_cluster.coordinator.write.compared_entries import ComparedEntries
 from iotdb_cluster.coordinator.write.hot_devices import HotDeviceCounter
 from iotdb_cluster.coordinator.write.joined_calls import (
@@ -37,6 +37,7 @@ from iotdb_cluster.coordinator.write.joined_calls import (
     failed_pieces,
 )
 from iotdb_cluster.coordinator.write.parts import (
+    PartOutcomes,
     WriteFailure,
     WritePart,
     cut_parts,
@@ -45,12 +46,19 @@ from iotdb_cluster.coordinator.write.parts import (
     without_rows,
 )
 from iotdb_cluster.coordinator.write.shard_opener import ShardOpener
-from iotdb_cluster.coordinator.write.shared_entries import SharedEntries, may_concern_one_part
+from iotdb_cluster.coordinator.write.shared_entries import (
+    LocatedParts,
+    OpenShardCallback,
+    SharedEntries,
+    may_concern_one_part,
+)
 from iotdb_cluster.coordinator.write.ttl import expired_rows
 from iotdb_cluster.data.correction_entries import RowChange
+from iotdb_cluster.data.entries import EntryHeader, encode_row_change
 from iotdb_cluster.data.splitting import Batch, BlockPiece, batch_of, nulls_in
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.runtime.offload import run_by_cost
+from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.turns import next_turn
 
 CUT_INLINE_ROWS, CUT_INLINE_BLOCKS = 50_000, 5_000  # calls with more are split into entries on a worker thread
@@ -58,6 +66,42 @@ ROWS_PER_TURN = 10_000  # rows of several devices that are planned before other 
 REPLAN_PAUSE_MS = 5.0
 _INTERNAL = WriteOptions()
 PARTITIONS_PER_STEP = 1_000  # an insert opens and writes this many partitions before the next ones
+
+
+class ChangeEntries:
+    """Proposes CHANGE_ROWS entries. A step is small enough for one entry, so it has one part per shard."""
+
+    def __init__(self, node: NodeContext, open_shard: OpenShardCallback) -> None:
+        self._node = node
+        self._open_shard = open_shard
+
+    async def write(self, located: LocatedParts, change: RowChange, deadline: Deadline) -> PartOutcomes:
+        """Write the parts, with one call per data group. Return each part with its error or None."""
+        shards = {part.partition for part, _ in located}
+        check(len(shards) == len(located), "a step of a correction has several parts for one shard")
+        by_owner: dict[int, list[tuple[WritePart, SlotLocation]]] = {}
+        for part, location in located:
+            by_owner.setdefault(location.group, []).append((part, location))
+        outcomes: PartOutcomes = []
+
+        async def write_to(owner: int, parts: LocatedParts) -> None:
+            entries = [
+                ProposedEntry(partial(_payload, part, location, change), partial(self._open_shard, part, deadline))
+                for part, location in parts
+            ]
+            results = await self._node.proposals.propose_together(lambda: owner, entries, deadline)
+            for (part, _), result in zip(parts, results, strict=True):
+                outcomes.append((part, result if isinstance(result, CallerError) else None))
+
+        await gather_all(write_to(owner, parts) for owner, parts in by_owner.items())
+        return outcomes
+
+
+def _payload(part: WritePart, location: SlotLocation, change: RowChange, request: RequestId) -> bytes:
+    header = EntryHeader(
+        request, part.database.id, location.slot, location.epoch, part.epoch, part.partition, part.generation
+    )
+    return encode_row_change(header, change, [piece.block for piece in part.batch])
 
 
 class TypesNotCached(StaleSchema):

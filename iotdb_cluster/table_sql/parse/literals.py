@@ -14,8 +14,7 @@ from typing import NamedTuple
 from sqlglot.dialects.dialect import Dialect
 
 from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
-from iotdb_cluster.common.postgres.errors import LexicalError
-from iotdb_cluster.common.postgres.quoting import DOLLAR_STRING, ESCAPED_STRING, standard_string
+from iotdb_cluster.common.postgres.quoting import DOLLAR_STRING, ESCAPED_STRING, LexicalError, standard_string
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.table_sql.errors import shorten, too_complex
 from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction

@@ -1,5 +1,5 @@
 """Converts MQTT messages to the rows of a table, as their rules describe.
 
 `definitions` validates a rule, `payloads` decodes and flattens a message, `times` and `values` convert its cells,
-`layouts` matches its keys with columns, `rows` combines these steps, and `blocks` packs the rows for storage.
+`layouts` matches its keys with columns, and `rows` combines these steps and packs the rows for storage.
 """

@@ -11,7 +11,7 @@ import numpy as np
 
 from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.blocks import client_shape
-from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.source import abbreviate
@@ -19,16 +19,53 @@ from iotdb_cluster.sql.times import ParseContext, integer_of
 from iotdb_cluster.tables.ambiguous_dates import COMPACT_DATE, MISWRITTEN_DATE, ambiguous_date, is_arithmetic
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error, unknown_column
+from iotdb_cluster.tables.layout import devices_of_tags
 from iotdb_cluster.tables.parsing.lexer import DATE, NUMBER
 from iotdb_cluster.tables.parsing.values import date_time
 from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.statements import Cell, CellKind
+
+COMPARED_ROWS_MAX = 4_000_000  # a longer statement is compared in sections of this many rows
+_TIME_FACTOR = 0x5851_F42D_4C95_7F2D  # odd, so that different times of one device never get the same hash
 
 _FLOAT = re.compile(rf"[+-]?(?:{NUMBER}|NaN|Infinity|nan|inf)")
 _DAY = re.compile(r"([0-9]{4})[-/.]([0-9]{1,2})[-/.]([0-9]{1,2})")
 _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
 _FLOAT_LIMITS = {ClientType.FLOAT: 2.0**128 - 2.0**103, ClientType.DOUBLE: float("inf")}  # these round to infinity
 DATE_YEARS = range(1000, 10_000)
+
+
+class MergedRowCounter:
+    """Counts the distinct and the merged rows of one statement, by a 64-bit hash of their device and time."""
+
+    def __init__(self, table: Table) -> None:
+        self._table = table
+        self._hashes: list[Int64Array] = []
+        self._pending = 0
+        self._merged = 0
+        self.total = 0
+
+    def add(self, rows: TableRows) -> None:
+        count, columns = len(rows.times), dict(zip(rows.shape.measurements, rows.columns, strict=True))
+        devices = devices_of_tags(self._table.storage_path, [columns.get(tag.name) for tag in self._table.tags], count)
+        names = np.fromiter(map(hash, devices.names), np.int64, len(devices.names))
+        self._hashes.append(devices.per_row(names, count) + rows.times * _TIME_FACTOR)
+        self.total += count
+        self._pending += count
+        if self._pending >= COMPARED_ROWS_MAX:
+            self._compare()
+
+    def _compare(self) -> None:
+        hashes = np.concatenate(self._hashes)
+        self._hashes, self._pending = [], 0
+        hashes.sort()
+        self._merged += int(np.count_nonzero(hashes[1:] == hashes[:-1]))
+
+    def counts(self) -> dict[str, int]:
+        if self._hashes:
+            self._compare()
+        return {"written": self.total - self._merged, "merged": self._merged}
+
 
 # Each converter returns the stored value, and raises ValueError or CallerError if there is none.
 

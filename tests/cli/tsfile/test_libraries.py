@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cli.tsfile.binary import TsFileError
-from iotdb_cluster.cli.tsfile.lzo import unlzo
+from iotdb_cluster.cli.tsfile.pages import unlzo
 from iotdb_cluster.cli.tsfile.reader import TsFileReader
 from tests.cli.tsfile.samples import write_python_samples as content
 

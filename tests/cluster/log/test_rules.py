@@ -22,8 +22,8 @@ from iotdb_cluster.cluster.log import (
     StateRecord,
 )
 from iotdb_cluster.cluster.log.durable_log import LogFault, LogOptions
-from iotdb_cluster.cluster.log.log_end import RecordedEnd, end_file
 from iotdb_cluster.cluster.log.reads import SegmentReader
+from iotdb_cluster.cluster.log.recovery import RecordedEnd, end_file
 from iotdb_cluster.cluster.log.replica_log import EntryCache
 from iotdb_cluster.cluster.log.viewer import describe
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation

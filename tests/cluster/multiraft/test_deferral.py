@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from iotdb_cluster.cluster.multiraft.deferral import DEFERRED_ENTRIES_MAX, PERIOD_MS
+from iotdb_cluster.cluster.multiraft.fast_path import DEFERRED_ENTRIES_MAX, PERIOD_MS
 from iotdb_cluster.cluster.multiraft.heartbeats import CommitNotices
 from iotdb_cluster.common.limits import KIB
 from tests.support.raft_drivers import RaftCluster, run_virtual

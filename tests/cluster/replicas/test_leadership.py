@@ -10,8 +10,7 @@ from iotdb_cluster.cluster.multiraft.fast_path import Appends
 from iotdb_cluster.cluster.multiraft.group import RaftGroup
 from iotdb_cluster.cluster.multiraft.outbox import Channel, PeerOutbox, read_batch
 from iotdb_cluster.cluster.replicas import leadership
-from iotdb_cluster.cluster.replicas.leadership import Leadership
-from iotdb_cluster.cluster.replicas.probation import Probation
+from iotdb_cluster.cluster.replicas.leadership import Leadership, Probation
 from iotdb_cluster.raft import Entries, Message, MessageType, ProgressState
 from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
 from tests.support.raft_drivers import RaftCluster, run_virtual, world_of

@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
+from iotdb_cluster.cluster.replicas.leadership import FORGOTTEN_MS, PROBATION_MS_MAX, Probation
 from iotdb_cluster.cluster.replicas.links import RecentDelays
-from iotdb_cluster.cluster.replicas.probation import FORGOTTEN_MS, PROBATION_MS_MAX, Probation
 from iotdb_cluster.cluster.replicas.sickness import Cause, Diagnosis, diagnose
 from iotdb_cluster.cluster.transport.messages import NodeVitals
 

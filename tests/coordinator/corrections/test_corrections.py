@@ -15,7 +15,7 @@ from iotdb_cluster.coordinator.corrections.findings import correction_findings
 from iotdb_cluster.coordinator.corrections.reads import CorrectionReads
 from iotdb_cluster.coordinator.corrections.statement_driver import StatementDriver
 from iotdb_cluster.coordinator.read.query_queue import QueryQueue
-from iotdb_cluster.coordinator.write.change_entries import ChangeEntries
+from iotdb_cluster.coordinator.write.writer import ChangeEntries
 from iotdb_cluster.simulation.tables.clients import small_steps
 from iotdb_cluster.tables.writes.corrections import SAMPLES_MAX, TimeSample
 from tests.coordinator.corrections.test_atomicity import followed_by, open_statements

@@ -10,8 +10,8 @@ import pytest
 
 from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.coordinator.corrections import receipt_expiry
-from iotdb_cluster.coordinator.corrections.issued_receipts import RECONNECT_MS_MAX
 from iotdb_cluster.coordinator.corrections.reads import CorrectionReads
+from iotdb_cluster.coordinator.corrections.resends import RECONNECT_MS_MAX
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.levels import ALL_FEATURES

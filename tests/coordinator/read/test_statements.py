@@ -7,7 +7,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.read import statement_statistics
-from iotdb_cluster.coordinator.read.statement_shapes import statement_shape
+from iotdb_cluster.coordinator.read.statement_statistics import statement_shape
 from tests.coordinator.views.support import create_meters, create_user, insert
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

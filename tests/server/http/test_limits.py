@@ -12,7 +12,7 @@ import pytest
 import zstandard
 
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.server.http.rest.json_size import decoded_size
+from iotdb_cluster.server.http.rest.bodies import decoded_size
 from tests.support.http_calls import HttpCaller
 from tests.support.processes import Processes
 

@@ -6,8 +6,7 @@ import pytest
 
 from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.server.http.rest.inserts import tablet_of
-from iotdb_cluster.server.http.rest.small_inserts import pack_small
+from iotdb_cluster.server.http.rest.inserts import pack_small, tablet_of
 
 VALUES = [0, -7, 2**24 + 1, 2**31, 2**53 + 1, 2**63, 10**400, 0.1, 1e39, True, None, "", "é", "1.5", [1]]
 

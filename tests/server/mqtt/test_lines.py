@@ -2,7 +2,7 @@
 
 import pytest
 
-from iotdb_cluster.server.mqtt.lines import independent_runs, is_line_protocol
+from iotdb_cluster.server.mqtt.ingest import independent_runs, is_line_protocol
 from iotdb_cluster.server.mqtt.packets import Publish
 
 

@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 from psycopg.adapt import Transformer
 from psycopg.pq import Format
 
-from iotdb_cluster.common.postgres.errors import LexicalError
 from iotdb_cluster.common.postgres.queries import PostgresColumn
+from iotdb_cluster.common.postgres.quoting import LexicalError
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME
 from iotdb_cluster.server.postgres import messages
 from iotdb_cluster.server.postgres.errors import PostgresError, state_of

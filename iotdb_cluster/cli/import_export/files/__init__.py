@@ -10,11 +10,10 @@ combination of tag values. A *target* is a value column of the file. A *narrow* 
 
 from __future__ import annotations
 
-from iotdb_cluster.cli.import_export.files.batch import ImportBatch, RefusedRecord
+from iotdb_cluster.cli.import_export.files.batch import ImportBatch, RefusedRecord, ValueCounts
 from iotdb_cluster.cli.import_export.files.column_input import column_inputs
 from iotdb_cluster.cli.import_export.files.conflicts import explain_conflict
 from iotdb_cluster.cli.import_export.files.convert import convert_part
-from iotdb_cluster.cli.import_export.files.counts import ValueCounts
 from iotdb_cluster.cli.import_export.files.input_table import InputPart
 from iotdb_cluster.cli.import_export.files.inputs import expand_sources
 from iotdb_cluster.cli.import_export.files.options import TIME_FORMATS, DataFileError, NoRecords, Options

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import astuple, dataclass, field, replace
 from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.cli.import_export.files.counts import ValueCounts
 from iotdb_cluster.common.blocks import Devices, Tablet, client_shape
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.common.value_types import ClientType
@@ -16,6 +15,33 @@ from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.catalog import Category, TableColumn
 
 ALL_COLUMNS = -1  # instead of a column index
+
+
+@dataclass(slots=True)
+class ValueCounts:
+    """The numbers of values that an import read, and of each of their four outcomes.
+
+    A value is a cell outside the time and tag columns. `read` is counted independently, as a cross-check.
+    """
+
+    read: int = 0
+    stored: int = 0
+    empty: int = 0
+    rejected: int = 0
+    excluded: int = 0  # left out because of an option
+
+    def __add__(self, other: ValueCounts) -> ValueCounts:
+        return ValueCounts(*(left + right for left, right in zip(astuple(self), astuple(other), strict=True)))
+
+    @property
+    def is_balanced(self) -> bool:
+        return self.read == self.stored + self.empty + self.rejected + self.excluded
+
+    def __str__(self) -> str:
+        return (
+            f"{self.read:,} values read = {self.stored:,} stored + {self.empty:,} empty + {self.rejected:,} rejected"
+            f" + {self.excluded:,} excluded by an option"
+        )
 
 
 @dataclass(slots=True)

@@ -12,7 +12,7 @@ import re
 import tempfile
 import weakref
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -21,8 +21,16 @@ from typing import IO, Any, cast
 
 import zstandard
 
-from iotdb_cluster.cli.import_export.files.iotdb_csv import has_iotdb_escapes, is_iotdb_csv, to_standard_csv
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+
+_ESCAPED = rb'(?>[^,\\\r\n]|\\[,\\rn"])'
+_FIELD = rb'(?:"' + _ESCAPED + rb'++(?<=")|root\.' + _ESCAPED + rb'*+|(?![ \t]*+")(?>[^,\\\r\n]|\\,)*+)'
+_LINES = re.compile(rb'(?>(?!"-?\d[\d:.TZ+-]*",)' + _FIELD + rb"(?>," + _FIELD + rb")*+\r?\n)*+")
+_LONE_QUOTE = re.compile(rb'"(?<=[^,"\\\r\n]")[^,"\r\n]')  # standard CSV would double it
+_LEADING_QUOTE = re.compile(rb',""[^,"\r\n]')
+_SPECIAL_FIELD = re.compile(rb'(?<![^,\n])(?!"[^"\\,\r\n]*+"(?:[,\r\n]|\Z))(?=[^,\r\n]*?["\\])(?>[^,\\\r\n]|\\.?)++')
+_ESCAPE = re.compile(rb'\\([,\\rn"])')
+_CONTROLS = {b"r": b"\r", b"n": b"\n"}
 
 SAMPLE_BYTES = 1 << 20
 # What the decompressors raise for a corrupt or truncated file.
@@ -41,6 +49,51 @@ _HIGH_RUN = re.compile(
 _BACKSLASHED = re.compile(rb'\\(["\\])')
 _BACKSLASH_STYLE = re.compile(rb'[^"\\,;\t|\r\n]\\"[^",;\t|\r\n]')
 _SIGN_IN_WORD = re.compile(r"[^\W\d_][¡-¿×÷‚„…†‡‰‹›•][^\W\d_]")  # no Western word has these inside
+
+
+def has_iotdb_escapes(lines: bytes) -> bool:
+    r"""Return whether the lines contain something that is typical of Apache IoTDB's CSV and not of standard CSV.
+
+    Its export tool ends lines with CRLF. In other files, `\n` or `\\` is more likely part of a Windows path.
+    """
+    if b"\\," in lines or _LONE_QUOTE.search(lines):
+        return True
+    return lines.endswith(b"\r\n") and (b"\\" in lines or _LEADING_QUOTE.search(lines) is not None)
+
+
+def is_iotdb_csv(chunks: Iterable[bytes]) -> bool:
+    r"""Return whether all complete lines are valid in Apache IoTDB's CSV dialect. Each chunk must start a line.
+
+    IoTDB's export tool puts quotes around a string but does not escape the quotes inside. It writes commas, line breaks
+    and backslashes as `\,`, `\n`, `\r` and `\\`. So `"a\,b"` is valid in both dialects, with different meanings. Our
+    own export quotes the time of every row that contains a backslash, which IoTDB never does; that tells the two apart.
+    """
+    commas = None
+    for chunk in chunks:
+        chunk = chunk[: chunk.rfind(b"\n") + 1]
+        if not _LINES.fullmatch(chunk):
+            return False
+        for line in chunk.splitlines():
+            # In standard CSV, a field that ends in a backslash would be joined to the next one.
+            if commas is None or b"\\," in line:
+                count = _ESCAPE.sub(b"", line).count(b",")
+                commas = count if commas is None else commas
+                if count != commas:
+                    return False
+    return commas is not None
+
+
+def to_standard_csv(lines: bytes) -> bytes:
+    """Translate complete lines from Apache IoTDB's CSV dialect to standard CSV."""
+    return _SPECIAL_FIELD.sub(_standard_field, lines)
+
+
+def _standard_field(match: re.Match[bytes]) -> bytes:
+    field = match[0]
+    if len(field) > 1 and field[:1] == field[-1:] == b'"':
+        field = field[1:-1]
+    text = _ESCAPE.sub(lambda escape: _CONTROLS.get(escape[1], escape[1]), field)
+    return b'"' + text.replace(b'"', b'""') + b'"'
 
 
 class TemporaryCopy:
@@ -104,7 +157,7 @@ class CsvQuoting(Enum):
 
     STANDARD = auto()  # RFC 4180
     BACKSLASH = auto()  # the same, but a quote is \"
-    IOTDB = auto()  # see `iotdb_csv`
+    IOTDB = auto()  # see `is_iotdb_csv`
 
 
 @dataclass(frozen=True, slots=True)

@@ -214,7 +214,7 @@ class _CsvWriter:
             elif not self._marks_rows and field.type in (ClientType.FLOAT, ClientType.DOUBLE):
                 strings = pc.replace_substring(strings, "NaN", '"NaN"')  # in a table, import reads a bare NaN as null
             cells.append(pc.fill_null(strings, _string_scalar("")))
-        if self._marks_rows and pc.any(has_backslash).as_py():  # marks the row as standard CSV; see `iotdb_csv`
+        if self._marks_rows and pc.any(has_backslash).as_py():  # marks the row as standard CSV; see `is_iotdb_csv`
             cells[0] = pc.if_else(has_backslash, _quote(cells[0]), cells[0])
         self._file.write(_join_rows(cells, ","))
 

@@ -6,15 +6,36 @@ from enum import Enum
 from typing import Any, TypeVar
 
 import msgspec
+import numpy as np
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import MIB, WEB_DECODED_BYTES_MAX
-from iotdb_cluster.server.http.rest.json_size import BYTES_PER_CHARACTER_MAX, decoded_size
+from iotdb_cluster.common.limits import KIB, MIB, WEB_DECODED_BYTES_MAX
+
+# The bytes of Python objects that each character outside strings accounts for; a string has two quotes.
+_COSTS = np.zeros(256, np.int64)
+_COSTS[list(b',[{:"')] = 40, 80, 200, 100, 10
+BYTES_PER_CHARACTER_MAX = int(_COSTS.max())
+CHUNK_BYTES = 256 * KIB
 
 T = TypeVar("T")
 INVALID_FIELD = 305  # Apache IoTDB's status code for a field that is missing or has the wrong type
 _NULL = msgspec.Raw(b"null")
 _V1_NAMES = {"device": "deviceId"}
+
+
+def decoded_size(data: bytes) -> int:
+    """Return about how many bytes the values of a JSON text take as Python objects, without the text of strings."""
+    if b"\\" in data:
+        data = data.replace(b"\\\\", b"").replace(b'\\"', b"")
+    characters = np.frombuffer(data, np.uint8)
+    size, in_string = 0, False
+    for first in range(0, len(characters), CHUNK_BYTES):
+        chunk = characters[first : first + CHUNK_BYTES]
+        quotes = chunk == ord('"')
+        inside = np.logical_xor.accumulate(quotes) ^ in_string
+        size += int(np.bincount(chunk[quotes | ~inside], minlength=256) @ _COSTS)
+        in_string = bool(inside[-1])
+    return size
 
 
 class RestVersion(Enum):
