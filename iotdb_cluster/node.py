@@ -1,4 +1,4 @@
-"""Assembles a node from the packages of `cluster`, and starts and stops it.
+"""Assembles a node from `cluster`, `coordinator` and `operations`, and starts and stops it.
 
 A node starts in this order: lock, identity and durable log, peer ports, bootstrap or join (only the first time), the
 meta group, the check with its peers, the data groups that have a replica on this node, and the client port.

@@ -1,1 +1,1 @@
-"""Assembles a node: the Raft group drivers, the shared write-ahead log, request routing and calls between nodes."""
+"""The parts of a node: the Raft group drivers, the shared write-ahead log, request routing and calls between nodes."""

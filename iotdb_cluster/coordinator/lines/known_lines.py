@@ -3,7 +3,7 @@
 Concurrent small requests for the same tables are converted together, after each has been split into lines and
 authorized. If that does not succeed completely, nothing is written and each request continues on its own.
 
-This module loads Arrow, so `line_writer` imports it on a worker thread.
+This module loads Arrow, so `writer` imports it on a worker thread.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""MQTT rules: `statements` manages them, and `writer` stores the messages that they match."""
+"""MQTT rules: `rule_statements` manages them, and `writer` stores the messages that they match."""

@@ -1,1 +1,1 @@
-"""The table catalog at the coordinator, and the writer through which every interface stores rows in tables."""
+"""The table catalog and grants at the coordinator, and the writer through which all interfaces store table rows."""
