@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from functools import partial
 
 from msgspec import UNSET
 
@@ -85,7 +84,7 @@ class BackupCreation:
 
     async def _record(self, backup: CompletedBackup) -> None:
         node = self._node
-        record = partial(commands.record_backup, cluster_id=cluster_id_of(node.meta.state), backup=backup)
+        record = commands.RecordBackup(cluster_id=cluster_id_of(node.meta.state), backup=backup)
         try:
             await node.meta.propose(record, node.deadline(BARRIER_MS))
         except CallerError as error:

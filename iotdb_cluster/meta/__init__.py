@@ -1,6 +1,6 @@
 """The state machine of the meta group: members, groups, slot owners, databases, TTLs, users.
 
-`MetaState` is the state machine, and `commands` builds the payloads of its entries.
+`MetaState` is the state machine, and `commands` defines its log entries.
 """
 
 from __future__ import annotations

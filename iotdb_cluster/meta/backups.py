@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from iotdb_cluster.meta.fields import CommandFields
-
 RECORDED_BACKUPS_MAX = 256
 
 
@@ -31,10 +29,9 @@ class BackupHistory:
     def last(self) -> CompletedBackup | None:
         return self.completed[-1] if self.completed else None
 
-    def record(self, fields: CommandFields) -> None:
-        """Apply a `record_backup` command. At the limit, forget the oldest backup that its location has superseded."""
-        backup = CompletedBackup(*fields.items("backup"))
-        self.cluster_id = self.cluster_id or fields.text("cluster_id")
+    def record(self, backup: CompletedBackup, cluster_id: str) -> None:
+        """Add a backup. At the limit, forget the oldest backup that its location has superseded."""
+        self.cluster_id = cluster_id
         self.completed.append(backup)
         if len(self.completed) > RECORDED_BACKUPS_MAX:
             newest = set({old.location: old for old in self.completed if old.snapshot}.values())

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SLOTS
+from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.cluster import ClusterState, command_error
-from iotdb_cluster.meta.fields import CommandFields, move_of
 from iotdb_cluster.meta.records import META_GROUP, ChangeKind, MembershipChange, NodeState, PlannedMove
 
 CHANGE_IN_PROGRESS = "the previous membership change has not finished"
@@ -79,8 +79,8 @@ def _is_fully_replicated(cluster: ClusterState) -> bool:
     )
 
 
-def _set_replication(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
-    replication = fields.number("replication")
+def _set_replication(cluster: ClusterState, index: int, command: commands.SetReplication) -> Any:
+    replication = command.replication
     if replication < 1:
         raise CallerError(
             Status.ILLEGAL_PARAMETER, f"invalid replication factor {replication}: it must be greater than 0"
@@ -94,10 +94,19 @@ def _set_replication(cluster: ClusterState, index: int, fields: CommandFields) -
     return {"change": index}
 
 
-def _parse_moves(cluster: ClusterState, items: list[Any]) -> tuple[PlannedMove, ...]:
+def _move_of(item: object) -> tuple[int, int, list[int]]:
+    """Parse a (source, target, slots) move from a command. Raises CallerError if it is malformed."""
+    if isinstance(item, list) and len(item) == 3 and isinstance(item[2], list):
+        source, target, slots = item
+        if all(type(number) is int for number in (source, target, *slots)):
+            return source, target, slots
+    raise CallerError(Status.INTERNAL_SERVER_ERROR, f"{item!r} is not a move of slots")
+
+
+def _parse_moves(cluster: ClusterState, items: Sequence[object]) -> tuple[PlannedMove, ...]:
     moves, seen = [], set()
     for item in items:
-        source, target, slots = move_of(item)
+        source, target, slots = _move_of(item)
         if source == target or META_GROUP in (source, target) or not {source, target} <= set(cluster.groups):
             raise CallerError(Status.ILLEGAL_PARAMETER, f"no slots move from group {source} to group {target}")
         for slot in slots:
@@ -109,10 +118,10 @@ def _parse_moves(cluster: ClusterState, items: list[Any]) -> tuple[PlannedMove, 
     return tuple(moves)
 
 
-def _rebalance(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
+def _rebalance(cluster: ClusterState, index: int, command: commands.Rebalance) -> Any:
     check_can_begin(cluster)
-    moves = _parse_moves(cluster, fields.items("moves"))
-    if not moves and not fields.optional_number("replicas"):
+    moves = _parse_moves(cluster, command.moves)
+    if not moves and not command.replicas:
         return {"change": 0}
     cluster.change = MembershipChange(index, ChangeKind.REBALANCE, planned_moves=moves, spread=cluster.supports_domains)
     cluster.changed = index
@@ -127,8 +136,8 @@ def _pause(cluster: ClusterState, index: int, paused: bool) -> Any:
     return {"change": change.id}
 
 
-def _finish(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
-    number = fields.number("change")
+def _finish(cluster: ClusterState, index: int, command: commands.FinishChange) -> Any:
+    number = command.change
     if cluster.change is None or cluster.change.id > number:
         return
     require_change(cluster, step=True)
@@ -148,10 +157,13 @@ def _finish(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
     cluster.changed = index
 
 
-HANDLERS: dict[str, Callable[[ClusterState, int, CommandFields], Any]] = {
-    "set_replication": _set_replication,
-    "rebalance": _rebalance,
-    "pause_change": lambda cluster, index, _: _pause(cluster, index, True),
-    "resume_change": lambda cluster, index, _: _pause(cluster, index, False),
-    "finish_change": _finish,
-}
+def apply(cluster: ClusterState, index: int, command: commands.ChangeCommand) -> Any:
+    match command:
+        case commands.SetReplication():
+            return _set_replication(cluster, index, command)
+        case commands.Rebalance():
+            return _rebalance(cluster, index, command)
+        case commands.PauseChange() | commands.ResumeChange():
+            return _pause(cluster, index, isinstance(command, commands.PauseChange))
+        case commands.FinishChange():
+            return _finish(cluster, index, command)

@@ -7,9 +7,8 @@ from dataclasses import astuple, dataclass, replace
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.meta.fields import CommandFields
-
-NO_OWNER = "-"  # too short to be a user name
+from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.records import NO_OWNER
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,30 +60,29 @@ class ContinuousQueries:
     def get(self, name: str) -> ContinuousQuery | None:
         return self._by_name.get(name)
 
-    def create(self, index: int, fields: CommandFields) -> None:
-        name = fields.text("name")
+    def create(self, index: int, command: commands.CreateContinuousQuery) -> None:
+        name = command.name
         if name in self._by_name:
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, f"CQ {name} has already been created.")
         query = ContinuousQuery(
             id=index,
             name=name,
-            statement=fields.text("statement"),
-            select=fields.text("select"),
-            user=fields.text("user"),
-            zone=fields.text("zone"),
-            every=fields.number("every"),
-            boundary=fields.number("boundary"),
-            start_offset=fields.number("start_offset"),
-            end_offset=fields.number("end_offset"),
-            skips=bool(fields.number("skips")),
-            done=fields.number("done"),
+            statement=command.statement,
+            select=command.select,
+            user=command.user,
+            zone=command.zone,
+            every=command.every,
+            boundary=command.boundary,
+            start_offset=command.start_offset,
+            end_offset=command.end_offset,
+            skips=command.skips,
+            done=command.done,
         )
         if query.every <= 0:
             raise CallerError(Status.ILLEGAL_PARAMETER, f"a continuous query that runs every {query.every}")
         self._by_name[name] = query
 
-    def drop(self, _: int, fields: CommandFields) -> None:
-        name = fields.text("name")
+    def drop(self, name: str) -> None:
         if self._by_name.pop(name, None) is None:
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, f"CQ {name} doesn't exist.")
 
@@ -94,11 +92,11 @@ class ContinuousQueries:
             if query.user == user:
                 self._by_name[query.name] = replace(query, user=NO_OWNER)
 
-    def end_window(self, _: int, fields: CommandFields) -> None:
+    def end_window(self, command: commands.EndWindow) -> None:
         """Record a finished window, unless a later one is recorded or the query has been dropped or recreated."""
-        query = self._by_name.get(fields.text("name"))
-        done = fields.number("done")
-        if query is not None and query.id == fields.number("id") and query.done < done:
+        query = self._by_name.get(command.name)
+        done = command.done
+        if query is not None and query.id == command.query_id and query.done < done:
             self._by_name[query.name] = replace(query, done=done)
 
     def rewind(self, index: int, after: int, to: int) -> None:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Protocol
+from typing import Protocol
 
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.continuous import ContinuousQueries
-from iotdb_cluster.meta.fields import CommandFields
 from iotdb_cluster.meta.grace import STEP_MS_MIN, ExpiryGrace
 from iotdb_cluster.meta.records import DatabaseRecord
 from iotdb_cluster.meta.table_catalog import TableCatalog
@@ -38,26 +38,26 @@ def depends_on_time(state: GraceState) -> bool:
     return bool(state.ttl_rules or len(state.continuous)) or any(item.ttl_ms is not None for item in databases)
 
 
-def _changed_databases(state: GraceState, kind: str, fields: CommandFields) -> list[DatabaseRecord]:
+def _changed_databases(state: GraceState, command: commands.Command) -> list[DatabaseRecord]:
     """Return the existing databases whose TTLs a command may shorten."""
-    if kind == "change_tables":
-        change = fields.mapping("change")
+    if isinstance(command, commands.ChangeTables):
+        change = command.change
         table = state.tables.get(str(change.get("database")), str(change.get("table")))
         return list(filter(None, [None if table is None else state.table_storage(table.storage_path)]))
-    if kind in ("set_path_ttl", "unset_path_ttl"):
-        path = fields.text("path").removesuffix(SUBTREE_SUFFIX) + "."
+    if isinstance(command, commands.SetPathTtl | commands.UnsetPathTtl):
+        path = command.path.removesuffix(SUBTREE_SUFFIX) + "."
         return [
             item for item in state.databases() if path.startswith(f"{item.path}.") or item.path.startswith(path[:-1])
         ]
-    if kind in ("set_ttl", "restore_items", "publish_tables", "publish_tree"):
-        return state.databases(hidden=kind != "set_ttl")
+    if isinstance(command, commands.SetTtl | commands.RestoreItems | commands.PublishTables | commands.PublishTree):
+        return state.databases(hidden=not isinstance(command, commands.SetTtl))
     return []
 
 
 @contextmanager
-def holding_shortened_ttls(state: GraceState, kind: str, index: int, fields: CommandFields) -> Iterator[None]:
+def holding_shortened_ttls(state: GraceState, index: int, command: commands.Command) -> Iterator[None]:
     """Start a grace period for each database whose TTLs the enclosed command shortens. A restore sets TTLs, too."""
-    before = {database.id: state.ttl_policy(database) for database in _changed_databases(state, kind, fields)}
+    before = {database.id: state.ttl_policy(database) for database in _changed_databases(state, command)}
     yield
     for database_id, policy in before.items():
         if (database := state.database(database_id)) is not None:
@@ -65,19 +65,19 @@ def holding_shortened_ttls(state: GraceState, kind: str, index: int, fields: Com
             state.grace.hold_if_shortened(database_id, policy, after)
             if not is_table_path(database.path) and after.outlasts(policy):
                 state.grace.revealed[database_id] = index
-    if kind == "set_path_ttl" and fields.optional_number("ttl") is not None:
-        path = fields.text("path") + "."
+    if isinstance(command, commands.SetPathTtl) and command.ttl_ms is not None:
+        path = command.path + "."
         if not is_table_path(path) and not any(path.startswith(f"{item.path}.") for item in state.databases()):
             state.grace.hold_future_databases()
 
 
-def _advance(state: GraceState, index: int, fields: CommandFields) -> Any:
+def _advance(state: GraceState, index: int, command: commands.AdvanceGrace) -> None:
     grace = state.grace
-    if fields.number("after") != grace.sequence:  # its times refer to an earlier state
+    if command.after != grace.sequence:  # its times refer to an earlier state
         return
-    clock_ms, per_ms = fields.number("clock"), fields.number("per_ms")
+    clock_ms, per_ms = command.clock_ms, command.per_ms
     previous_ms = clock_ms if grace.trusted_ms is None else grace.trusted_ms
-    undone_ms = grace.advance(index, clock_ms, fields.number("elapsed"), fields.number("ran"), fields.number("grace"))
+    undone_ms = grace.advance(index, clock_ms, command.elapsed_ms, command.ran_ms, command.grace_ms)
     now_ms = max(clock_ms, grace.trusted_ms or 0)
     if undone_ms is not None:
         with_ttl = [item.id for item in state.databases() if state.ttl_policy(item).shortest is not None]
@@ -91,24 +91,6 @@ def _advance(state: GraceState, index: int, fields: CommandFields) -> Any:
         grace.release_all(index, None)
 
 
-def _release(state: GraceState, index: int, fields: CommandFields) -> Any:
-    if fields.has("ids"):
-        state.grace.release(fields.numbers("ids"))
-    else:
-        state.grace.release_all(index, fields.number("clock") if depends_on_time(state) else None)
-
-
-def _record_erasure(state: GraceState, _: int, fields: CommandFields) -> Any:
-    clock_ms = fields.number("clock")
-    for database_id in fields.numbers("ids"):
-        _record(state, database_id, clock_ms)
-
-
-def _restore_erasure(state: GraceState, _: int, fields: CommandFields) -> Any:
-    if (database := state.database(fields.number("id"))) is not None:
-        state.grace.record_erasure(database.id, TtlPolicy.load(fields.items("erased")))
-
-
 def _record(state: GraceState, database_id: int, clock_ms: int) -> None:
     if (database := state.database(database_id)) is not None:
         policy = state.grace.held_policy(database_id, state.ttl_policy(database))
@@ -116,9 +98,18 @@ def _record(state: GraceState, database_id: int, clock_ms: int) -> None:
             state.grace.record_erasure(database_id, policy.at(clock_ms))
 
 
-HANDLERS: dict[str, Callable[[GraceState, int, CommandFields], Any]] = {
-    "advance_grace": _advance,
-    "end_grace": _release,
-    "record_erasure": _record_erasure,
-    "restore_erasure": _restore_erasure,
-}
+def apply(state: GraceState, index: int, command: commands.GraceCommand) -> None:
+    match command:
+        case commands.AdvanceGrace():
+            _advance(state, index, command)
+        case commands.EndGrace() if command.database_ids is not None:
+            state.grace.release(command.database_ids)
+        case commands.EndGrace():
+            state.grace.release_all(index, command.clock_ms if depends_on_time(state) else None)
+        case commands.RecordErasure():
+            clock_ms = command.clock_ms
+            for database_id in command.database_ids:
+                _record(state, database_id, clock_ms)
+        case commands.RestoreErasure():
+            if (database := state.database(command.database_id)) is not None:
+                state.grace.record_erasure(database.id, TtlPolicy.load(list(command.erased)))

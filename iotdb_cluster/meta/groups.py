@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
+from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.changes import require_change
 from iotdb_cluster.meta.cluster import ClusterState, command_error
-from iotdb_cluster.meta.fields import CommandFields
 from iotdb_cluster.meta.losses import cancel_moves, raise_epochs, record_loss, slots_text
 from iotdb_cluster.meta.records import META_GROUP, GroupRecord, Loss, NodeState, Replica, ReplicaRole
 
@@ -20,16 +20,16 @@ def _require_group(cluster: ClusterState, group_id: int) -> GroupRecord:
     return group
 
 
-def _create(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
-    header = fields.number("header")
+def _create(cluster: ClusterState, index: int, command: commands.CreateGroup) -> Any:
+    header = command.header
     if header in cluster.groups:
         return
     require_change(cluster, step=True)
     if header not in cluster.ring.nodes:
         raise command_error(f"node {header} is leaving or is not a member, so it cannot head a group")
     members = cluster.ring.members(header, cluster.replication)
-    if fields.has("members"):
-        requested = tuple(fields.numbers("members"))
+    if command.members is not None:
+        requested = tuple(command.members)
         if header not in requested or len(set(requested) & set(cluster.ring.nodes)) != len(requested):
             raise command_error(
                 f"group {header} cannot be created on nodes {list(requested)}: the members have changed"
@@ -40,8 +40,8 @@ def _create(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
     cluster.changed = index
 
 
-def _shift(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
-    group_id, add, remove = fields.number("group"), fields.numbers("add"), set(fields.numbers("remove"))
+def _shift(cluster: ClusterState, index: int, command: commands.ShiftGroup) -> Any:
+    group_id, add, remove = command.group, command.add, set(command.remove)
     group = _require_group(cluster, group_id)
     require_change(cluster, step=True)
     if group_id == META_GROUP:
@@ -69,9 +69,9 @@ def _shift(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
         cluster.changed = index
 
 
-def _record_configuration(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
-    group_id, generation = fields.number("group"), fields.number("generation")
-    voters, learners = fields.numbers("voters"), fields.numbers("learners")
+def _record_configuration(cluster: ClusterState, index: int, command: commands.RecordConfiguration) -> Any:
+    group_id, generation = command.group, command.generation
+    voters, learners = command.voters, command.learners
     group = _require_group(cluster, group_id)
     if generation != group.generation:
         raise command_error(f"group {group_id} is at generation {group.generation}, not {generation}")
@@ -115,8 +115,8 @@ def _reported_meta_replicas(
     return tuple(replicas)
 
 
-def _remove(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
-    group_id = fields.number("group")
+def _remove(cluster: ClusterState, index: int, command: commands.RemoveGroup) -> Any:
+    group_id = command.group
     if group_id not in cluster.groups:
         return
     require_change(cluster, step=True)
@@ -129,9 +129,9 @@ def _remove(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
     cluster.changed = index
 
 
-def _force(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
-    group_id, generation, dead = fields.number("group"), fields.number("generation"), set(fields.numbers("dead"))
-    accept_loss = bool(fields.number("accept_loss"))
+def _force(cluster: ClusterState, index: int, command: commands.ForceGroup) -> Any:
+    group_id, generation, dead = command.group, command.generation, set(command.dead)
+    accept_loss = command.accept_loss
     group = _require_group(cluster, group_id)
     if group_id == META_GROUP:
         return _force_meta(cluster, index, group, generation, dead)
@@ -171,7 +171,7 @@ def _force_meta(cluster: ClusterState, index: int, group: GroupRecord, generatio
     """Record a forced recovery of the meta group, and mark the excluded nodes as dead.
 
     This only reports the recovery, because the survivors can commit nothing before the new generation exists. The next
-    `record_configuration` command aligns the roles with Raft's configuration.
+    `RecordConfiguration` command aligns the roles with Raft's configuration.
     """
     if generation > group.generation:
         survivors = [replica for replica in group.replicas if replica.id not in dead]
@@ -194,10 +194,15 @@ def _force_meta(cluster: ClusterState, index: int, group: GroupRecord, generatio
     return {"survivors": [replica.id for replica in group.replicas]}
 
 
-HANDLERS: dict[str, Callable[[ClusterState, int, CommandFields], Any]] = {
-    "create_group": _create,
-    "shift_group": _shift,
-    "group_shaped": _record_configuration,
-    "remove_group": _remove,
-    "force_group": _force,
-}
+def apply(cluster: ClusterState, index: int, command: commands.GroupCommand) -> Any:
+    match command:
+        case commands.CreateGroup():
+            return _create(cluster, index, command)
+        case commands.ShiftGroup():
+            return _shift(cluster, index, command)
+        case commands.RecordConfiguration():
+            return _record_configuration(cluster, index, command)
+        case commands.RemoveGroup():
+            return _remove(cluster, index, command)
+        case commands.ForceGroup():
+            return _force(cluster, index, command)

@@ -6,11 +6,10 @@ one of them is dropped entirely: without the schema, its points in other slots c
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
-from typing import Any
+from collections.abc import Collection, Iterable
 
+from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.cluster import DOMAINS_LEVEL, ClusterState, command_error
-from iotdb_cluster.meta.fields import CommandFields
 from iotdb_cluster.meta.records import META_GROUP, GroupRecord, Loss, ReplicaRole
 
 RUNS_SHOWN_MAX = 20
@@ -111,9 +110,6 @@ def record_log_loss(cluster: ClusterState, index: int, node: int) -> None:
         record_loss(cluster, Loss(index, node, (), len(slots)), slots)
 
 
-def _finish_rollback(cluster: ClusterState, _: int, fields: CommandFields) -> None:
-    if cluster.losses and cluster.losses[-1].meta_index == fields.number("loss"):  # a later loss needs its own recovery
+def finish_rollback(cluster: ClusterState, command: commands.FinishRollback) -> None:
+    if cluster.losses and cluster.losses[-1].meta_index == command.loss:  # a later loss needs its own recovery
         cluster.rolled_back = frozenset()
-
-
-HANDLERS: dict[str, Callable[[ClusterState, int, CommandFields], Any]] = {"finish_rollback": _finish_rollback}

@@ -8,9 +8,10 @@ from typing import Any, TypeAlias
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import SLOT_SALT
+from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.changes import begin_or_alter, check_can_begin, require_change
 from iotdb_cluster.meta.cluster import META_VOTERS_MAX, ClusterState, command_error
-from iotdb_cluster.meta.fields import CommandFields, address_of
+from iotdb_cluster.meta.command_codec import address_of, checked
 from iotdb_cluster.meta.losses import abandon_groups, groups_lost_with, record_log_loss, slots_text
 from iotdb_cluster.meta.records import META_GROUP, ChangeKind, GroupRecord, NodeRecord, NodeState, Replica, ReplicaRole
 from iotdb_cluster.partition.domains import Domain
@@ -24,24 +25,23 @@ FIRST_FULL_RESTART_BELOW = 5  # release 0.4.0 wrote `full_restart` as 1, and mea
 SchemasIn: TypeAlias = Callable[[set[int]], list[str]]
 
 
-def bootstrap(cluster: ClusterState, index: int, fields: CommandFields) -> bool:
+def bootstrap(cluster: ClusterState, index: int, command: commands.Bootstrap) -> bool:
     """Create the cluster. Return False if it already exists with the same settings and nodes."""
-    settings = fields.mapping("settings")
-    setting_fields = CommandFields(settings)
-    replication, interval = setting_fields.number("replication"), setting_fields.number("partition_interval_ms")
-    setting_fields.text("cluster_name")
+    settings = dict(command.settings)
+    replication = checked(settings, "replication", int)
+    interval = checked(settings, "partition_interval_ms", int)
+    checked(settings, "cluster_name", str)
     if replication < 1 or interval < 1:
         raise command_error(f"replication {replication} and partition interval {interval} must be greater than 0")
     strategy = settings.get("slot_strategy", SlotStrategy.HASH)
     if strategy not in list(SlotStrategy):
         raise command_error(f"slot_strategy is {strategy!r}: it must be one of {', '.join(SlotStrategy)}")
     nodes = {
-        int(identifier): NodeRecord(int(identifier), address_of(address))
-        for identifier, *address in fields.items("nodes")
+        int(identifier): NodeRecord(int(identifier), address_of(address)) for identifier, *address in command.nodes
     }
     if not nodes or min(nodes) < 1 or len({node.address[:2] for node in nodes.values()}) < len(nodes):
         raise command_error("a cluster needs at least one node, and different addresses for all of them")
-    level, first = fields.number("level"), fields.optional_number("first_replica") or max(nodes) + 1
+    level, first = command.level, command.first_replica or max(nodes) + 1
     if first <= max(nodes):
         raise command_error(f"replica ids count from {first}, which must be above the highest node, {max(nodes)}")
     if cluster.table is not None:
@@ -52,11 +52,11 @@ def bootstrap(cluster: ClusterState, index: int, fields: CommandFields) -> bool:
     cluster.first_replica = cluster.next_replica = first
     cluster.highest_node = max(nodes)
     ring = Ring(nodes)
-    placement = {header: ring.members(header, replication) for header in ring.nodes}
+    placement: Mapping[int, Sequence[int]] = {header: ring.members(header, replication) for header in ring.nodes}
     voters: Sequence[int] = ring.nodes[:META_VOTERS_MAX]
-    if fields.has("groups"):
-        placement, voters = dict(fields.items("groups")), fields.numbers("voters")
-        for identifier, *labels in fields.items("labels"):
+    if isinstance(command, commands.BootstrapPlaced):
+        placement, voters = dict(command.groups), command.voters
+        for identifier, *labels in command.labels:
             nodes[identifier] = replace(nodes[identifier], labels=Domain(*labels))
     meta = [Replica(node, node, ReplicaRole.VOTER if node in voters else ReplicaRole.LEARNER) for node in ring.nodes]
     # Every initial member's log begins with all of them as voters; a later entry makes learners of the surplus.
@@ -70,9 +70,9 @@ def bootstrap(cluster: ClusterState, index: int, fields: CommandFields) -> bool:
     return True
 
 
-def _register(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
-    identifier, incarnation = fields.number("node"), fields.number("incarnation")
-    start, level, address = fields.number("start"), fields.number("level"), fields.address()
+def register(cluster: ClusterState, index: int, command: commands.RegisterNode) -> Any:
+    identifier, incarnation = command.node, command.incarnation
+    start, level, address = command.start, command.level, command.address
     node = cluster.nodes.get(identifier)
     if node is None:
         raise command_error(f"node {identifier} is not a member of the cluster")
@@ -93,17 +93,17 @@ def _register(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
     other = cluster.node_at(address)
     if other is not None and other.id != identifier:
         raise command_error(f"node {other.id} already has the address {address.name}")
-    labels = fields.labels(node.labels)
+    labels = command.labels or node.labels
     cluster.nodes[identifier] = replace(
         node, incarnation=incarnation, start=start, address=address, level=level, labels=labels
     )
     if not node.registered and cluster.supports_domains:
         _correct_bootstrap(cluster, index, node)
     cluster.level = max(cluster.level, min(member.level for member in cluster.nodes.values()))
-    restart_below = fields.optional_number("full_restart")
+    restart_below = command.full_restart
     if restart_below and cluster.level < max(restart_below, FIRST_FULL_RESTART_BELOW):
         cluster.level = level
-    if fields.optional_number("log_loss") and start > node.start:
+    if command.log_loss and start > node.start:
         record_log_loss(cluster, index, identifier)
     cluster.changed = index
     return {"level": cluster.level}
@@ -134,11 +134,11 @@ def _shared_settings(cluster: ClusterState) -> dict[str, Any]:
     return shared | {name: settings[name] for name in ("timestamp_precision",) if name in settings}
 
 
-def join(cluster: ClusterState, index: int, fields: CommandFields, schemas_in: SchemasIn) -> Any:
-    """Add a member, possibly replacing a dead one. See `commands.join_node` for the result."""
-    address, incarnation, replaces = fields.address(), fields.number("incarnation"), fields.number("replaces")
-    start, level, settings = fields.number("start"), fields.number("level"), fields.mapping("settings")
-    name, labels = address.name, fields.labels(Domain())
+def join(cluster: ClusterState, index: int, command: commands.JoinNode, schemas_in: SchemasIn) -> Any:
+    """Add a member, possibly replacing a dead one. See `commands.JoinNode` for the result."""
+    address, incarnation, replaces = command.address, command.incarnation, command.replaces
+    start, level, settings = command.start, command.level, command.settings
+    name, labels = address.name, command.labels or Domain()
     occupant = cluster.node_at(address)
     if occupant is not None and occupant.incarnation == incarnation and occupant.stays:
         return _join_result(cluster, occupant.id)
@@ -169,7 +169,7 @@ def join(cluster: ClusterState, index: int, fields: CommandFields, schemas_in: S
         )
     replaced, lost = cluster.nodes.get(replaces), list[GroupRecord]()
     if replaced is not None:
-        lost = _check_loss(cluster, [replaces], fields, schemas_in)
+        lost = _check_loss(cluster, [replaces], command, schemas_in)
     elif replaces:
         raise command_error(f"node {replaces} is not found in the cluster, so it cannot be replaced")
     if replaced is None or not replaced.stays:
@@ -197,12 +197,15 @@ def _join_result(cluster: ClusterState, identifier: int) -> Any:
 
 
 def _check_loss(
-    cluster: ClusterState, dead: Sequence[int], fields: CommandFields, schemas_in: SchemasIn
+    cluster: ClusterState,
+    dead: Sequence[int],
+    command: commands.JoinNode | commands.LeaveNode | commands.LeaveNodes,
+    schemas_in: SchemasIn,
 ) -> list[GroupRecord]:
     """Return the groups whose last copy is on dead nodes. Raises if they own slots and the loss is not accepted."""
     lost = groups_lost_with(cluster, dead)
     held = _only_copies_text(cluster, lost)
-    if held and not fields.optional_number("accept_loss"):
+    if held and not command.accept_loss:
         paths = schemas_in({slot for group in lost for slot in cluster.owners.slots_of(group.id)})
         holders = f"node {dead[0]} holds {held}: bring it" if len(dead) == 1 else f"nodes {dead} hold {held}: bring one"
         raise command_error(
@@ -241,16 +244,18 @@ def _start_leaving(
     return {"lost": len(slots), "dropped": schemas_in(set(slots))} if slots else {}
 
 
-def leave(cluster: ClusterState, index: int, fields: CommandFields, schemas_in: SchemasIn) -> Any:
+def leave(
+    cluster: ClusterState, index: int, command: commands.LeaveNode | commands.LeaveNodes, schemas_in: SchemasIn
+) -> Any:
     """Begin to remove one member, or several in one change.
 
     Value: {"change"}, and after an accepted loss also {"lost": how many slots, "dropped": paths of the databases
     dropped with them}.
     """
-    if fields.has("nodes"):
-        requested = {node: node in fields.numbers("dead") for node in fields.numbers("nodes")}
+    if isinstance(command, commands.LeaveNodes):
+        requested = {node: node in command.dead for node in command.nodes}
     else:
-        requested = {fields.number("node"): bool(fields.number("dead"))}
+        requested = {command.node: command.dead}
     leaving = {}
     for identifier, dead in requested.items():
         node = cluster.nodes.get(identifier)
@@ -262,7 +267,7 @@ def leave(cluster: ClusterState, index: int, fields: CommandFields, schemas_in: 
     if not leaving:
         return {"change": require_change(cluster).id}
     _check_remaining(cluster, [identifier for identifier in leaving if cluster.nodes[identifier].stays])
-    lost = _check_loss(cluster, [identifier for identifier, dead in leaving.items() if dead], fields, schemas_in)
+    lost = _check_loss(cluster, [identifier for identifier, dead in leaving.items() if dead], command, schemas_in)
     if not all(leaving.values()):
         check_can_begin(cluster)
     loss = _start_leaving(cluster, index, leaving, lost, schemas_in)
@@ -292,8 +297,8 @@ def _format_paths(paths: list[str]) -> str:
     return ", ".join(paths[:PATHS_SHOWN_MAX]) + (", ..." if len(paths) > PATHS_SHOWN_MAX else "") or "none"
 
 
-def _remove(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
-    identifier = fields.number("node")
+def remove(cluster: ClusterState, index: int, command: commands.RemoveNode) -> Any:
+    identifier = command.node
     node = cluster.nodes.get(identifier)
     if node is None:
         return
@@ -308,9 +313,3 @@ def _remove(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
     del cluster.nodes[identifier]
     cluster.level = max(cluster.level, min(member.level for member in cluster.nodes.values()))
     cluster.changed = index
-
-
-HANDLERS: dict[str, Callable[[ClusterState, int, CommandFields], Any]] = {
-    "register_node": _register,
-    "remove_node": _remove,
-}

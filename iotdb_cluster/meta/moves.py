@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SLOTS
+from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.changes import require_change
 from iotdb_cluster.meta.cluster import ClusterState, command_error
-from iotdb_cluster.meta.fields import CommandFields
 from iotdb_cluster.meta.records import META_GROUP, Move
 
 
-def _begin(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
-    source, target, slots = fields.number("giver"), fields.number("receiver"), sorted(set(fields.numbers("slots")))
+def begin_move(cluster: ClusterState, index: int, command: commands.BeginMove) -> Any:
+    source, target, slots = command.source, command.target, sorted(set(command.slots))
     require_change(cluster, step=True)
     for number in (source, target):
         group = cluster.groups.get(number)
@@ -36,8 +35,8 @@ def _begin(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
     return {"move": index}
 
 
-def _end(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
-    number, to = fields.number("move"), fields.text("to")
+def end_move(cluster: ClusterState, index: int, command: commands.EndMove) -> Any:
+    number, to = command.move, command.to
     if to not in ("giver", "receiver"):
         raise CallerError(Status.INTERNAL_SERVER_ERROR, f"a move ends at its 'giver' or 'receiver', not at {to!r}")
     move = cluster.moves.pop(number, None)
@@ -50,6 +49,3 @@ def _end(cluster: ClusterState, index: int, fields: CommandFields) -> Any:
             cluster.owners.decide(slot, move.source, epoch + 1)
     cluster.changed = index
     return {"over": False}
-
-
-HANDLERS: dict[str, Callable[[ClusterState, int, CommandFields], Any]] = {"begin_move": _begin, "end_move": _end}

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from iotdb_cluster.common.mqtt_rules import MqttRule, TopicTree
-from iotdb_cluster.meta.fields import CommandFields
+from iotdb_cluster.meta import commands
 from iotdb_cluster.tables.errors import semantic_error
 
 RULES_MAX = 500
@@ -46,16 +46,16 @@ class MqttRules:
             if other.name != rule.name and other.topic_filter == rule.topic_filter:
                 raise semantic_error(f"the MQTT rule '{other.name}' matches the same topics: replace or drop it")
 
-    def create(self, fields: CommandFields) -> None:
-        rule = fields.struct("rule", MqttRule)
-        if rule.name in self._by_name and fields.number("if_not_exists"):
+    def create(self, command: commands.CreateMqttRule) -> None:
+        rule = command.rule
+        if rule.name in self._by_name and command.if_not_exists:
             return
-        self._check_new(rule, bool(fields.number("replace")))
+        self._check_new(rule, command.replace)
         self._by_name[rule.name] = rule
         self.topics = TopicTree(self.all())
 
-    def drop(self, fields: CommandFields) -> None:
-        name = fields.text("name")
-        if self._by_name.pop(name, None) is None and not fields.number("if_exists"):
+    def drop(self, command: commands.DropMqttRule) -> None:
+        name = command.name
+        if self._by_name.pop(name, None) is None and not command.if_exists:
             raise semantic_error(f"the MQTT rule '{name}' does not exist: see SHOW MQTT RULES")
         self.topics = TopicTree(self.all())

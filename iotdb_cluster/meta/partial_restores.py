@@ -15,7 +15,6 @@ from msgspec import structs
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
 from iotdb_cluster.meta.databases import DatabaseRegistry
-from iotdb_cluster.meta.fields import CommandFields
 from iotdb_cluster.meta.rollups import NO_SOURCE
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import Template, TemplateRegistry
@@ -96,8 +95,7 @@ class PartialRestores:
                 return restore
         raise _refusal("this restore was aborted, or superseded by another attempt")
 
-    def begin(self, databases: DatabaseRegistry, index: int, fields: CommandFields) -> Any:
-        subject = fields.struct("subject", RestoreSubject)
+    def begin(self, databases: DatabaseRegistry, index: int, subject: RestoreSubject) -> Any:
         restore = next((restore for restore in self.pending if restore.subject == subject), None)
         if restore is None and len(self.pending) >= PARTIAL_RESTORES_MAX:
             raise _refusal(f"{PARTIAL_RESTORES_MAX} restores are incomplete: finish or abort some")
@@ -109,8 +107,9 @@ class PartialRestores:
             restore.attempt = index
         return {"attempt": index}
 
-    def stage_table(self, catalog: TableCatalog, databases: DatabaseRegistry, index: int, fields: CommandFields) -> Any:
-        restore, table = self.by_attempt(fields.number("attempt")), fields.struct("table", Table)
+    def stage_table(
+        self, catalog: TableCatalog, databases: DatabaseRegistry, index: int, restore: PartialRestore, table: Table
+    ) -> Any:
         new_id = next((new_id for new_id, old in restore.tables.items() if old.id == table.id), 0) or catalog.take_id()
         restore.tables[new_id] = table
         path = f"{TABLE_PATH_PREFIX}{new_id}"
@@ -123,10 +122,10 @@ class PartialRestores:
         catalog: TableCatalog,
         databases: DatabaseRegistry,
         index: int,
-        fields: CommandFields,
+        restore: PartialRestore,
+        database: Database,
         stored_ttl: Callable[[int | None], int | None],
     ) -> None:
-        restore, database = self._publishable(databases, fields), fields.struct("database", Database)
         stored_ids = {table.id: new_id for new_id, table in restore.tables.items() if table.view is None}
         tables = [
             _relocate(table, new_id, database.name, stored_ids) for new_id, table in sorted(restore.tables.items())
@@ -137,13 +136,14 @@ class PartialRestores:
                 databases.publish(table.storage_path, stored_ttl(table.ttl_ms), index)
         self.pending.remove(restore)
 
-    def publish_tree(self, databases: DatabaseRegistry, index: int, fields: CommandFields, ttl_ms: int | None) -> None:
-        restore = self._publishable(databases, fields)
+    def publish_tree(self, databases: DatabaseRegistry, index: int, attempt: int, ttl_ms: int | None) -> None:
+        restore = self.publishable(databases, attempt)
         databases.publish(restore.subject.tree_path, ttl_ms, index)
         self.pending.remove(restore)
 
-    def _publishable(self, databases: DatabaseRegistry, fields: CommandFields) -> PartialRestore:
-        restore = self.by_attempt(fields.number("attempt"))
+    def publishable(self, databases: DatabaseRegistry, attempt: int) -> PartialRestore:
+        """Return the restore that an attempt is running. Raises CallerError unless all its data is still staged."""
+        restore = self.by_attempt(attempt)
         if not all(map(databases.is_staged, restore.storage_paths)):
             raise _refusal("restored data was lost with a removed node: run the restore again")
         return restore

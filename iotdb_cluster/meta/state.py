@@ -2,28 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.passwords import account_id
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common import packing
-from iotdb_cluster.common.errors import CallerError, CorruptData, Status, check
+from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.common.request_ids import Admission, RequestId, RequestWindow, admission_error
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.meta import changes, grace_commands, groups, losses, members, moves, portable, table_storage
+from iotdb_cluster.meta import (
+    changes,
+    command_codec,
+    commands,
+    grace_commands,
+    groups,
+    losses,
+    members,
+    moves,
+    portable,
+    table_storage,
+)
 from iotdb_cluster.meta.backups import BackupHistory
 from iotdb_cluster.meta.cluster import ClusterState, command_error
-from iotdb_cluster.meta.commands import COMMAND_VERSION
 from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
-from iotdb_cluster.meta.fields import CommandFields
 from iotdb_cluster.meta.grace import ExpiryGrace
 from iotdb_cluster.meta.levels import LEVEL, Features, features_at
 from iotdb_cluster.meta.mqtt_rules import MqttRules
-from iotdb_cluster.meta.partial_restores import PartialRestores, TreeDefinitions
+from iotdb_cluster.meta.partial_restores import PartialRestores
 from iotdb_cluster.meta.records import (
     META_GROUP,
     CommandResult,
@@ -46,7 +54,6 @@ from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import PathPattern
 
 _ENVELOPE = packing.ChecksumEnvelope("a meta snapshot", b"META", 1, 2)
-_NOT_BOOTSTRAPPED = "the cluster is not bootstrapped yet: try again later"
 
 
 class MetaState:
@@ -329,13 +336,7 @@ class MetaState:
         if not len(payload):
             self._applied = index
             return CommandResult()
-        command, _ = packing.unpack(payload)
-        if not isinstance(command, dict) or command.get("v") != COMMAND_VERSION or command.get("kind") not in _HANDLERS:
-            version, kind = (command.get("v"), command.get("kind")) if isinstance(command, dict) else (None, None)
-            raise CorruptData(
-                f"meta entry {index} has kind {kind!r}, version {version!r}: not supported by this release"
-            )
-        request = RequestId(*command["request"])
+        request, command = command_codec.decode(index, payload)
         self._applied = index
         admission = self._window.admit(request)
         if admission is Admission.APPLIED:
@@ -343,17 +344,17 @@ class MetaState:
         if admission is not Admission.NEW:
             return CommandResult(error=admission_error(request, admission))
         try:
-            result = CommandResult(value=self._execute(command["kind"], index, CommandFields(command)))
+            result = CommandResult(value=self._execute(index, command))
         except CallerError as error:
             result = CommandResult(error=error)
         self._record_outcome(request, result)
         return result
 
-    def _execute(self, kind: str, index: int, fields: CommandFields) -> Any:
+    def _execute(self, index: int, command: commands.Command) -> Any:
         if self.features.expiry_grace:
-            with grace_commands.holding_shortened_ttls(self, kind, index, fields):
-                return _HANDLERS[kind](self, index, fields)
-        value = _HANDLERS[kind](self, index, fields)
+            with grace_commands.holding_shortened_ttls(self, index, command):
+                return self._dispatch(index, command)
+        value = self._dispatch(index, command)
         if features_at(self.level).expiry_grace:  # the command has completed an upgrade
             databases = self.databases(hidden=True)
             self.grace.begin([item.id for item in databases if self.ttl_policy(item).shortest is not None])
@@ -379,67 +380,108 @@ class MetaState:
             return CommandResult(value=outcome[0], duplicate=True)
         return CommandResult(error=CallerError(Status(outcome[0]), outcome[1]), duplicate=True)
 
-    def _bootstrap(self, index: int, fields: CommandFields) -> Any:
-        password, administrator = fields.text("password"), fields.optional_text("administrator", "root")
-        if members.bootstrap(self.cluster, index, fields):
+    def _dispatch(self, index: int, command: commands.Command) -> Any:
+        if isinstance(command, commands.MembershipCommand):
+            return self._change_membership(index, command)
+        if isinstance(command, commands.DatabaseCommand):
+            return self._change_databases(index, command)
+        if isinstance(command, commands.DefinitionCommand):
+            return self._change_definitions(index, command)
+        if isinstance(command, commands.FullRestoreCommand):
+            return self._restore_fully(index, command)
+        if isinstance(command, commands.PartialRestoreCommand):
+            return self._restore_partially(index, command)
+        if isinstance(command, commands.AccountCommand):
+            self._change_accounts(command)
+        elif isinstance(command, commands.GraceCommand):
+            grace_commands.apply(self, index, command)
+        elif isinstance(command, commands.RecordBackup):
+            self.backups.record(command.backup, self.backups.cluster_id or command.cluster_id)
+        elif isinstance(command, commands.SetSystemMode):
+            self._read_only = command.read_only
+        else:
+            self._bootstrap(index, command)
+        return None
+
+    def _bootstrap(self, index: int, command: commands.Bootstrap) -> None:
+        password_hash, administrator = command.password_hash, command.administrator
+        if members.bootstrap(self.cluster, index, command):
             self._auth = AuthState(administrator)
-            self._auth.set_password(administrator, password)
+            self._auth.set_password(administrator, password_hash)
 
-    def _join_node(self, index: int, fields: CommandFields) -> Any:
-        return self._apply_member_command(members.join, index, fields)
-
-    def _leave_node(self, index: int, fields: CommandFields) -> Any:
-        return self._apply_member_command(members.leave, index, fields)
-
-    def _apply_member_command(
-        self,
-        change: Callable[[ClusterState, int, CommandFields, members.SchemasIn], Any],
-        index: int,
-        fields: CommandFields,
-    ) -> Any:
-        """Apply `change`, and drop the databases whose schema is lost by it."""
+    def _change_membership(self, index: int, command: commands.MembershipCommand) -> Any:
         if not self.bootstrapped:
-            raise command_error(_NOT_BOOTSTRAPPED)
+            raise command_error("the cluster is not bootstrapped yet: try again later")
+        if isinstance(command, commands.ChangeCommand):
+            return changes.apply(self.cluster, index, command)
+        if isinstance(command, commands.GroupCommand):
+            return groups.apply(self.cluster, index, command)
+        match command:
+            case commands.RegisterNode():
+                return members.register(self.cluster, index, command)
+            case commands.JoinNode():
+                return self._drop_lost_databases(index, members.join(self.cluster, index, command, self._schemas_in))
+            case commands.LeaveNode() | commands.LeaveNodes():
+                return self._drop_lost_databases(index, members.leave(self.cluster, index, command, self._schemas_in))
+            case commands.RemoveNode():
+                return members.remove(self.cluster, index, command)
+            case commands.BeginMove():
+                return moves.begin_move(self.cluster, index, command)
+            case commands.EndMove():
+                return moves.end_move(self.cluster, index, command)
+            case commands.FinishRollback():
+                losses.finish_rollback(self.cluster, command)
+        return None
 
-        def schemas_in(slots: set[int]) -> list[str]:
-            databases = self._databases.select(None, dropping=False, hidden=True)
-            return [database.path for database in databases if self.slot_map.schema_slot_of(database.path) in slots]
+    def _schemas_in(self, slots: set[int]) -> list[str]:
+        databases = self._databases.select(None, dropping=False, hidden=True)
+        return [database.path for database in databases if self.slot_map.schema_slot_of(database.path) in slots]
 
-        value = change(self.cluster, index, fields, schemas_in)
-        if value.get("dropped"):
-            self._databases.begin_drop(value["dropped"], index, hidden=True)
-            table_storage.drop_lost_tables(self.tables, value["dropped"])
-        return value
+    def _drop_lost_databases(self, index: int, result: dict[str, Any]) -> dict[str, Any]:
+        """Drop the databases whose schema is lost according to the result of a join or leave, and return the result."""
+        if result.get("dropped"):
+            self._databases.begin_drop(result["dropped"], index, hidden=True)
+            table_storage.drop_lost_tables(self.tables, result["dropped"])
+        return result
 
-    def _create_database(self, index: int, fields: CommandFields) -> Any:
-        database = self._databases.create(fields.text("path"), index)
-        self.grace.add_database(database.id, self.ttl_policy(database))
-        return {"id": database.id}
+    def _change_databases(self, index: int, command: commands.DatabaseCommand) -> Any:
+        match command:
+            case commands.CreateDatabase(path):
+                database = self._databases.create(path, index)
+                self.grace.add_database(database.id, self.ttl_policy(database))
+                return {"id": database.id}
+            case commands.DropDatabases(paths):
+                dropped = self._databases.begin_drop(paths, index)
+                if self._templates.paths:
+                    self._templates.keep_within([database.path for database in self.databases()])
+                return {"ids": [database.id for database in dropped], "paths": [database.path for database in dropped]}
+            case commands.FinishDrop(database_id):
+                self._finish_drop(database_id)
+            case commands.SetTtl():
+                return self._set_ttl(index, command)
+            case commands.SetPathTtl(path, ttl_ms):
+                self._set_path_ttl(index, path, ttl_ms)
+            case commands.UnsetPathTtl(path):
+                self._unset_path_ttl(index, path)
+        return None
 
-    def _drop_databases(self, index: int, fields: CommandFields) -> Any:
-        dropped = self._databases.begin_drop(fields.strings("paths"), index)
-        if self._templates.paths:
-            self._templates.keep_within([database.path for database in self.databases()])
-        return {"ids": [database.id for database in dropped], "paths": [database.path for database in dropped]}
-
-    def _finish_drop(self, _: int, fields: CommandFields) -> Any:
+    def _finish_drop(self, database_id: int) -> None:
         before = len(self._databases)
-        self._databases.finish_drop(fields.number("id"))
-        self.grace.remove_database(fields.number("id"))
+        self._databases.finish_drop(database_id)
+        self.grace.remove_database(database_id)
         if before and not len(self._databases):  # dropping all databases abandons a restore
             self._restore = None
 
-    def _set_ttl(self, index: int, fields: CommandFields) -> Any:
-        ttl_ms = fields.optional_number("ttl")
+    def _set_ttl(self, index: int, command: commands.SetTtl) -> Any:
+        ttl_ms = command.ttl_ms
         if ttl_ms is not None and ttl_ms < 0:
             raise CallerError(Status.ILLEGAL_PARAMETER, f"TTL should not be negative: {ttl_ms}")
-        changed = self._databases.set_ttl(fields.text("path"), ttl_ms, index)
+        changed = self._databases.set_ttl(command.path, ttl_ms, index)
         for database in changed:
             self._ttls.remove(database.path, database.path + SUBTREE_SUFFIX)
         return {"paths": [database.path for database in changed]}
 
-    def _set_path_ttl(self, index: int, fields: CommandFields) -> Any:
-        path, ttl_ms = fields.text("path"), fields.optional_number("ttl")
+    def _set_path_ttl(self, index: int, path: str, ttl_ms: int | None) -> None:
         database = None if is_table_path(path) else self._databases.by_path(path)
         if database is None or database.dropping:
             self._ttls.set(path, ttl_ms)
@@ -456,20 +498,7 @@ class MetaState:
     def _stored_ttl(self, ttl_ms: int | None) -> int | None:
         return mark_ttl_active(ttl_ms) if ttl_ms is not None and self.has_legacy_time_units else ttl_ms
 
-    def _change_tables(self, index: int, fields: CommandFields) -> Any:
-        if fields.has("starts"):
-            table_storage.check_starts(self.nodes, fields)
-        parts = self.tables, self._databases
-        return table_storage.change_tables(
-            *parts, index, fields, self.restoring, self._stored_ttl, keeps_backslashes=self.features.line_sources
-        )
-
-    def _restore_table_storage(self, index: int, fields: CommandFields) -> Any:
-        self._check_attempt(fields)
-        table_storage.restore_storage(self.tables, self._databases, index, fields.text("path"))
-
-    def _unset_path_ttl(self, index: int, fields: CommandFields) -> Any:
-        path = fields.text("path")
+    def _unset_path_ttl(self, index: int, path: str) -> None:
         database = None if is_table_path(path) else self._databases.by_path(path)
         had_rule = self._ttls.remove(path)
         if database is not None and not database.dropping:
@@ -480,21 +509,102 @@ class MetaState:
         if not had_rule and not self._ttls.covers(path, *path_and_ttl):
             raise CallerError(Status.TIMESERIES_NOT_EXIST, f"Not TTL rule set for {path}")
 
-    def _set_system_mode(self, _: int, fields: CommandFields) -> Any:
-        self._read_only = bool(fields.number("read_only"))
+    def _change_definitions(self, index: int, command: commands.DefinitionCommand) -> Any:
+        match command:
+            case commands.ChangeTables():
+                if command.starts is not None:
+                    table_storage.check_starts(self.nodes, command.starts)
+                parts = self.tables, self._databases
+                return table_storage.change_tables(
+                    *parts, index, command, self.restoring, self._stored_ttl, self.features.line_sources
+                )
+            case commands.CreateContinuousQuery():
+                self._continuous.create(index, command)
+            case commands.DropContinuousQuery(name):
+                self._continuous.drop(name)
+            case commands.EndWindow():
+                self._continuous.end_window(command)
+            case commands.CreateTemplate(name, aligned, columns):
+                self._templates.create(name, aligned, columns)
+            case commands.ExtendTemplate(name, columns):
+                self._templates.extend(name, columns)
+            case commands.DropTemplate(name):
+                self._templates.drop(name)
+            case commands.AssignTemplate():
+                assign = self._templates.set if command.on else self._templates.unset
+                assign(command.name, command.path)
+            case commands.CreateMqttRule():
+                self.mqtt_rules.create(command)
+            case commands.DropMqttRule():
+                self.mqtt_rules.drop(command)
+        return None
 
-    def _begin_restore(self, index: int, fields: CommandFields) -> Any:
-        self.check_restorable(fields.text("backup"))
-        self._restore = RestoreAttempt(fields.text("backup"), index)
-        # TTLs left by an earlier attempt would reject the backup's older points.
-        self._ttls = TtlRules()
-        self._databases.set_ttl("root", None, index, hidden=True)
-        return {"attempt": index}
+    def _change_accounts(self, command: commands.AccountCommand) -> None:
+        auth = self._auth
+        match command:
+            case commands.CreateUser(user, password_hash):
+                auth.create_user(user, password_hash)
+                self._disown(user)  # an earlier release may have dropped a user of this name
+            case commands.DropUser(user):
+                auth.drop_user(user)
+                self._disown(user)
+            case commands.AlterPassword(user):
+                current = auth.password_of(user)
+                if current is not None and command.account is not None and command.account != account_id(current):
+                    text = f"user {user} was dropped and created again during this statement"
+                    raise CallerError(Status.QUERY_PROCESS_ERROR, f"{text}; the password was not changed")
+                auth.set_password(user, command.password_hash)
+            case commands.CreateRole(role):
+                auth.create_role(role)
+            case commands.DropRole(role):
+                auth.drop_role(role)
+            case commands.GrantRoleToUser(role, user):
+                auth.grant_role(role, user)
+            case commands.RevokeRoleFromUser(role, user):
+                auth.revoke_role(role, user)
+            case commands.GrantUserPrivileges():
+                auth.grant_user(command.user, command.privileges, command.path)
+            case commands.RevokeUserPrivileges():
+                auth.revoke_user(command.user, command.privileges, command.path)
+            case commands.GrantRolePrivileges():
+                auth.grant_role_privileges(command.role, command.privileges, command.path)
+            case commands.RevokeRolePrivileges():
+                auth.revoke_role_privileges(command.role, command.privileges, command.path)
+            case commands.GrantGrouped(name, is_role, option=option):
+                auth.grant_grouped(name, is_role, command.privileges, command.paths, option)
+            case commands.RevokeGrouped(name, is_role):
+                auth.revoke_grouped(name, is_role, command.privileges, command.paths)
+            case commands.ChangeTablePrivileges(
+                privileges=privileges, is_role=is_role, grant=grant, option=option, scope=scope
+            ):
+                auth.change_table_privileges(command.name, is_role, grant, privileges, scope, option)
 
-    def _restore_items(self, index: int, fields: CommandFields) -> Any:
-        self._check_attempt(fields)
+    def _disown(self, user: str) -> None:
+        if self.features.account_ids:
+            self._continuous.disown(user)
+            self.tables.disown(user)
+
+    def _restore_fully(self, index: int, command: commands.FullRestoreCommand) -> Any:
+        if isinstance(command, commands.BeginRestore):
+            self.check_restorable(command.backup)
+            self._restore = RestoreAttempt(command.backup, index)
+            # TTLs left by an earlier attempt would reject the backup's older points.
+            self._ttls = TtlRules()
+            self._databases.set_ttl("root", None, index, hidden=True)
+            return {"attempt": index}
+        self.check_restore_attempt(command.attempt)
+        match command:
+            case commands.RestoreItems():
+                self._restore_items(index, command.items)
+            case commands.RestoreTableStorage():
+                table_storage.restore_storage(self.tables, self._databases, index, command.path)
+            case commands.FinishRestore():
+                self._restore = None
+        return None
+
+    def _restore_items(self, index: int, items: portable.Items) -> None:
         before = self._portable()
-        after = portable.install(before, fields.mapping("items"), index)
+        after = portable.install(before, items, index)
         self._auth, self._templates = after.auth, after.templates
         self._ttls, self._continuous, self.tables = after.ttl_rules, after.continuous, after.tables
         self.mqtt_rules = after.mqtt_rules
@@ -502,32 +612,25 @@ class MetaState:
             if ttl_ms != before.database_ttls[path]:
                 self._databases.set_ttl(path, self._stored_ttl(ttl_ms), index, hidden=True)
 
-    def _finish_restore(self, _: int, fields: CommandFields) -> Any:
-        self._check_attempt(fields)
-        self._restore = None
-
-    def _begin_partial_restore(self, index: int, fields: CommandFields) -> Any:
-        if self.restoring:
-            raise CallerError(Status.QUERY_PROCESS_ERROR, "a full restore is incomplete: finish it first")
-        return self.partial_restores.begin(self._databases, index, fields)
-
-    def _stage_table(self, index: int, fields: CommandFields) -> Any:
-        return self.partial_restores.stage_table(self.tables, self._databases, index, fields)
-
-    def _publish_tables(self, index: int, fields: CommandFields) -> Any:
-        self.partial_restores.publish_tables(self.tables, self._databases, index, fields, self._stored_ttl)
-
-    def _publish_tree(self, index: int, fields: CommandFields) -> Any:
-        definitions = fields.struct("definitions", TreeDefinitions)
-        merged = definitions.merged_with(self._ttls, self._templates)
-        self.partial_restores.publish_tree(self._databases, index, fields, self._stored_ttl(definitions.ttl_ms))
-        self._ttls, self._templates = merged
-
-    def _abort_partial_restore(self, index: int, fields: CommandFields) -> Any:
-        self.partial_restores.abort(self._databases, index, fields.number("attempt"))
-
-    def _check_attempt(self, fields: CommandFields) -> None:
-        self.check_restore_attempt(fields.number("attempt"))
+    def _restore_partially(self, index: int, command: commands.PartialRestoreCommand) -> Any:
+        restores, databases = self.partial_restores, self._databases
+        match command:
+            case commands.BeginPartialRestore():
+                if self.restoring:
+                    raise CallerError(Status.QUERY_PROCESS_ERROR, "a full restore is incomplete: finish it first")
+                return restores.begin(databases, index, command.subject)
+            case commands.StageTable(attempt):
+                return restores.stage_table(self.tables, databases, index, restores.by_attempt(attempt), command.table)
+            case commands.PublishTables(attempt):
+                restore = restores.publishable(databases, attempt)
+                restores.publish_tables(self.tables, databases, index, restore, command.database, self._stored_ttl)
+            case commands.PublishTree(definitions=definitions):
+                merged = definitions.merged_with(self._ttls, self._templates)
+                restores.publish_tree(databases, index, command.attempt, self._stored_ttl(definitions.ttl_ms))
+                self._ttls, self._templates = merged
+            case commands.AbortPartialRestore(attempt):
+                restores.abort(databases, index, attempt)
+        return None
 
     def check_restore_attempt(self, attempt: int) -> None:
         """Raise CallerError unless this is the latest attempt of an incomplete full restore."""
@@ -589,136 +692,3 @@ class MetaState:
         state.backups = BackupHistory(*dumped.get("backups", ()))
         state.partial_restores = PartialRestores(dumped.get("partial_restores", ()))
         return state
-
-
-_HANDLERS: dict[str, Callable[[MetaState, int, CommandFields], Any]] = {
-    "bootstrap": MetaState._bootstrap,
-    "bootstrap_placed": MetaState._bootstrap,
-    "join_node": MetaState._join_node,
-    "leave_node": MetaState._leave_node,
-    "leave_nodes": MetaState._leave_node,
-    "create_storage_group": MetaState._create_database,
-    "drop_storage_groups": MetaState._drop_databases,
-    "finish_drop": MetaState._finish_drop,
-    "set_ttl": MetaState._set_ttl,
-    "set_path_ttl": MetaState._set_path_ttl,
-    "unset_path_ttl": MetaState._unset_path_ttl,
-    "set_system_mode": MetaState._set_system_mode,
-    "begin_restore": MetaState._begin_restore,
-    "restore_items": MetaState._restore_items,
-    "finish_restore": MetaState._finish_restore,
-    "record_backup": lambda state, _, fields: state.backups.record(fields),
-    "begin_partial_restore": MetaState._begin_partial_restore,
-    "stage_table": MetaState._stage_table,
-    "publish_tables": MetaState._publish_tables,
-    "publish_tree": MetaState._publish_tree,
-    "abort_partial_restore": MetaState._abort_partial_restore,
-    "change_tables": MetaState._change_tables,
-    "restore_table_storage": MetaState._restore_table_storage,
-    "create_continuous_query": lambda state, index, fields: state._continuous.create(index, fields),
-    "drop_continuous_query": lambda state, index, fields: state._continuous.drop(index, fields),
-    "end_window": lambda state, index, fields: state._continuous.end_window(index, fields),
-    "create_mqtt_rule": lambda state, _, fields: state.mqtt_rules.create(fields),
-    "drop_mqtt_rule": lambda state, _, fields: state.mqtt_rules.drop(fields),
-    **grace_commands.HANDLERS,
-}
-
-
-def _cluster_handler(
-    handler: Callable[[ClusterState, int, CommandFields], Any],
-) -> Callable[[MetaState, int, CommandFields], Any]:
-    def handle(state: MetaState, index: int, fields: CommandFields) -> Any:
-        if not state.bootstrapped:
-            raise command_error(_NOT_BOOTSTRAPPED)
-        return handler(state.cluster, index, fields)
-
-    return handle
-
-
-def _auth_handler(operation: Callable[..., None], *names: str) -> Callable[[MetaState, int, CommandFields], Any]:
-    def handle(state: MetaState, _: int, fields: CommandFields) -> Any:
-        operation(state.auth, *(fields.privileges() if name == "privileges" else fields.text(name) for name in names))
-
-    return handle
-
-
-def _create_user(state: MetaState, _: int, fields: CommandFields) -> Any:
-    state.auth.create_user(fields.text("user"), fields.text("password"))
-    if state.features.account_ids:  # an earlier release may have dropped a user of this name
-        state.continuous.disown(fields.text("user"))
-        state.tables.disown(fields.text("user"))
-
-
-def _drop_user(state: MetaState, _: int, fields: CommandFields) -> Any:
-    state.auth.drop_user(fields.text("user"))
-    if state.features.account_ids:
-        state.continuous.disown(fields.text("user"))
-        state.tables.disown(fields.text("user"))
-
-
-def _alter_password(state: MetaState, _: int, fields: CommandFields) -> Any:
-    user = fields.text("user")
-    current = state.auth.password_of(user)
-    if current is not None and fields.has("account") and fields.text("account") != account_id(current):
-        text = f"user {user} was dropped and created again during this statement; the password was not changed"
-        raise CallerError(Status.QUERY_PROCESS_ERROR, text)
-    state.auth.set_password(user, fields.text("password"))
-
-
-def _create_template(state: MetaState, _: int, fields: CommandFields) -> Any:
-    state.templates.create(fields.text("name"), bool(fields.number("aligned")), fields.items("columns"))
-
-
-def _extend_template(state: MetaState, _: int, fields: CommandFields) -> Any:
-    state.templates.extend(fields.text("name"), fields.items("columns"))
-
-
-def _drop_template(state: MetaState, _: int, fields: CommandFields) -> Any:
-    state.templates.drop(fields.text("name"))
-
-
-def _assign_template(state: MetaState, _: int, fields: CommandFields) -> Any:
-    operation = state.templates.set if fields.number("on") else state.templates.unset
-    operation(fields.text("name"), fields.text("path"))
-
-
-def _grant_grouped(state: MetaState, _: int, fields: CommandFields) -> Any:
-    holder = fields.text("name"), bool(fields.number("is_role"))
-    option = bool(fields.number("option"))
-    state.auth.grant_grouped(*holder, fields.grouped_privileges(), fields.strings("paths"), option)
-
-
-def _revoke_grouped(state: MetaState, _: int, fields: CommandFields) -> Any:
-    holder = fields.text("name"), bool(fields.number("is_role"))
-    state.auth.revoke_grouped(*holder, fields.grouped_privileges(), fields.strings("paths"))
-
-
-def _change_table_privileges(state: MetaState, _: int, fields: CommandFields) -> Any:
-    privileges = [privilege for privilege in TablePrivilege if privilege in fields.strings("privileges")]
-    is_role, grant, option = (bool(fields.number(name)) for name in ("is_role", "grant", "option"))
-    scope = GrantScope(fields.text("database"), fields.text("table"))
-    state.auth.change_table_privileges(fields.text("name"), is_role, grant, privileges, scope, option)
-
-
-_HANDLERS |= {
-    "change_table_privileges": _change_table_privileges,
-    "create_template": _create_template,
-    "extend_template": _extend_template,
-    "drop_template": _drop_template,
-    "place_template": _assign_template,
-    "grant_later": _grant_grouped,
-    "revoke_later": _revoke_grouped,
-    "create_user": _create_user,
-    "drop_user": _drop_user,
-    "alter_password": _alter_password,
-    "create_role": _auth_handler(AuthState.create_role, "role"),
-    "drop_role": _auth_handler(AuthState.drop_role, "role"),
-    "grant_role": _auth_handler(AuthState.grant_role, "role", "user"),
-    "revoke_role": _auth_handler(AuthState.revoke_role, "role", "user"),
-    "grant_user_privileges": _auth_handler(AuthState.grant_user, "user", "privileges", "path"),
-    "revoke_user_privileges": _auth_handler(AuthState.revoke_user, "user", "privileges", "path"),
-    "grant_role_privileges": _auth_handler(AuthState.grant_role_privileges, "role", "privileges", "path"),
-    "revoke_role_privileges": _auth_handler(AuthState.revoke_role_privileges, "role", "privileges", "path"),
-}
-for _table in (members.HANDLERS, changes.HANDLERS, groups.HANDLERS, moves.HANDLERS, losses.HANDLERS):
-    _HANDLERS.update((kind, _cluster_handler(handler)) for kind, handler in _table.items())

@@ -19,7 +19,7 @@ from iotdb_cluster.common.limits import (
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta import rollups
 from iotdb_cluster.meta.column_types import with_column_type, with_wider_fields
-from iotdb_cluster.meta.continuous import NO_OWNER
+from iotdb_cluster.meta.records import NO_OWNER
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import (
     DEFAULT_POLICY,

@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.databases import DatabaseRegistry
-from iotdb_cluster.meta.fields import CommandFields
 from iotdb_cluster.meta.records import NodeRecord
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.tables.changes import AnyChange, CreateDatabase, CreateLineDatabase, DropDatabase, DropTable
@@ -19,7 +19,7 @@ def change_tables(
     catalog: TableCatalog,
     databases: DatabaseRegistry,
     index: int,
-    fields: CommandFields,
+    command: commands.ChangeTables,
     restoring: bool,
     stored_ttl: Callable[[int | None], int | None],
     keeps_backslashes: bool,
@@ -29,7 +29,7 @@ def change_tables(
     A refusal by the catalog is returned instead of raised, which preserves its IoTDB 2.0 status code.
     """
     try:
-        change = msgspec.convert(fields.mapping("change"), AnyChange)
+        change = msgspec.convert(command.change, AnyChange)
     except msgspec.ValidationError as error:
         raise CallerError(
             Status.INTERNAL_SERVER_ERROR, f"a change of the table catalog is malformed: {error}"
@@ -51,9 +51,8 @@ def change_tables(
     return {}
 
 
-def check_starts(nodes: Iterable[NodeRecord], fields: CommandFields) -> None:
+def check_starts(nodes: Iterable[NodeRecord], announced: Collection[tuple[int, int]]) -> None:
     """Raise CallerError if a node has joined or restarted since a change was announced, and so does not expect it."""
-    announced = fields.struct("starts", list[tuple[int, int]])
     for node in nodes:
         if node.registered and (node.id, node.start) not in announced:
             text = f"the table was not changed, because node {node.id} started during the statement: run it again"

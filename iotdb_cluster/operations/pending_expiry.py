@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import partial
 from typing import NamedTuple
 
 from msgspec import UNSET
@@ -129,5 +128,5 @@ class PendingExpiry:
         ]
         clock_ms = node.clock.wall_ms()
         if not request.dry_run:
-            await node.meta.propose(partial(commands.end_grace, database_ids=database_ids, clock_ms=clock_ms), deadline)
+            await node.meta.propose(commands.EndGrace(database_ids=database_ids, clock_ms=clock_ms), deadline)
         return nodetool.GracePeriods(rows, clock_ms)

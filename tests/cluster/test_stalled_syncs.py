@@ -109,7 +109,7 @@ def test_forced_recovery_uses_a_snapshot_whose_log_record_was_still_being_synced
             return outcomes
 
         meta.apply = apply_and_deliver
-        trial.decide(lambda request: commands.force_group(request, 1, 2, [replica.id for replica in dead], True))
+        trial.decide(commands.ForceGroup(1, 2, [replica.id for replica in dead], True))
         trial.until(lambda: group.closed)
         assert group.raw.restoring
         trial.simulation.run_until(500)

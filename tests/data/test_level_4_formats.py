@@ -2,7 +2,7 @@
 
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data.entries import EntryHeader, ExpirePaths, encode
-from iotdb_cluster.meta import commands
+from iotdb_cluster.meta import command_codec, commands
 from tests.data.decoding import decode
 
 
@@ -15,11 +15,11 @@ def test_expire_paths_entry_keeps_its_level_4_encoding() -> None:
 
 def test_restore_commands_keep_their_level_4_encoding() -> None:
     assert [
-        command[5:]
+        command_codec.encode(command, NO_REQUEST)[5:]
         for command in (
-            commands.begin_restore(NO_REQUEST, "b"),
-            commands.restore_items(NO_REQUEST, 4, {"TTL rule": {"root.**": 5}}),
-            commands.finish_restore(NO_REQUEST, 4),
+            commands.BeginRestore("b"),
+            commands.RestoreItems(4, {"TTL rule": {"root.**": 5}}),
+            commands.FinishRestore(4),
         )
     ] == [
         b'{"backup":"b","kind":"begin_restore","request":[0,0,0,0],"v":1}',

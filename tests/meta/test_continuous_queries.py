@@ -1,5 +1,6 @@
 """Continuous queries in the state of the meta group: which window is due, and that each is recorded once."""
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -16,7 +17,7 @@ FIELDS: dict[str, Any] = {
 
 
 def create(meta: Meta, name: str = "c", **changed: Any) -> None:
-    meta.do(lambda request: commands.create_continuous_query(request, name=name, **{**FIELDS, **changed}))
+    meta.do(partial(commands.CreateContinuousQuery, name=name, **{**FIELDS, **changed}))
 
 
 @pytest.fixture
@@ -30,7 +31,7 @@ def test_next_continuous_query_window_is_due_after_the_previous_one_ends(meta: M
     assert query is not None
     assert [query.due(now) for now in (99, 109, 110, 119, 140)] == [None, None, 110, 110, 110]
     assert query.window(110) == (80, 105)
-    meta.do(commands.end_window, "c", query.id, 110)
+    meta.do(commands.EndWindow, "c", query.id, 110)
     (query,) = meta.state.continuous.all()
     assert (query.done, query.due(140)) == (110, 120)
 
@@ -48,13 +49,13 @@ def test_stale_window_completion_reports_are_ignored(meta: Meta) -> None:
     """
     create(meta)
     (first,) = meta.state.continuous.all()
-    meta.do(commands.end_window, "c", first.id, 130)
-    meta.do(commands.end_window, "c", first.id, 110)
+    meta.do(commands.EndWindow, "c", first.id, 130)
+    meta.do(commands.EndWindow, "c", first.id, 110)
     assert meta.state.continuous.all()[0].done == 130
-    meta.do(commands.drop_continuous_query, "c")
-    meta.do(commands.end_window, "c", first.id, 140)
+    meta.do(commands.DropContinuousQuery, "c")
+    meta.do(commands.EndWindow, "c", first.id, 140)
     create(meta)
-    meta.do(commands.end_window, "c", first.id, 150)
+    meta.do(commands.EndWindow, "c", first.id, 150)
     assert meta.state.continuous.all()[0].done == 100
 
 
@@ -62,7 +63,7 @@ def test_duplicate_create_and_unknown_drop_of_a_continuous_query_fail(meta: Meta
     create(meta)
     with pytest.raises(Exception, match="already"):
         create(meta)
-    meta.refused(323, "CQ d doesn't exist.", commands.drop_continuous_query, "d")
+    meta.refused(323, "CQ d doesn't exist.", commands.DropContinuousQuery, "d")
 
 
 def test_continuous_queries_survive_a_meta_snapshot(meta: Meta) -> None:
@@ -94,4 +95,4 @@ def test_each_continuous_query_window_is_due_at_most_once(every: int, done: int,
         assert query.due(now) == (due_times[-1 if skips else 0] if due_times else None)
         if due_times:
             last = due_times[-1 if skips else 0]
-            meta.do(commands.end_window, "c", query.id, last)
+            meta.do(commands.EndWindow, "c", query.id, last)

@@ -14,9 +14,11 @@ from iotdb_cluster.common.mqtt_rules import MqttRule
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.meta import MetaState, NodeAddress, commands, portable
+from iotdb_cluster.meta import MetaState, commands, portable
+from iotdb_cluster.meta.command_codec import encode
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Category, DefaultPolicy, LineSource, Rollup, TableColumn, TreeSource
+from tests.support.meta_model import apply
 
 # To add a field to the meta state: carry it in `meta/portable.py`, give it a value in `populated` and list it here; or
 # add it to `portable.CLUSTER_SPECIFIC` with the reason.
@@ -70,60 +72,55 @@ MQTT_RULE = MqttRule("plugs", "tele/{id}", "plant", "plugs", "ts", "s", "Z", (("
 DATABASES = ("root.plant", "root.fleet")
 
 
-def apply(state: MetaState, command: bytes) -> Any:
-    return state.apply(state.applied + 1, command).unwrap()
-
-
 def new_cluster(administrator: str = "root") -> MetaState:
     state = MetaState()
     settings = {"cluster_name": "c", "replication": 1, "partition_interval_ms": 1_000}
-    apply(state, commands.bootstrap(settings, [(1, NodeAddress("a", 1, 2, 3))], "initial", administrator=administrator))
+    nodes = [(1, "a", 1, 2, 3)]
+    apply(state, commands.Bootstrap(settings, nodes, "initial", 1, commands.DATA_REPLICAS_FROM, administrator))
     return state
 
 
 def populated() -> MetaState:
     state, read, write = new_cluster(), GroupedPrivilege.READ_DATA, GroupedPrivilege.WRITE_DATA
     for command in (
-        *(commands.create_database(NO_REQUEST, path) for path in DATABASES),
-        commands.set_ttl(NO_REQUEST, "root.plant", 5_000),
-        commands.set_path_ttl(NO_REQUEST, "root.plant.keep", None),
-        commands.set_path_ttl(NO_REQUEST, "root.**", 9_000),
-        commands.alter_password(NO_REQUEST, "root", "changed"),
-        commands.create_user(NO_REQUEST, "anna", "hash"),
-        commands.create_role(NO_REQUEST, "watcher"),
-        commands.grant_role_to_user(NO_REQUEST, "watcher", "anna"),
-        commands.grant_user_privileges(NO_REQUEST, "anna", [Privilege.INSERT_TIMESERIES], "root.fleet"),
-        commands.grant_role_privileges(NO_REQUEST, "watcher", [Privilege.READ_TIMESERIES], "root.plant"),
-        commands.grant_grouped(NO_REQUEST, "anna", False, [read], ["root.plant.**"], True),
-        commands.grant_grouped(NO_REQUEST, "anna", False, [write], ["root.plant.**"], False),
-        commands.grant_grouped(NO_REQUEST, "watcher", True, [write], ["root.fleet.**"], True),
-        commands.create_template(NO_REQUEST, "pump", True, [("flow", "DOUBLE", "GORILLA", "LZ4")]),
-        commands.assign_template(NO_REQUEST, "pump", "root.plant.pumps", True),
-        commands.create_continuous_query(NO_REQUEST, name="a", user="anna", start_offset=20, end_offset=5, **QUERY),
-        commands.create_continuous_query(NO_REQUEST, name="b", user="root", start_offset=10, end_offset=0, **QUERY),
-        commands.create_mqtt_rule(NO_REQUEST, MQTT_RULE, False, False),
-        *(commands.change_tables(NO_REQUEST, change) for change in TABLE_CHANGES),
-        commands.change_table_privileges(
-            NO_REQUEST, "anna", False, True, [TablePrivilege.SELECT], GrantScope("plant"), True
-        ),
+        *(commands.CreateDatabase(path) for path in DATABASES),
+        commands.SetTtl("root.plant", 5_000),
+        commands.SetPathTtl("root.plant.keep", None),
+        commands.SetPathTtl("root.**", 9_000),
+        commands.AlterPassword("root", "changed"),
+        commands.CreateUser("anna", "hash"),
+        commands.CreateRole("watcher"),
+        commands.GrantRoleToUser("watcher", "anna"),
+        commands.GrantUserPrivileges("anna", [Privilege.INSERT_TIMESERIES], "root.fleet"),
+        commands.GrantRolePrivileges("watcher", [Privilege.READ_TIMESERIES], "root.plant"),
+        commands.GrantGrouped("anna", False, [read], ["root.plant.**"], True),
+        commands.GrantGrouped("anna", False, [write], ["root.plant.**"], False),
+        commands.GrantGrouped("watcher", True, [write], ["root.fleet.**"], True),
+        commands.CreateTemplate("pump", True, [("flow", "DOUBLE", "GORILLA", "LZ4")]),
+        commands.AssignTemplate("pump", "root.plant.pumps", True),
+        commands.CreateContinuousQuery(name="a", user="anna", start_offset=20, end_offset=5, **QUERY),
+        commands.CreateContinuousQuery(name="b", user="root", start_offset=10, end_offset=0, **QUERY),
+        commands.CreateMqttRule(MQTT_RULE, False, False),
+        *(commands.ChangeTables.of(change) for change in TABLE_CHANGES),
+        commands.ChangeTablePrivileges("anna", False, True, [TablePrivilege.SELECT], GrantScope("plant"), True),
     ):
         apply(state, command)
     return state
 
 
 def begin(target: MetaState, backup: str = "backup") -> int:
-    return int(apply(target, commands.begin_restore(NO_REQUEST, backup))["attempt"])
+    return int(apply(target, commands.BeginRestore(backup))["attempt"])
 
 
 def restore(source: MetaState, target: MetaState) -> int:
     attempt, items = begin(target), source.export()
     for section in (*portable.ACCOUNTS, *portable.TABLES):
-        apply(target, commands.restore_items(NO_REQUEST, attempt, {section: items[section]}))
+        apply(target, commands.RestoreItems(attempt, {section: items[section]}))
     for path in sorted(items["database"]):
-        of_table = commands.restore_table_storage(NO_REQUEST, attempt, path)
-        apply(target, of_table if is_table_path(path) else commands.create_database(NO_REQUEST, path))
+        of_table = commands.RestoreTableStorage(attempt, path)
+        apply(target, of_table if is_table_path(path) else commands.CreateDatabase(path))
     for section in portable.DEFINITIONS:
-        apply(target, commands.restore_items(NO_REQUEST, attempt, {section: items[section]}))
+        apply(target, commands.RestoreItems(attempt, {section: items[section]}))
     return attempt
 
 
@@ -177,27 +174,27 @@ def test_restored_meta_state_equals_the_source_also_after_a_restart() -> None:
 @pytest.mark.parametrize(
     ("command", "difference"),
     [
-        (commands.alter_password(NO_REQUEST, "root", "other"), "administrator account"),
-        (commands.revoke_role_from_user(NO_REQUEST, "watcher", "anna"), "user anna"),
+        (commands.AlterPassword("root", "other"), "administrator account"),
+        (commands.RevokeRoleFromUser("watcher", "anna"), "user anna"),
         (
-            commands.grant_grouped(NO_REQUEST, "anna", False, [GroupedPrivilege.WRITE_DATA], ["root.plant.**"], True),
+            commands.GrantGrouped("anna", False, [GroupedPrivilege.WRITE_DATA], ["root.plant.**"], True),
             "user anna",
         ),
         (
-            commands.revoke_grouped(NO_REQUEST, "watcher", True, [GroupedPrivilege.WRITE_DATA], ["root.**"]),
+            commands.RevokeGrouped("watcher", True, [GroupedPrivilege.WRITE_DATA], ["root.**"]),
             "role watcher",
         ),
-        (commands.extend_template(NO_REQUEST, "pump", [("on", "BOOLEAN", "RLE", "LZ4")]), "template pump"),
-        (commands.assign_template(NO_REQUEST, "pump", "root.plant.pumps", False), "template path root.plant.pumps"),
-        (commands.set_ttl(NO_REQUEST, "root.fleet", 1), "database root.fleet"),
-        (commands.unset_path_ttl(NO_REQUEST, "root.plant.keep"), "TTL rule root.plant.keep"),
-        (commands.drop_mqtt_rule(NO_REQUEST, "plugs", False), "MQTT rule plugs"),
-        (commands.drop_continuous_query(NO_REQUEST, "a"), "continuous query a"),
-        (commands.change_tables(NO_REQUEST, changes.DropTable("plant", table="tree")), "table plant.tree"),
+        (commands.ExtendTemplate("pump", [("on", "BOOLEAN", "RLE", "LZ4")]), "template pump"),
+        (commands.AssignTemplate("pump", "root.plant.pumps", False), "template path root.plant.pumps"),
+        (commands.SetTtl("root.fleet", 1), "database root.fleet"),
+        (commands.UnsetPathTtl("root.plant.keep"), "TTL rule root.plant.keep"),
+        (commands.DropMqttRule("plugs", False), "MQTT rule plugs"),
+        (commands.DropContinuousQuery("a"), "continuous query a"),
+        (commands.ChangeTables.of(changes.DropTable("plant", table="tree")), "table plant.tree"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_restore_verification_names_the_item_that_differs(command: bytes, difference: str) -> None:
+def test_restore_verification_names_the_item_that_differs(command: commands.Command, difference: str) -> None:
     source, target = populated(), new_cluster()
     restore(source, target)
     assert portable.differences(source.export(), target.export()) == []
@@ -207,7 +204,7 @@ def test_restore_verification_names_the_item_that_differs(command: bytes, differ
 
 def test_restore_keeps_the_administrator_name_and_existing_accounts() -> None:
     source, target = populated(), new_cluster("admin")
-    apply(target, commands.create_user(NO_REQUEST, "monitor", "own"))
+    apply(target, commands.CreateUser("monitor", "own"))
     restore(source, target)
     assert {user: target.auth.password_of(user) for user in target.auth.users()} == {
         "admin": "changed",
@@ -218,8 +215,8 @@ def test_restore_keeps_the_administrator_name_and_existing_accounts() -> None:
     assert portable.differences(source.export(), target.export()) == []
 
 
-def refusal(state: MetaState, command: bytes) -> str:
-    error = state.apply(state.applied + 1, command).error
+def refusal(state: MetaState, command: commands.Command) -> str:
+    error = state.apply(state.applied + 1, encode(command, NO_REQUEST)).error
     assert error is not None
     return error.message
 
@@ -229,23 +226,23 @@ def test_restore_retry_supersedes_the_earlier_attempt_of_the_same_backup() -> No
     first = restore(populated(), target)
     target = MetaState.load(target.dump())
     assert target.restoring
-    assert "another backup" in refusal(target, commands.begin_restore(NO_REQUEST, "other"))
+    assert "another backup" in refusal(target, commands.BeginRestore("other"))
     second = begin(target)
     assert (list(target.ttl_rules), [group.ttl_ms for group in target.databases()]) == ([], [None, None])
-    assert "superseded" in refusal(target, commands.finish_restore(NO_REQUEST, first))
-    apply(target, commands.finish_restore(NO_REQUEST, second))
+    assert "superseded" in refusal(target, commands.FinishRestore(first))
+    apply(target, commands.FinishRestore(second))
     assert not target.restoring
-    assert "restore into a new cluster" in refusal(target, commands.begin_restore(NO_REQUEST, "backup"))
+    assert "restore into a new cluster" in refusal(target, commands.BeginRestore("backup"))
 
 
 def test_dropping_all_databases_abandons_a_restore() -> None:
     target = new_cluster()
     restore(populated(), target)
     states = []
-    apply(target, commands.drop_databases(NO_REQUEST, DATABASES))
-    apply(target, commands.change_tables(NO_REQUEST, changes.DropDatabase("plant")))
+    apply(target, commands.DropDatabases(DATABASES))
+    apply(target, commands.ChangeTables.of(changes.DropDatabase("plant")))
     for group in target.databases(dropping=True, hidden=True):
-        apply(target, commands.finish_drop(NO_REQUEST, group.id))
+        apply(target, commands.FinishDrop(group.id))
         states.append(target.restoring)
     assert states == [True, True, True, True, False]
 
@@ -257,5 +254,5 @@ def test_malformed_restore_items_are_rejected_without_effect(items: dict[str, An
     target = new_cluster()
     attempt = restore(populated(), target)
     before = leaves(target)
-    assert "cannot restore" in refusal(target, commands.restore_items(NO_REQUEST, attempt, items))
+    assert "cannot restore" in refusal(target, commands.RestoreItems(attempt, items))
     assert leaves(target) == before

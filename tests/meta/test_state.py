@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from functools import partial
 from typing import Any
-from unittest.mock import patch
 
 import pytest
 from hypothesis import given, settings
@@ -16,6 +15,7 @@ from iotdb_cluster.common.errors import CorruptData, InvariantViolation, Outcome
 from iotdb_cluster.common.limits import INT64_MAX, SLOTS
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import META_GROUP, META_VOTERS_MAX, UNIT_KEY, MetaState, commands, mark_ttl_active
+from iotdb_cluster.meta.command_codec import encode
 from iotdb_cluster.meta.records import Replica
 from iotdb_cluster.schema import PathPattern
 from tests.support.meta_model import Meta, address, bootstrap
@@ -107,15 +107,15 @@ def test_bootstrap_rejects_invalid_settings(changed: dict[str, Any]) -> None:
 
 def test_cluster_level_rises_when_all_nodes_support_it(meta: Meta) -> None:
     for node in (1, 2):
-        assert meta.do(commands.register_node, node, 70 + node, 1, address(node), 2) == {"level": 1}
-    assert meta.do(commands.register_node, 3, 73, 1, address(3), 3) == {"level": 2}
+        assert meta.do(commands.RegisterNode, node, 70 + node, 1, address(node), 2) == {"level": 1}
+    assert meta.do(commands.RegisterNode, 3, 73, 1, address(3), 3) == {"level": 2}
     assert meta.state.level == 2
-    assert meta.do(commands.register_node, 1, 71, 2, address(1), 3) == {"level": 2}
+    assert meta.do(commands.RegisterNode, 1, 71, 2, address(1), 3) == {"level": 2}
     node = meta.state.node(1)
     assert node is not None
     assert (node.incarnation, node.start, node.level, node.registered) == (71, 2, 3, True)
     text = "the cluster is at level 2, node 2 only supports level 1: upgrade it"
-    meta.refused(504, text, commands.register_node, 2, 72, 2, address(2), 1)
+    meta.refused(504, text, commands.RegisterNode, 2, 72, 2, address(2), 1)
 
 
 @pytest.mark.parametrize(
@@ -127,24 +127,23 @@ def test_a_full_restart_replays_with_the_threshold_of_the_release_that_wrote_it(
     meta: Meta, cluster_level: int, full_restart: int, expected: int
 ) -> None:
     for node in (1, 2, 3):
-        meta.do(commands.register_node, node, 70 + node, 1, address(node), cluster_level)
-    with patch.object(commands, "PREVIOUS_LEVEL", full_restart):
-        register = partial(commands.register_node, full_restart=True)
-        assert meta.do(register, 1, 71, 2, address(1), 8) == {"level": expected}
+        meta.do(commands.RegisterNode, node, 70 + node, 1, address(node), cluster_level)
+    register = partial(commands.RegisterNode, full_restart=full_restart)
+    assert meta.do(register, 1, 71, 2, address(1), 8) == {"level": expected}
 
 
 def test_registration_with_a_wrong_identity_or_address_is_rejected(meta: Meta) -> None:
-    meta.do(commands.register_node, 1, 71, 5, address(1), 1)
-    meta.refused(504, "node 4 is not a member of the cluster", commands.register_node, 4, 1, 1, address(4), 1)
+    meta.do(commands.RegisterNode, 1, 71, 5, address(1), 1)
+    meta.refused(504, "node 4 is not a member of the cluster", commands.RegisterNode, 4, 1, 1, address(4), 1)
     meta.refused(
         504,
         "node 1 was registered with other data: if its disks were emptied, replace the node",
-        commands.register_node, 1, 99, 6, address(1), 1,
+        commands.RegisterNode, 1, 99, 6, address(1), 1,
     )  # fmt: skip
-    meta.refused(504, "node 1 reports start 4 after start 5", commands.register_node, 1, 71, 4, address(1), 1)
-    meta.refused(504, "node 2 already has the address 127.0.0.1:9005", commands.register_node, 1, 71, 6, address(2), 1)
+    meta.refused(504, "node 1 reports start 4 after start 5", commands.RegisterNode, 1, 71, 4, address(1), 1)
+    meta.refused(504, "node 2 already has the address 127.0.0.1:9005", commands.RegisterNode, 1, 71, 6, address(2), 1)
     moved = address(1)._replace(host="db1.example")
-    meta.do(commands.register_node, 1, 71, 6, moved, 1)
+    meta.do(commands.RegisterNode, 1, 71, 6, moved, 1)
     node = meta.state.node(1)
     assert node is not None
     assert node.address == moved
@@ -155,15 +154,15 @@ def test_registration_with_a_wrong_identity_or_address_is_rejected(meta: Meta) -
 
 
 def test_databases_cannot_nest_and_are_found_by_path(meta: Meta) -> None:
-    ln = meta.do(commands.create_database, "root.ln")["id"]
+    ln = meta.do(commands.CreateDatabase, "root.ln")["id"]
     assert ln == meta.state.applied
-    meta.refused(300, "root.ln has already been set to storage group", commands.create_database, "root.ln")
-    meta.refused(300, "root.ln has already been set to storage group", commands.create_database, "root.ln.wf01")
-    meta.refused(315, "root is not a legal path", commands.create_database, "root")
-    wf = meta.do(commands.create_database, "root.sgcc.wf")["id"]
+    meta.refused(300, "root.ln has already been set to storage group", commands.CreateDatabase, "root.ln")
+    meta.refused(300, "root.ln has already been set to storage group", commands.CreateDatabase, "root.ln.wf01")
+    meta.refused(315, "root is not a legal path", commands.CreateDatabase, "root")
+    wf = meta.do(commands.CreateDatabase, "root.sgcc.wf")["id"]
     text = "some children of root.sgcc have already been set to storage group"
-    meta.refused(300, text, commands.create_database, "root.sgcc")
-    meta.do(commands.create_database, "root.sgcc.wf2")
+    meta.refused(300, text, commands.CreateDatabase, "root.sgcc")
+    meta.do(commands.CreateDatabase, "root.sgcc.wf2")
     state = meta.state
     database = state.database_of("root.sgcc.wf.d1.s1")
     assert database is not None
@@ -184,25 +183,25 @@ def test_databases_cannot_nest_and_are_found_by_path(meta: Meta) -> None:
 
 def test_set_and_unset_ttl_apply_to_all_databases_below_a_path(meta: Meta) -> None:
     for path in ("root.a.x", "root.a.y", "root.b"):
-        meta.do(commands.create_database, path)
-    assert meta.do(commands.set_ttl, "root.a", 3_600_000) == {"paths": ["root.a.x", "root.a.y"]}
-    assert meta.do(commands.set_ttl, "root.unknown", 1_000) == {"paths": []}
+        meta.do(commands.CreateDatabase, path)
+    assert meta.do(commands.SetTtl, "root.a", 3_600_000) == {"paths": ["root.a.x", "root.a.y"]}
+    assert meta.do(commands.SetTtl, "root.unknown", 1_000) == {"paths": []}
     assert [group.ttl_ms for group in meta.state.databases()] == [3_600_000, 3_600_000, None]
     assert meta.state.databases()[0].changed == meta.state.applied - 1
-    meta.do(commands.unset_ttl, "root.a.x")
+    meta.do(commands.SetTtl, "root.a.x", None)
     assert [group.ttl_ms for group in meta.state.databases()] == [None, 3_600_000, None]
-    meta.refused(318, "TTL should not be negative: -1", commands.set_ttl, "root.a", -1)
+    meta.refused(318, "TTL should not be negative: -1", commands.SetTtl, "root.a", -1)
 
 
 def test_dropped_database_blocks_its_path_until_the_drop_finishes(meta: Meta) -> None:
-    first = meta.do(commands.create_database, "root.a.x")["id"]
-    second = meta.do(commands.create_database, "root.a.y")["id"]
-    meta.do(commands.create_database, "root.b")
+    first = meta.do(commands.CreateDatabase, "root.a.x")["id"]
+    second = meta.do(commands.CreateDatabase, "root.a.y")["id"]
+    meta.do(commands.CreateDatabase, "root.b")
     text = "Path [root.unknown root.c] does not exist"
-    meta.refused(304, text, commands.drop_databases, ["root.b", "root.unknown", "root.c"])
+    meta.refused(304, text, commands.DropDatabases, ["root.b", "root.unknown", "root.c"])
     assert len(meta.state.databases()) == 3
-    meta.refused(303, "the deletion of storage group root.a.x has not begun", commands.finish_drop, first)
-    dropped = meta.do(commands.drop_databases, ["root.a", "root.a.x"])
+    meta.refused(303, "the deletion of storage group root.a.x has not begun", commands.FinishDrop, first)
+    dropped = meta.do(commands.DropDatabases, ["root.a", "root.a.x"])
     assert dropped == {"ids": [first, second], "paths": ["root.a.x", "root.a.y"]}
     assert [group.path for group in meta.state.databases()] == ["root.b"]
     assert len(meta.state.databases(dropping=True)) == 3
@@ -211,37 +210,37 @@ def test_dropped_database_blocks_its_path_until_the_drop_finishes(meta: Meta) ->
     assert record.dropping
     for path in ("root.a", "root.a.x", "root.a.x.deeper"):
         text = "storage group root.a.x is being deleted, try again when the deletion is complete"
-        meta.refused(317, text, commands.create_database, path)
-    meta.do(commands.finish_drop, first)
-    meta.do(commands.finish_drop, first)
+        meta.refused(317, text, commands.CreateDatabase, path)
+    meta.do(commands.FinishDrop, first)
+    meta.do(commands.FinishDrop, first)
     assert meta.state.database_of("root.a.x.d") is None
-    again = meta.do(commands.create_database, "root.a.x")["id"]
+    again = meta.do(commands.CreateDatabase, "root.a.x")["id"]
     assert again > first
     # A second drop of the same database joins the first.
-    assert meta.do(commands.drop_databases, ["root.a.y"])["ids"] == [second]
+    assert meta.do(commands.DropDatabases, ["root.a.y"])["ids"] == [second]
 
 
 # --- users ------------------------------------------------------------------------------------------------------------
 
 
 def test_user_and_role_commands_update_the_auth_state(meta: Meta) -> None:
-    meta.do(commands.create_user, "ln_user", "h1")
-    meta.refused(411, "User ln_user already exists", commands.create_user, "ln_user", "h2")
-    meta.do(commands.create_role, "reader")
-    meta.do(commands.grant_role_privileges, "reader", [Privilege.READ_TIMESERIES], "root.au")
-    meta.do(commands.grant_role_to_user, "reader", "ln_user")
-    meta.do(commands.grant_user_privileges, "ln_user", [Privilege.INSERT_TIMESERIES], "root.au")
+    meta.do(commands.CreateUser, "ln_user", "h1")
+    meta.refused(411, "User ln_user already exists", commands.CreateUser, "ln_user", "h2")
+    meta.do(commands.CreateRole, "reader")
+    meta.do(commands.GrantRolePrivileges, "reader", [Privilege.READ_TIMESERIES], "root.au")
+    meta.do(commands.GrantRoleToUser, "reader", "ln_user")
+    meta.do(commands.GrantUserPrivileges, "ln_user", [Privilege.INSERT_TIMESERIES], "root.au")
     auth = meta.state.auth
     assert auth.allowed("ln_user", Privilege.READ_TIMESERIES, "root.au.d")
     assert auth.allowed("ln_user", Privilege.INSERT_TIMESERIES, "root.au.d")
-    meta.do(commands.revoke_user_privileges, "ln_user", [Privilege.INSERT_TIMESERIES], "root.au")
-    meta.do(commands.revoke_role_privileges, "reader", [Privilege.READ_TIMESERIES], "root.au")
+    meta.do(commands.RevokeUserPrivileges, "ln_user", [Privilege.INSERT_TIMESERIES], "root.au")
+    meta.do(commands.RevokeRolePrivileges, "reader", [Privilege.READ_TIMESERIES], "root.au")
     assert auth.user_privileges("ln_user") == []
-    meta.do(commands.alter_password, "ln_user", "h3")
+    meta.do(commands.AlterPassword, "ln_user", "h3")
     assert auth.password_of("ln_user") == "h3"
-    meta.do(commands.revoke_role_from_user, "reader", "ln_user")
-    meta.do(commands.drop_role, "reader")
-    meta.do(commands.drop_user, "ln_user")
+    meta.do(commands.RevokeRoleFromUser, "reader", "ln_user")
+    meta.do(commands.DropRole, "reader")
+    meta.do(commands.DropUser, "ln_user")
     assert auth.password_of("ln_user") is None
 
 
@@ -250,15 +249,15 @@ def test_user_and_role_commands_update_the_auth_state(meta: Meta) -> None:
 
 def test_retried_meta_command_applies_once_and_returns_the_same_result(meta: Meta) -> None:
     request = RequestId(2, 1, 10, 8)
-    payload = commands.create_database(request, "root.a")
+    payload = encode(commands.CreateDatabase("root.a"), request)
     first = meta.entry(payload)
     second = meta.entry(payload)
     assert second.duplicate
     assert second.value == first.value == {"id": 2}
-    failing = commands.create_database(RequestId(2, 1, 11, 8), "root.a")
+    failing = encode(commands.CreateDatabase("root.a"), RequestId(2, 1, 11, 8))
     assert meta.entry(failing).error.code is Status.PATH_ALREADY_EXIST
-    meta.do(commands.drop_databases, ["root.a"])
-    meta.do(commands.finish_drop, 2)
+    meta.do(commands.DropDatabases, ["root.a"])
+    meta.do(commands.FinishDrop, 2)
     late = meta.entry(failing)
     assert late.duplicate
     assert late.error.code is Status.PATH_ALREADY_EXIST
@@ -266,19 +265,19 @@ def test_retried_meta_command_applies_once_and_returns_the_same_result(meta: Met
 
 
 def test_stale_request_ids_are_rejected_without_effect(meta: Meta) -> None:
-    meta.entry(commands.create_database(RequestId(2, 3, 10, 8), "root.a")).unwrap()
+    meta.entry(encode(commands.CreateDatabase("root.a"), RequestId(2, 3, 10, 8))).unwrap()
     for request in (RequestId(2, 2, 11, 8), RequestId(2, 3, 7, 7)):
-        result = meta.entry(commands.create_database(request, "root.b"))
+        result = meta.entry(encode(commands.CreateDatabase("root.b"), request))
         assert isinstance(result.error, OutcomeUnknown)
     assert [group.path for group in meta.state.databases()] == ["root.a"]
 
 
 def test_results_of_completed_requests_do_not_accumulate(meta: Meta) -> None:
     for sequence in range(1, 200):
-        meta.entry(commands.set_ttl(RequestId(3, 1, sequence, max(1, sequence - 3)), "root.none", 1))
+        meta.entry(encode(commands.SetTtl("root.none", 1), RequestId(3, 1, sequence, max(1, sequence - 3))))
     small = len(meta.state.dump())
     for sequence in range(200, 2_000):
-        meta.entry(commands.set_ttl(RequestId(3, 1, sequence, sequence - 3), "root.none", 1))
+        meta.entry(encode(commands.SetTtl("root.none", 1), RequestId(3, 1, sequence, sequence - 3)))
     assert len(meta.state.dump()) < small + 500  # 1,800 outcomes would take some 20,000
 
 
@@ -301,18 +300,18 @@ def test_unknown_meta_command_raises_corrupt_data(meta: Meta, head: Any) -> None
 
 
 @pytest.mark.parametrize(
-    "payload",
+    "command",
     [
-        commands.create_database(RequestId(1, 1, 1, 1), 7),  # type: ignore[arg-type]
-        commands.set_ttl(RequestId(1, 1, 1, 1), "root.a", "x"),  # type: ignore[arg-type]
-        commands.set_ttl(RequestId(1, 1, 1, 1), "root..a", 1),
-        commands.grant_user_privileges(RequestId(1, 1, 1, 1), "root", [12345], "root"),  # type: ignore[list-item]
-        commands.register_node(RequestId(1, 1, 1, 1), 1, 1, 1, ("h", 1, 2), 1),  # type: ignore[arg-type]
-        commands.drop_databases(RequestId(1, 1, 1, 1), ["root.**"]),
+        commands.CreateDatabase(7),  # type: ignore[arg-type]
+        commands.SetTtl("root.a", "x"),  # type: ignore[arg-type]
+        commands.SetTtl("root..a", 1),
+        commands.GrantUserPrivileges("root", [12345], "root"),  # type: ignore[list-item]
+        commands.RegisterNode(1, 1, 1, ("h", 1, 2), 1),  # type: ignore[arg-type]
+        commands.DropDatabases(["root.**"]),
     ],
 )
-def test_malformed_meta_command_returns_an_error(meta: Meta, payload: bytes) -> None:
-    assert meta.entry(payload).error is not None
+def test_malformed_meta_command_returns_an_error(meta: Meta, command: commands.Command) -> None:
+    assert meta.entry(encode(command, RequestId(1, 1, 1, 1))).error is not None
 
 
 @given(st.data())
@@ -336,20 +335,20 @@ PATHS = st.sampled_from(["root.a", "root.a.b", "root.a.c", "root.b", "root", "ro
 NAMES = st.sampled_from(["user1", "user2", "ab"])
 GRANTS = st.lists(st.sampled_from([Privilege.READ_TIMESERIES, Privilege.CREATE_USER, Privilege.ALL]), min_size=1)
 STEPS = st.one_of(
-    st.tuples(st.just(commands.create_database), PATHS),
-    st.tuples(st.just(commands.drop_databases), st.lists(PATHS, max_size=2)),
-    st.tuples(st.just(commands.finish_drop), st.integers(1, 30)),
-    st.tuples(st.just(commands.set_ttl), PATHS, st.integers(-1, 5)),
-    st.tuples(st.just(commands.unset_ttl), PATHS),
-    st.tuples(st.just(commands.create_user), NAMES, st.just("h")),
-    st.tuples(st.just(commands.drop_user), NAMES),
-    st.tuples(st.just(commands.create_role), NAMES),
-    st.tuples(st.just(commands.drop_role), NAMES),
-    st.tuples(st.just(commands.grant_role_to_user), NAMES, NAMES),
-    st.tuples(st.just(commands.grant_user_privileges), NAMES, GRANTS, PATHS),
-    st.tuples(st.just(commands.grant_role_privileges), NAMES, GRANTS, PATHS),
+    st.tuples(st.just(commands.CreateDatabase), PATHS),
+    st.tuples(st.just(commands.DropDatabases), st.lists(PATHS, max_size=2)),
+    st.tuples(st.just(commands.FinishDrop), st.integers(1, 30)),
+    st.tuples(st.just(commands.SetTtl), PATHS, st.integers(-1, 5)),
+    st.tuples(st.just(commands.SetTtl), PATHS, st.none()),
+    st.tuples(st.just(commands.CreateUser), NAMES, st.just("h")),
+    st.tuples(st.just(commands.DropUser), NAMES),
+    st.tuples(st.just(commands.CreateRole), NAMES),
+    st.tuples(st.just(commands.DropRole), NAMES),
+    st.tuples(st.just(commands.GrantRoleToUser), NAMES, NAMES),
+    st.tuples(st.just(commands.GrantUserPrivileges), NAMES, GRANTS, PATHS),
+    st.tuples(st.just(commands.GrantRolePrivileges), NAMES, GRANTS, PATHS),
     st.tuples(
-        st.just(commands.register_node), st.integers(1, 4), st.integers(1, 2), st.integers(1, 3), st.builds(
+        st.just(commands.RegisterNode), st.integers(1, 4), st.integers(1, 2), st.integers(1, 3), st.builds(
             address, st.integers(1, 3)
         ), st.integers(1, 2),
     ),
@@ -374,7 +373,7 @@ def test_meta_state_restored_from_a_snapshot_applies_commands_identically(
     One state applies every command, and another is restored from a snapshot midway. Results and dumps must match.
     """
     left, right = MetaState(), MetaState()
-    payloads = [bootstrap(), *(command(request, *fields) for request, (command, *fields) in steps)]
+    payloads = [bootstrap(), *(encode(command(*fields), request) for request, (command, *fields) in steps)]
     for index, payload in enumerate(payloads, 1):
         before = left.dump()
         first, second = left.apply(index, payload), right.apply(index, payload)

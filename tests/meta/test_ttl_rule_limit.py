@@ -6,9 +6,9 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import TTL_RULES_MAX
-from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.meta.levels import features_at
+from tests.support.meta_model import apply
 
 
 @pytest.mark.parametrize(("level", "added"), [(5, {"root.a": None}), (6, {})])
@@ -17,14 +17,10 @@ def test_refused_ttl_adds_no_rule_except_when_replaying_older_entries(
 ) -> None:
     monkeypatch.setattr(MetaState, "features", features_at(level))
     state = MetaState()
-
-    def apply(command: bytes) -> None:
-        state.apply(state.applied + 1, command).unwrap()
-
-    apply(commands.create_database(NO_REQUEST, "root.a"))
+    apply(state, commands.CreateDatabase("root.a"))
     rules = {f"root.a.d{number}": 1 for number in range(TTL_RULES_MAX - 1)}
     for path, ttl_ms in rules.items():
-        apply(commands.set_path_ttl(NO_REQUEST, path, ttl_ms))
+        apply(state, commands.SetPathTtl(path, ttl_ms))
     with pytest.raises(CallerError, match="UNSET TTL"):
-        apply(commands.set_path_ttl(NO_REQUEST, "root.a", None))
+        apply(state, commands.SetPathTtl("root.a", None))
     assert dict(state.ttl_rules) == rules | added

@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import TTL_RULES_MAX
-from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.meta.ttls import TtlRules
+from tests.support.meta_model import apply
 
 DEVICES = ["root.a", "root.a.b", "root.a.b.c", "root.a.d", 'root.a."x.y".z']
 PATHS = st.sampled_from([*DEVICES, "root.**", "root.a.**", "root.a.b.**", 'root.a."x.y".**'])
@@ -51,23 +51,19 @@ def test_number_of_ttl_rules_is_limited() -> None:
 
 def test_database_ttl_and_path_rules_for_that_database_replace_each_other() -> None:
     state = MetaState()
-
-    def do(command: bytes) -> None:
-        state.apply(state.applied + 1, command).unwrap()
-
-    do(commands.create_database(NO_REQUEST, "root.a"))
+    apply(state, commands.CreateDatabase("root.a"))
     before = state.dump()
-    do(commands.set_path_ttl(NO_REQUEST, "root.a", 5))
+    apply(state, commands.SetPathTtl("root.a", 5))
     assert (state.databases()[0].ttl_ms, list(state.ttl_rules)) == (5, [])
-    do(commands.set_path_ttl(NO_REQUEST, "root.a", None))
+    apply(state, commands.SetPathTtl("root.a", None))
     assert (state.databases()[0].ttl_ms, list(state.ttl_rules)) == (None, [("root.a", None), ("root.a.**", None)])
-    do(commands.set_path_ttl(NO_REQUEST, "root.a.d", 7))
-    do(commands.set_ttl(NO_REQUEST, "root", 6))  # by a client of 0.12
+    apply(state, commands.SetPathTtl("root.a.d", 7))
+    apply(state, commands.SetTtl("root", 6))  # by a client of 0.12
     assert (state.databases()[0].ttl_ms, list(state.ttl_rules)) == (6, [("root.a.d", 7)])
     assert MetaState.load(state.dump()).dump() == state.dump() != before
-    do(commands.unset_path_ttl(NO_REQUEST, "root.a"))
-    do(commands.unset_path_ttl(NO_REQUEST, "root.a.d"))
+    apply(state, commands.UnsetPathTtl("root.a"))
+    apply(state, commands.UnsetPathTtl("root.a.d"))
     assert not state.ttl_rules
     assert b'"ttls"' not in state.dump()  # as earlier releases write it
     with pytest.raises(CallerError, match="Not TTL rule"):
-        do(commands.unset_path_ttl(NO_REQUEST, "root.a"))
+        apply(state, commands.UnsetPathTtl("root.a"))

@@ -164,11 +164,11 @@ class History:
         settings = {**AGREED, "default_replica_num": self.state.replication}
         incarnation = 1_000 + self.state.applied
         fields = (address(position), incarnation, 1, self.state.level, settings, replaces, False, self.labels())
-        if self.try_command(commands.join_node, *fields):
+        if self.try_command(commands.JoinNode, *fields):
             self.addresses = max(self.addresses, position)
             self.recount_moves()
             if self.random.random() < 0.3:
-                assert self.do(commands.join_node, *fields)["node"] == self.state.nodes[-1].id
+                assert self.do(commands.JoinNode, *fields)["node"] == self.state.nodes[-1].id
 
     def may_lose(self, node: int) -> bool:
         """Return whether a node can be declared dead without losing data or blocking a group."""
@@ -198,7 +198,7 @@ class History:
     def leave(self, node: int, dead: bool) -> None:
         if dead:
             self.down.add(node)
-        if self.try_command(commands.leave_node, node, dead):
+        if self.try_command(commands.LeaveNode, node, dead):
             self.recount_moves()
         elif dead:
             self.down.discard(node)
@@ -226,14 +226,14 @@ class History:
                 if state.node(node.id) in state.nodes and not state.node(node.id).dead:  # type: ignore[union-attr]
                     self.down.discard(node.id)
             case 4:
-                self.try_command(commands.set_replication, random.randint(1, 4))
+                self.try_command(commands.SetReplication, random.randint(1, 4))
             case 5:
                 weights = [random.choice((0, 0, 1, 10, 1_000)) for _ in range(self.slots)]
                 wanted = plan.rebalance(self.view(), weights if random.random() < 0.7 else None)
                 if state.change is None:
-                    self.try_command(commands.rebalance, [(step.source, step.target, step.slots) for step in wanted])
+                    self.try_command(commands.Rebalance, [(step.source, step.target, step.slots) for step in wanted])
             case 6:
-                self.try_command(random.choice((commands.pause_change, commands.resume_change)))
+                self.try_command(random.choice((commands.PauseChange, commands.ResumeChange)))
             case 7:
                 self.kill()
             case _:
@@ -245,9 +245,9 @@ class History:
         before = self.state.cluster.dump()
         settings = {**AGREED, "default_replica_num": self.state.replication}
         if self.state.level < LEVEL:  # from this level on, joins may share a change
-            self.meta.refuses("has not finished", commands.join_node, address(99), 99, 1, 1, settings, 0)
-        self.meta.refuses("has not finished", commands.set_replication, 5)
-        self.meta.refuses("has not finished", commands.rebalance, [])
+            self.meta.refuses("has not finished", commands.JoinNode, address(99), 99, 1, 1, settings, 0)
+        self.meta.refuses("has not finished", commands.SetReplication, 5)
+        self.meta.refuses("has not finished", commands.Rebalance, [])
         assert self.state.cluster.dump() == before
 
     # --- the conductor ------------------------------------------------------------------------------------------------
@@ -272,29 +272,29 @@ class History:
             case plan.AddMetaMember(node, voter):
                 voters, learners = set(view.meta_voters) - {node}, set(view.meta_learners) - {node}
                 (voters if voter else learners).add(node)
-                return (commands.record_configuration, META_GROUP, 1, sorted(voters), sorted(learners))
+                return (commands.RecordConfiguration, META_GROUP, 1, sorted(voters), sorted(learners))
             case plan.RemoveMetaMember(node):
                 voters, learners = set(view.meta_voters) - {node}, set(view.meta_learners) - {node}
-                return (commands.record_configuration, META_GROUP, 1, sorted(voters), sorted(learners))
+                return (commands.RecordConfiguration, META_GROUP, 1, sorted(voters), sorted(learners))
             case plan.CreateGroup(header, members):
-                return (commands.create_group, header, members)
+                return (commands.CreateGroup, header, members or None)
             case plan.ForceGroup(group, generation, dead):
-                return (commands.force_group, group, generation, dead)
+                return (commands.ForceGroup, group, generation, dead, False)
             case plan.ShiftGroup(group, add, remove):
-                return (commands.shift_group, group, add, remove)
+                return (commands.ShiftGroup, group, add, remove)
             case plan.MoveSlots(source, target, slots):
                 subset = self.random.sample(slots, self.random.randint(1, len(slots)))
-                return (commands.begin_move, source, target, subset if self.random.random() < 0.5 else slots)
+                return (commands.BeginMove, source, target, subset if self.random.random() < 0.5 else slots)
             case plan.EndMove(move):
-                return (commands.end_move, move, "giver")
+                return (commands.EndMove, move, "giver")
             case plan.DissolveGroup(group, has_quorum):
                 record = self.state.group(group)
                 assert record is not None
-                return (commands.remove_group, group) if not has_quorum or self.majority_up(record) else None
+                return (commands.RemoveGroup, group) if not has_quorum or self.majority_up(record) else None
             case plan.RemoveNode(node):
-                return (commands.remove_node, node)
+                return (commands.RemoveNode, node)
             case plan.Finish(change):
-                return (commands.finish_change, change)
+                return (commands.FinishChange, change)
 
     def complete(self) -> bool:
         """Complete a random replica change or slot move, if one can finish. Return whether one did."""
@@ -305,18 +305,18 @@ class History:
             )
             if not group.settled and target_up and self.majority_up(group):
                 ids = [replica.id for replica in group.target]
-                ready.append((commands.record_configuration, group.id, group.generation, ids))
+                ready.append((commands.RecordConfiguration, group.id, group.generation, ids, []))
         for move in self.state.moves:
             pair = [group for group in self.state.groups if group.id in (move.source, move.target)]
             fits = all(self.majority_up(group) for group in pair)
             to = "receiver" if fits and self.random.random() < 0.8 else "giver"
             if fits or self.random.random() < 0.5:
-                ready.append((commands.end_move, move.id, to))
+                ready.append((commands.EndMove, move.id, to))
         if not ready:
             return False
         command = self.random.choice(ready)
         again = False
-        if command[0] is commands.end_move:
+        if command[0] is commands.EndMove:
             move = self.state.move(command[1])
             assert move is not None
             if command[2] == "receiver" and move.id not in self.before:
@@ -348,7 +348,7 @@ class History:
         change = self.state.change
         assert change is not None
         if change.paused:
-            self.do(commands.resume_change)
+            self.do(commands.ResumeChange)
             return
         back = [node for node in self.down if (member := self.state.node(node)) is not None and not member.dead]
         waits = plan.waiting_for(self.view()) or plan.next_steps(self.view())
@@ -428,7 +428,7 @@ class SpreadHistory(History):
     def __init__(self, seed: int, slots: int) -> None:
         super().__init__(seed, slots)
         for node in self.state.nodes:
-            self.do(commands.register_node, node.id, node.incarnation, 1, node.address, LEVEL, self.labels())
+            self.do(commands.RegisterNode, node.id, node.incarnation, 1, node.address, LEVEL, self.labels())
 
     def labels(self) -> Domain:
         return Domain(f"host{self.random.randrange(4)}")

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from ast import literal_eval
 from collections import Counter
-from collections.abc import Callable
 from pathlib import Path
 from random import Random
 from unittest.mock import patch
@@ -61,7 +60,7 @@ from iotdb_cluster.data.entries import (
 from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots
 from iotdb_cluster.data.receipt_entries import OpenReceipt, Receipt, SettleReceipts
 from iotdb_cluster.data.state import MoveImport
-from iotdb_cluster.meta import MetaState, commands
+from iotdb_cluster.meta import MetaState, command_codec, commands
 from iotdb_cluster.query import requests as ask
 from iotdb_cluster.query.aggregation.partials import of_points
 from iotdb_cluster.query.codec import decode_request, decode_response, encode_request, encode_response
@@ -73,6 +72,7 @@ from iotdb_cluster.storage.disk.manifest import ManifestState, manifest_bytes
 from iotdb_cluster.storage.disk.move_stage import MoveStage, StagedShard
 from iotdb_cluster.storage.statistics.states import States
 from iotdb_cluster.storage.types import FileInfo
+from tests.support.meta_model import apply
 
 FILES = RealFileSystem()
 READ_DATA = commands.GroupedPrivilege.READ_DATA
@@ -125,16 +125,16 @@ def test_checkpoint_of_the_meta_group(tmp_path: Path) -> None:
 
 def test_state_of_the_meta_group() -> None:
     state = MetaState()
-    state.apply(1, commands.create_user(NO_REQUEST, "alice", "hash"))
+    apply(state, commands.CreateUser("alice", "hash"))
     user = state.dump()
     fields = {"every": 10, "boundary": 0, "start_offset": 20, "end_offset": 5, "skips": 1, "done": 60}
     texts = {"name": "c", "statement": "CREATE ...", "select": "SELECT ...", "user": "alice", "zone": "Z"}
-    state.apply(2, commands.create_continuous_query(NO_REQUEST, **texts, **fields))
+    apply(state, commands.CreateContinuousQuery(**texts, **fields))
     continuous = state.dump()
-    state.apply(3, commands.set_path_ttl(NO_REQUEST, "root.sg.**", 5))
-    state.apply(4, commands.grant_grouped(NO_REQUEST, "alice", False, [READ_DATA], ["root.**"], True))
-    state.apply(5, commands.create_template(NO_REQUEST, "t", True, [COLUMN]))
-    state.apply(6, commands.assign_template(NO_REQUEST, "t", "root.sg.d", True))
+    apply(state, commands.SetPathTtl("root.sg.**", 5))
+    apply(state, commands.GrantGrouped("alice", False, [READ_DATA], ["root.**"], True))
+    apply(state, commands.CreateTemplate("t", True, [COLUMN]))
+    apply(state, commands.AssignTemplate("t", "root.sg.d", True))
     check("meta-state", {"user": user, "continuous": continuous, "paths": state.dump()})
     assert MetaState.load(state.dump()).dump() == state.dump()
 
@@ -280,15 +280,17 @@ def test_response_of_a_cursor() -> None:
 
 
 def test_commands() -> None:
-    made: dict[str, Callable[[], bytes]] = {
-        "bootstrap": lambda: commands.bootstrap({"replication": 3}, [(1, commands.NodeAddress("a", 1, 2, 3))], "hash"),
-        "grant": lambda: commands.grant_user_privileges(NO_REQUEST, "u", [commands.Privilege.LIST_USER], "root"),
-        "set-ttl": lambda: commands.set_ttl(NO_REQUEST, "root.sg", 5),
-        "end-window": lambda: commands.end_window(NO_REQUEST, "c", 5, 70),
-        "set-path-ttl": lambda: commands.set_path_ttl(NO_REQUEST, "root.sg.**", None),
-        "grant-later": lambda: commands.grant_grouped(NO_REQUEST, "u", False, [READ_DATA], ["root.**"], True),
-        "create-template": lambda: commands.create_template(NO_REQUEST, "t", True, [COLUMN]),
-        "place-template": lambda: commands.assign_template(NO_REQUEST, "t", "root.sg.d", True),
-        "force": lambda: commands.force_group(NO_REQUEST, 1, 2, [5, 4], True),
+    made: dict[str, commands.Command] = {
+        "bootstrap": commands.Bootstrap(
+            {"replication": 3}, [(1, "a", 1, 2, 3)], "hash", 1, commands.DATA_REPLICAS_FROM
+        ),
+        "grant": commands.GrantUserPrivileges("u", [commands.Privilege.LIST_USER], "root"),
+        "set-ttl": commands.SetTtl("root.sg", 5),
+        "end-window": commands.EndWindow("c", 5, 70),
+        "set-path-ttl": commands.SetPathTtl("root.sg.**", None),
+        "grant-later": commands.GrantGrouped("u", False, [READ_DATA], ["root.**"], True),
+        "create-template": commands.CreateTemplate("t", True, [COLUMN]),
+        "place-template": commands.AssignTemplate("t", "root.sg.d", True),
+        "force": commands.ForceGroup(1, 2, [4, 5], True),
     }
-    check("command", {name: make() for name, make in made.items()})
+    check("command", {name: command_codec.encode(command, NO_REQUEST) for name, command in made.items()})

@@ -129,7 +129,7 @@ def test_sessions_end_when_a_recreated_user_arrives_by_snapshot(monkeypatch: pyt
             trial.run(thrift.execute("ALTER USER anna SET PASSWORD 'secret'"))
         assert refusal.value.code is Status.NOT_LOGIN
         late = meta.propose(
-            lambda request: commands.alter_password(request, "anna", "hash", anna.session.account.id),
+            commands.AlterPassword("anna", "hash", anna.session.account.id),
             trial.nodes[3].context.deadline(5_000),
         )
         with pytest.raises(CallerError, match="the password was not changed"):

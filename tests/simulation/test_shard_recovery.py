@@ -9,7 +9,7 @@ from iotdb_cluster.cluster.log.viewer import log_facts
 from iotdb_cluster.common.errors import NotLeader
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
-from iotdb_cluster.meta import commands
+from iotdb_cluster.meta import command_codec, commands
 from iotdb_cluster.simulation.client import InsertRow
 from iotdb_cluster.simulation.nodes import PARTITION_MS, SERVES_AGAIN_MS, send_nodetool_command, until_serving
 from tests.simulation.test_shards import DEVICES, Cluster, cluster_of
@@ -40,18 +40,20 @@ def stored_points(cluster: Cluster, groups: list[int]) -> set[tuple[str, int]]:
 
 def depose_before_the_report(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Make the first meta leader that has recovered the shards lose its report. Return the terms of all reports."""
-    finish_rollback, terms = commands.finish_rollback, []
+    encode, terms = command_codec.encode, []
 
-    def report(request: RequestId, loss: int) -> bytes:
+    def report(command: commands.Command, request: RequestId) -> bytes:
+        if not isinstance(command, commands.FinishRollback):
+            return encode(command, request)
         contexts = (node.context for name, node in cluster.nodes.items() if cluster.simulation.is_running(name))
         (driver,) = [context.driver for context in contexts if context.meta.leads]
         terms.append(driver.groups[0].raw.term)
         if len(terms) == 1:
             driver.step_down(driver.groups[0])
             raise NotLeader(0, "the leader was deposed")
-        return finish_rollback(request, loss)
+        return encode(command, request)
 
-    monkeypatch.setattr(commands, "finish_rollback", report)
+    monkeypatch.setattr(command_codec, "encode", report)
     return terms
 
 

@@ -13,8 +13,8 @@ from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import DataMachine
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import GroupRecord, MetaState
+from iotdb_cluster.meta.commands import Command
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.raft import ConfState
 from iotdb_cluster.runtime.world import World
@@ -168,7 +168,7 @@ class Trial:
         assert record is not None
         return record
 
-    def decide(self, command: Callable[[RequestId], bytes]) -> Any:
+    def decide(self, command: Command) -> Any:
         """Commit a meta command through any running node and return its result."""
 
         async def propose() -> Any:

@@ -185,7 +185,7 @@ class DataRestore:
         self._summary.series += await blocking(node.world, _count_series, schema, fields)
         # Without this, a new materialized view would include a window of which expiry has erased a part.
         if erased := self.archive.meta.grace.erased.get(source.id):
-            command = partial(commands.restore_erasure, database_id=target.id, erased=erased.moved_to(path).dump())
+            command = commands.RestoreErasure(database_id=target.id, erased=erased.moved_to(path).dump())
             await node.meta.propose(command, node.deadline(COMMAND_MS))
 
     async def _schema_of(self, source: DatabaseRecord) -> SchemaTree:

@@ -55,7 +55,7 @@ class MetadataRestore:
         await self._meta.barrier(self._deadline())
         self._meta.state.check_restorable(fingerprint)
         self._check_conflicts(self._meta.state)
-        begin = partial(commands.begin_restore, backup=fingerprint)
+        begin = commands.BeginRestore(backup=fingerprint)
         self._attempt = (await self._meta.propose(begin, self._deadline()))["attempt"]
         await self._install((*portable.ACCOUNTS, *portable.TABLES))
 
@@ -66,10 +66,10 @@ class MetadataRestore:
         """Create a tree database or the storage of a table, unless an earlier attempt did."""
         existing = self._meta.state.database_of(path)
         if is_table_path(path):
-            command = partial(commands.restore_table_storage, attempt=self._attempt, path=path)
+            command = commands.RestoreTableStorage(attempt=self._attempt, path=path)
             await self._meta.propose(command, self._deadline())
         elif existing is None or existing.path != path or existing.dropping:
-            await self._meta.propose(partial(commands.create_database, path=path), self._deadline())
+            await self._meta.propose(commands.CreateDatabase(path=path), self._deadline())
 
     def _check_conflicts(self, target: MetaState) -> None:
         administrator = target.auth.administrator
@@ -96,7 +96,7 @@ class MetadataRestore:
     async def _install(self, sections: Sequence[str]) -> None:
         for section in sections:
             for batch in _batches(self._items[section]):
-                command = partial(commands.restore_items, attempt=self._attempt, items={section: batch})
+                command = commands.RestoreItems(attempt=self._attempt, items={section: batch})
                 await self._meta.propose(command, self._deadline())
 
     async def differences(self) -> list[str]:
@@ -106,7 +106,7 @@ class MetadataRestore:
 
     async def finish(self) -> None:
         """Mark the restore as complete, which resumes expiry and continuous queries."""
-        await self._meta.propose(partial(commands.finish_restore, attempt=self._attempt), self._deadline())
+        await self._meta.propose(commands.FinishRestore(attempt=self._attempt), self._deadline())
         await self._meta.settle(self._deadline())
 
     def add_counts(self, result: RestoreResult) -> RestoreResult:

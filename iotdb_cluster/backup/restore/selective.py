@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from msgspec import structs
@@ -14,8 +13,8 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.nodetool import AbortedRestores, RestoreResult
 from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
-from iotdb_cluster.meta.continuous import NO_OWNER
 from iotdb_cluster.meta.partial_restores import PartialRestore, RestoreSubject, TreeDefinitions
+from iotdb_cluster.meta.records import NO_OWNER
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX
 from iotdb_cluster.tables.catalog import Database, Table
 
@@ -58,8 +57,8 @@ class RestoreSelection(NamedTuple):
         return _invalid(f"this backup has no {subject} (it has {shown}): {advice}")
 
 
-async def _propose(node: NodeContext, command: Callable[..., bytes], *arguments: Any) -> Any:
-    return await node.meta.propose(lambda request: command(request, *arguments), node.deadline(COMMAND_MS))
+async def _propose(node: NodeContext, command: commands.Command) -> Any:
+    return await node.meta.propose(command, node.deadline(COMMAND_MS))
 
 
 async def abort_restores(node: NodeContext, selection: RestoreSelection) -> AbortedRestores:
@@ -68,7 +67,7 @@ async def abort_restores(node: NodeContext, selection: RestoreSelection) -> Abor
     if not (restores := selection.incomplete(node.meta.state)):
         raise _invalid("no such restore is incomplete: `nodetool status` lists those that are")
     for restore in restores:
-        await _propose(node, commands.abort_partial_restore, restore.attempt)
+        await _propose(node, commands.AbortPartialRestore(restore.attempt))
     return AbortedRestores([restore.subject.name for restore in restores])
 
 
@@ -109,7 +108,7 @@ class SelectiveRestore:
     async def _begin(self, sources: list[DatabaseRecord], database: str, table: str = "", tree_path: str = "") -> None:
         await self._data.prepare(sources)
         subject = RestoreSubject(self._data.archive.fingerprint, database, table, tree_path)
-        self._attempt = (await _propose(self._node, commands.begin_partial_restore, subject))["attempt"]
+        self._attempt = (await _propose(self._node, commands.BeginPartialRestore(subject)))["attempt"]
         await self._node.meta.settle(self._node.deadline(COMMAND_MS))  # stops an earlier attempt on another node
 
     def _check_attempt(self) -> None:
@@ -129,10 +128,10 @@ class SelectiveRestore:
         await self._begin(list(filter(None, storages)), source.name, name)
         for table, storage in zip(tables, storages, strict=True):
             definition = self._data.definition_of(table)
-            staged = await _propose(self._node, commands.stage_table, self._attempt, self._with_valid_owner(definition))
+            staged = await _propose(self._node, commands.StageTable(self._attempt, self._with_valid_owner(definition)))
             if storage is not None:
                 await self._data.restore(storage, staged["path"], self._check_attempt)
-        await _propose(self._node, commands.publish_tables, self._attempt, database)
+        await _propose(self._node, commands.PublishTables(self._attempt, database))
         return [f"{target}.{table.name}" for table in tables]
 
     def _with_valid_owner(self, table: Table) -> Table:
@@ -156,7 +155,7 @@ class SelectiveRestore:
         definitions.merged_with(state.ttl_rules, state.templates)  # reports conflicts before any data is written
         await self._begin([source], source.path, tree_path=path)
         await self._data.restore(source, path, self._check_attempt)
-        await _propose(self._node, commands.publish_tree, self._attempt, definitions)
+        await _propose(self._node, commands.PublishTree(self._attempt, definitions))
         return [path]
 
     def _tree_definitions(self, source: DatabaseRecord, path: str) -> TreeDefinitions:

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
-from functools import cached_property, partial
+from functools import cached_property
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cutoffs import Cutoffs, TagPath
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import DatabaseRecord, MetaState, TtlRules, commands
 from iotdb_cluster.meta.rollups import with_expiry
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
@@ -113,15 +112,13 @@ def _views_with_sources(state: MetaState) -> Iterator[tuple[Table, Table]]:
             yield view, source
 
 
-def _freezing_commands(view: Table, cutoffs: Cutoffs) -> Iterator[Callable[[RequestId], bytes]]:
+def _freezing_commands(view: Table, cutoffs: Cutoffs) -> Iterator[commands.Command]:
     if view.rollup is not None and not view.rollup.expired.covers(cutoffs):
         change = RecordExpiry(view.database, view.id, tuple(cutoffs.by_path.items()))
-        yield partial(commands.change_tables, change=change)
+        yield commands.ChangeTables.of(change=change)
 
 
-def unrecorded_expiry(
-    node: NodeContext, database_ids: Collection[int], now_ms: int
-) -> Iterator[Callable[[RequestId], bytes]]:
+def unrecorded_expiry(node: NodeContext, database_ids: Collection[int], now_ms: int) -> Iterator[commands.Command]:
     """Yield the meta commands that must precede the deletion of these databases' points that expired by `now_ms`.
 
     Without them, a present or future view would be computed from the remaining rows once the TTL is raised.
@@ -133,7 +130,7 @@ def unrecorded_expiry(
         if state.grace.erased.get(database.id, TtlPolicy(database.path)).outlasts(expired):
             unrecorded.append(database.id)
     if unrecorded:
-        yield partial(commands.record_erasure, database_ids=unrecorded, clock_ms=now_ms)
+        yield commands.RecordErasure(database_ids=unrecorded, clock_ms=now_ms)
     for view, source in _views_with_sources(state):
         databases = source_databases(state, source)
         if any(database.id in database_ids for database in databases):

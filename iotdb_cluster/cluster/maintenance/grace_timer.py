@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from functools import partial
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.durations import rounded_duration
@@ -58,8 +57,7 @@ class GraceTimer:
     async def _advance(self) -> None:
         node, grace, lead_ms = self._node, self._node.meta.state.grace, self._recorded_lead_ms()
         elapsed_ms = int(node.clock.since_advance_ms(grace))
-        command = partial(
-            commands.advance_grace,
+        command = commands.AdvanceGrace(
             after=grace.sequence,
             clock_ms=node.clock.wall_ms(),
             elapsed_ms=elapsed_ms,

@@ -25,7 +25,6 @@ from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.addresses import parse_host_ports
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SLOTS
-from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.data.moves import runs_of
 from iotdb_cluster.meta import (
     CHANGE_IN_PROGRESS,
@@ -76,8 +75,8 @@ class MembershipApi:
             nodetool.RemoveNode.served_by(self._remove_node),
             nodetool.Rebalance.served_by(self._rebalance),
             nodetool.SetReplication.served_by(self._set_replication),
-            nodetool.PauseChange.served_by(lambda _: self._alter_change(commands.pause_change)),
-            nodetool.ResumeChange.served_by(lambda _: self._alter_change(commands.resume_change)),
+            nodetool.PauseChange.served_by(lambda _: self._alter_change(commands.PauseChange())),
+            nodetool.ResumeChange.served_by(lambda _: self._alter_change(commands.ResumeChange())),
             nodetool.ForceGroup.served_by(self._force_group),
         ]
         node.calls.serve(messages.JOIN, self._join)
@@ -113,8 +112,7 @@ class MembershipApi:
             await self._check_dead(join.replaces)
         try:
             result = await self._node.meta.propose(
-                lambda request: commands.join_node(
-                    request,
+                commands.JoinNode(
                     join.address,
                     join.incarnation,
                     join.start,
@@ -177,12 +175,11 @@ class MembershipApi:
             raise command_error("some nodes run an older release: upgrade them first, or remove one node at a time")
         verdicts = await asyncio.gather(*map(self._is_dead, nodes))
         dead = [node.id for node, is_dead in zip(nodes, verdicts, strict=True) if is_dead]
-
-        def command(request: RequestId) -> bytes:
-            if len(nodes) == 1:
-                return commands.leave_node(request, nodes[0].id, bool(dead), leave.accept_loss)
-            return commands.leave_nodes(request, [node.id for node in nodes], dead, leave.accept_loss)
-
+        command: commands.Command = commands.LeaveNodes(
+            sorted(node.id for node in nodes), sorted(dead), leave.accept_loss
+        )
+        if len(nodes) == 1:
+            command = commands.LeaveNode(nodes[0].id, bool(dead), leave.accept_loss)
         value = await self._node.meta.propose(command, deadline.within(PROPOSE_MS / 2))
         warn_of_loss(min(dead, default=0), value)
         lost, dropped = int(value.get("lost", 0)), list(value.get("dropped", ()))
@@ -407,7 +404,7 @@ class MembershipApi:
     # --- other changes ------------------------------------------------------------------------------------------------
 
     async def _set_replication(self, request: nodetool.SetReplication) -> nodetool.ChangeId:
-        return await self._alter_change(lambda request_id: commands.set_replication(request_id, request.replication))
+        return await self._alter_change(commands.SetReplication(request.replication))
 
     async def _force_group(self, request: nodetool.ForceGroup) -> nodetool.ForcedGroup:
         """Recover a data group without its replicas on unreachable nodes. Losing points requires `accept_loss`."""
@@ -430,7 +427,7 @@ class MembershipApi:
         generation, accept = record.generation + 1, bool(request.accept_loss)
         ids, nodes = [replica.id for replica in dead], [replica.node for replica in dead]
         value = await self._node.meta.propose(
-            lambda request_id: commands.force_group(request_id, group_id, generation, ids, accept), self._deadline()
+            commands.ForceGroup(group_id, generation, sorted(ids), accept), self._deadline()
         )
         logger.warning(
             "forced recovery: group %d continues in generation %d without its replicas on nodes %s%s",
@@ -456,7 +453,7 @@ class MembershipApi:
         if request.dry_run:
             pending = await self._node.world.workers.run(complete_plan, view)  # the change under way comes first
             return structs.replace(plan, steps=[describe_step(step) for step in [*pending, *repairs, *planned]])
-        started = await self._alter_change(lambda request_id: commands.rebalance(request_id, moves, bool(repairs)))
+        started = await self._alter_change(commands.Rebalance(moves, bool(repairs)))
         return structs.replace(plan, change=started.change)
 
     async def _plan_rebalance(self, view: ClusterView, by: str) -> list[MoveSlots]:
@@ -479,7 +476,7 @@ class MembershipApi:
         responses = await asyncio.gather(*(self._controller.slot_usage(group.id) for group in view.groups))
         return [row for rows in responses for row in rows]
 
-    async def _alter_change(self, command: Callable[[RequestId], bytes]) -> nodetool.ChangeId:
+    async def _alter_change(self, command: commands.Command) -> nodetool.ChangeId:
         """Propose a command that begins or alters the membership change."""
         self._require_bootstrapped()
         return nodetool.ChangeId((await self._node.meta.propose(command, self._deadline()))["change"])

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext, leader_replica
@@ -169,27 +169,27 @@ class MembershipController:
                 return "waiting for the meta group's leader to change its members"  # `Reconfiguration` does that
             case CreateGroup(header, members):
                 # older nodes follow the ring
-                placed = members if self._node.meta.state.cluster.supports_domains else ()
-                await self._propose(lambda request: commands.create_group(request, header, placed))
+                placed = members if members and self._node.meta.state.cluster.supports_domains else None
+                await self._propose(commands.CreateGroup(header, placed))
             case ForceGroup(group, generation, dead):
-                await self._propose(lambda request: commands.force_group(request, group, generation, dead))
+                await self._propose(commands.ForceGroup(group, generation, sorted(dead), accept_loss=False))
             case ShiftGroup(group, add, remove):
-                await self._propose(lambda request: commands.shift_group(request, group, add, remove))
+                await self._propose(commands.ShiftGroup(group, add, remove))
             case MoveSlots():
                 await self._begin_move(step)
             case EndMove(move):
-                await self._propose(lambda request: commands.end_move(request, move, "giver"))
+                await self._propose(commands.EndMove(move, "giver"))
             case DissolveGroup(group, is_available):
                 await self._dissolve(group, is_available)
             case RemoveNode(node):
                 await self._remove(node)
             case Finish(change):
-                await self._propose(lambda request: commands.finish_change(request, change))
+                await self._propose(commands.FinishChange(change))
         if not isinstance(step, MoveSlots):
             logger.info("membership: done: %s", describe_step(step))
         return ""
 
-    async def _propose(self, command: Callable[[Any], bytes]) -> Any:
+    async def _propose(self, command: commands.Command) -> Any:
         return await self._node.meta.propose(command, self._deadline())
 
     def _deadline(self) -> Deadline:
@@ -199,7 +199,7 @@ class MembershipController:
 
     async def _begin_move(self, step: MoveSlots) -> None:
         slots = next_slot_batch(step.slots, await self._move_loads(step.source))
-        result = await self._propose(lambda request: commands.begin_move(request, step.source, step.target, slots))
+        result = await self._propose(commands.BeginMove(step.source, step.target, slots))
         logger.info(
             "membership: move %s started: %d of %d slots from group %d to group %d",
             result["move"],
@@ -240,11 +240,11 @@ class MembershipController:
         if is_available:
             entry = encode(EntryHeader(NO_REQUEST), Dissolve(self._node.meta.state.members_changed))
             await self._node.proposals.propose_when_ready(lambda: group, entry, self._deadline())
-        await self._propose(lambda request: commands.remove_group(request, group))
+        await self._propose(commands.RemoveGroup(group))
 
     async def _remove(self, node: int) -> None:
         record = self._node.meta.state.node(node)
-        await self._propose(lambda request: commands.remove_node(request, node))
+        await self._propose(commands.RemoveNode(node))
         if record is None or record.dead:
             return
         try:

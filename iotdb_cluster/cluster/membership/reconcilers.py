@@ -162,7 +162,7 @@ class Reconcilers:
         while others := [group.id for group in self._node.meta.state.groups if group.id not in done]:
             done.update(others)
             await asyncio.gather(*(self._drop_in(group_id, database) for group_id in others))
-        await self._node.meta.propose(lambda request: commands.finish_drop(request, database.id), self._deadline())
+        await self._node.meta.propose(commands.FinishDrop(database.id), self._deadline())
         return False
 
     async def _drop_in(self, group: int, database: DatabaseRecord) -> None:

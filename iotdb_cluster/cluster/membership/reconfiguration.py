@@ -339,16 +339,14 @@ class Reconfiguration:
                 await self._node.send(group.nodes.get(member, 0), AWAIT_CONFIGURATION, message, CALL_TIMEOUT_MS)
         if group.leads and group.raw.configuration == conf:
             await self._node.meta.propose(
-                lambda request: commands.record_configuration(
-                    request, record.id, record.generation, report.voters, report.learners
-                ),
+                commands.RecordConfiguration(record.id, record.generation, report.voters, report.learners),
                 self._node.deadline(STEP_TIMEOUT_MS),
             )
         return ""
 
     async def _report_forced(self, group: RaftGroup, forced: _ReportForced) -> None:
         await self._node.meta.propose(
-            lambda request: commands.force_group(request, META_GROUP, group.generation, forced.dead, accept_loss=True),
+            commands.ForceGroup(META_GROUP, group.generation, sorted(forced.dead), accept_loss=True),
             self._node.deadline(STEP_TIMEOUT_MS),
         )
 

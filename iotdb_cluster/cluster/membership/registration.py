@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 
+from msgspec import structs
+
 from iotdb_cluster.auth import SALT_BYTES, hash_password
 from iotdb_cluster.cluster.config import NodeAddress, Settings, seed_ids
 from iotdb_cluster.cluster.log import Identity, outdated_advice
@@ -43,15 +45,15 @@ class Registration:
         settings = self._node.settings
         salt = self._node.world.random.randbytes(SALT_BYTES)
         hashed = await self._node.world.workers.run(hash_password, settings.admin_password, salt, pool=Pool.PASSWORD)
-        nodes = [(node_id, self._node.addresses[node_id]) for node_id in sorted(seed_ids(settings.seeds).values())]
-        layout = await self._initial_placement(dict(nodes))
-        command = commands.bootstrap(
-            settings.fixed_values(), nodes, hashed, administrator=settings.admin_name, level=LEVEL, layout=layout
+        addresses = {node_id: self._node.addresses[node_id] for node_id in sorted(seed_ids(settings.seeds).values())}
+        nodes = [(node_id, *address) for node_id, address in addresses.items()]
+        command = commands.Bootstrap(
+            settings.fixed_values(), nodes, hashed, LEVEL, commands.DATA_REPLICAS_FROM, settings.admin_name
         )
-        await self._node.meta.propose(lambda _: command, self._node.deadline(STEP_TIMEOUT_MS))
+        await self._node.meta.propose(await self._placed(command, addresses), self._node.deadline(STEP_TIMEOUT_MS))
 
-    async def _initial_placement(self, addresses: dict[int, NodeAddress]) -> commands.InitialPlacement | None:
-        """Return the replica placement of a new cluster, or None if no node has labels and it equals the ring's."""
+    async def _placed(self, command: commands.Bootstrap, addresses: dict[int, NodeAddress]) -> commands.Bootstrap:
+        """Add the placement of the replicas to a bootstrap, unless no node has labels and it equals the ring's."""
         node, replication = self._node, self._node.settings.replication
         responses = await node.calls.collect_responses(addresses, NODE_INFO, None, node.deadline(LABELS_TIMEOUT_MS))
         labels = {node_id: info.labels for node_id, info in responses.items() if any(info.labels)}
@@ -63,8 +65,13 @@ class Registration:
         voters, ring = pick_voters(domains, META_VOTERS_MAX), Ring(addresses)
         as_ring = all(members == ring.members(header, replication) for header, members in groups.items())
         if as_ring and not labels and tuple(voters) == ring.nodes[:META_VOTERS_MAX]:
-            return None
-        return commands.InitialPlacement(labels, groups, voters)
+            return command
+        return commands.BootstrapPlaced(
+            **structs.asdict(command),
+            labels=[(node_id, *domain) for node_id, domain in sorted(labels.items())],
+            groups=sorted(groups.items()),
+            voters=voters,
+        )
 
     async def register(self) -> None:
         """Register this start of the node with the meta group, once. Raises `NodeRejected` if it is refused.
@@ -87,22 +94,18 @@ class Registration:
             if address != self._node.settings.address:
                 raise CallerError(Status.PARTITION_NOT_READY, "this node's address still belongs to another member")
             return
-        node, log_loss = identity.identifier, self._node.has_unreported_loss
+        command = commands.RegisterNode(
+            identity.identifier,
+            identity.incarnation,
+            identity.start_number,
+            address,
+            LEVEL,
+            labels,
+            log_loss=self._node.has_unreported_loss,
+            full_restart=commands.FULL_RESTART_BELOW if full_restart else 0,
+        )
         try:
-            await self._node.meta.propose(
-                lambda request: commands.register_node(
-                    request,
-                    node,
-                    identity.incarnation,
-                    identity.start_number,
-                    address,
-                    LEVEL,
-                    labels,
-                    log_loss,
-                    full_restart=full_restart,
-                ),
-                self._node.deadline(STEP_TIMEOUT_MS),
-            )
+            await self._node.meta.propose(command, self._node.deadline(STEP_TIMEOUT_MS))
         except CallerError as error:
             if error.code != Status.START_UP_ERROR:
                 raise
@@ -113,7 +116,7 @@ class Registration:
             if removed or "has the address" in error.message:
                 raise
             if " after start " in error.message:
-                raise NodeOutdated(f"{error.message}. {outdated_advice(node)}") from None
+                raise NodeOutdated(f"{error.message}. {outdated_advice(identity.identifier)}") from None
             raise NodeRejected(error.message) from None
         self._compare_settings()
 

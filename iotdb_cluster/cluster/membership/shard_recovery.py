@@ -72,7 +72,7 @@ class ShardRecovery:
         for database in state.databases(hidden=True):
             if state.slot_map.schema_slot_of(database.path) in slots:
                 await self._recover(database)
-        await self._node.meta.propose(lambda request: commands.finish_rollback(request, loss), self._deadline())
+        await self._node.meta.propose(commands.FinishRollback(loss), self._deadline())
 
     async def _recover(self, database: DatabaseRecord) -> None:
         node, state = self._node, self._node.meta.state

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
 from typing import Any
 
 from iotdb_cluster.cluster.multiraft import RaftDriver, RaftGroup
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.cluster.transport import GROUP_PREFIX, Calls, Deadline, Leaders, RequestIds, messages
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
-from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.meta import META_GROUP, MetaState
+from iotdb_cluster.meta import META_GROUP, MetaState, command_codec, commands
 
 logger = logging.getLogger(__name__)
 
@@ -134,13 +132,13 @@ class MetaAccess:
                 Status.TIME_OUT, f"timed out before entry {request.index} of the meta group was applied on this node"
             ) from None
 
-    async def propose(self, command: Callable[[RequestId], bytes], deadline: Deadline) -> Any:
+    async def propose(self, command: commands.Command, deadline: Deadline) -> Any:
         """Propose a command, and return its value, after this node has applied it if possible.
 
         Raises the command's error, or OutcomeUnknown if the command may still be committed.
         """
         request = self._requests.take()
-        body = GROUP_PREFIX.pack(0) + command(request)
+        body = GROUP_PREFIX.pack(0) + command_codec.encode(command, request)
 
         async def attempt(node: int, attempt_deadline: Deadline) -> Any:
             return await self._calls.call(node, messages.PROPOSE, body, attempt_deadline)

@@ -88,9 +88,7 @@ class FenceTimeouts:
     async def _cancel(self, move: Move, timer: _FenceTimer) -> None:
         """End a move in favor of its source, so that the slots can be read and written there again."""
         try:
-            await self._node.meta.propose(
-                lambda request: commands.end_move(request, move.id, "giver"), self._node.deadline(END_MS)
-            )
+            await self._node.meta.propose(commands.EndMove(move.id, "giver"), self._node.deadline(END_MS))
         except CallerError as error:  # the next check tries again
             logger.info("move %d is not cancelled yet: %s", move.id, error.message)
         finally:

@@ -277,9 +277,7 @@ class SlotMoves:
             await asyncio.sleep((due_ms - now) / 1000)
 
     async def _decide(self, move: Move, to: str) -> None:
-        await self._node.meta.propose(
-            lambda request: commands.end_move(request, move.id, to), self._node.deadline(STEP_MS)
-        )
+        await self._node.meta.propose(commands.EndMove(move.id, to), self._node.deadline(STEP_MS))
 
     async def _propose(self, group_id: int, body: ImportPart | MoveReady) -> None:
         entry = encode(EntryHeader(NO_REQUEST), body)

@@ -15,7 +15,6 @@ from iotdb_cluster.auth.privileges import privilege_of
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import commands
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.ast.statements import (
@@ -53,7 +52,7 @@ class AccountStatements:
             RevokeWatermark: self._watermark,
         }
 
-    async def _propose(self, command: Callable[[RequestId], bytes], deadline: Deadline) -> None:
+    async def _propose(self, command: commands.Command, deadline: Deadline) -> None:
         """Propose a meta command, and wait until all reachable nodes have applied it."""
         try:
             await self._node.meta.propose(command, deadline)
@@ -71,56 +70,47 @@ class AccountStatements:
 
     async def _create_user(self, statement: CreateUser, deadline: Deadline) -> None:
         hashed = await self._hash_password(statement.password)
-        await self._propose(lambda request: commands.create_user(request, statement.user, hashed), deadline)
+        await self._propose(commands.CreateUser(statement.user, hashed), deadline)
 
     async def _drop_user(self, statement: DropUser, deadline: Deadline) -> None:
-        await self._propose(lambda request: commands.drop_user(request, statement.user), deadline)
+        await self._propose(commands.DropUser(statement.user), deadline)
 
     async def _alter_user(self, statement: AlterUser, deadline: Deadline) -> None:
         meta, user = self._node.meta, statement.user
         account = account_id(meta.state.auth.password_of(user) or "")
         hashed = await self._hash_password(statement.password, account)
-        await self._propose(lambda request: commands.alter_password(request, user, hashed, account), deadline)
+        await self._propose(commands.AlterPassword(user, hashed, account), deadline)
 
     async def _create_role(self, statement: CreateRole, deadline: Deadline) -> None:
-        await self._propose(lambda request: commands.create_role(request, statement.role), deadline)
+        await self._propose(commands.CreateRole(statement.role), deadline)
 
     async def _drop_role(self, statement: DropRole, deadline: Deadline) -> None:
-        await self._propose(lambda request: commands.drop_role(request, statement.role), deadline)
+        await self._propose(commands.DropRole(statement.role), deadline)
 
     async def _change_privileges(self, statement: PrivilegeChange, deadline: Deadline) -> None:
         try:
             privileges = [privilege_of(name) for name in statement.privileges]
         except CallerError as error:  # the message of IoTDB 0.12, which fails while planning
             raise CallerError(error.code, f"Error occurred in query process: {error.message}") from None
-        command = {
-            (True, False): commands.grant_user_privileges,
-            (False, False): commands.revoke_user_privileges,
-            (True, True): commands.grant_role_privileges,
-            (False, True): commands.revoke_role_privileges,
-        }[statement.grant, statement.is_role]
-        await self._propose(lambda request: command(request, statement.name, privileges, statement.path), deadline)
+        fields = (statement.name, privileges, statement.path)
+        command: commands.Command
+        if statement.is_role:
+            command = (commands.GrantRolePrivileges if statement.grant else commands.RevokeRolePrivileges)(*fields)
+        else:
+            command = (commands.GrantUserPrivileges if statement.grant else commands.RevokeUserPrivileges)(*fields)
+        await self._propose(command, deadline)
 
     async def _change_grouped_privileges(self, change: ChangePrivileges, deadline: Deadline) -> None:
         privileges = parse_privileges(change.privileges, change.paths, change.grant)
-
-        def command(request: RequestId) -> bytes:
-            holder = (change.name, change.is_role, privileges, change.paths)
-            if change.grant:
-                return commands.grant_grouped(request, *holder, change.option)
-            return commands.revoke_grouped(request, *holder)
-
+        holder = (change.name, change.is_role, privileges, change.paths)
+        command = commands.GrantGrouped(*holder, change.option) if change.grant else commands.RevokeGrouped(*holder)
         await self._propose(command, deadline)
 
     async def _grant_role(self, statement: GrantRoleToUser, deadline: Deadline) -> None:
-        await self._propose(
-            lambda request: commands.grant_role_to_user(request, statement.role, statement.user), deadline
-        )
+        await self._propose(commands.GrantRoleToUser(statement.role, statement.user), deadline)
 
     async def _revoke_role(self, statement: RevokeRoleFromUser, deadline: Deadline) -> None:
-        await self._propose(
-            lambda request: commands.revoke_role_from_user(request, statement.role, statement.user), deadline
-        )
+        await self._propose(commands.RevokeRoleFromUser(statement.role, statement.user), deadline)
 
     async def _watermark(self, statement: GrantWatermark | RevokeWatermark, deadline: Deadline) -> None:
         """Check that the users exist, and do nothing else: results never carry a watermark."""

@@ -95,7 +95,7 @@ class Administration:
         return Completion(await self._reloader.load(statement, deadline))
 
     async def _set_mode(self, statement: SetSystemMode, deadline: Deadline) -> None:
-        await self._node.meta.propose(lambda request: commands.set_system_mode(request, statement.read_only), deadline)
+        await self._node.meta.propose(commands.SetSystemMode(statement.read_only), deadline)
         await self._node.meta.settle(deadline)
 
     async def _kill(self, statement: Kill, deadline: Deadline) -> None:

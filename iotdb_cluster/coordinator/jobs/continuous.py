@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterator
-from dataclasses import asdict
 from functools import partial
 from typing import Any
 
@@ -90,9 +89,8 @@ class ContinuousQueryRunner:
         if len(existing) >= CONTINUOUS_QUERIES_MAX:
             text = f"the limit of {CONTINUOUS_QUERIES_MAX} continuous queries is reached: drop some"
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text)
-        fields = {**asdict(query), "skips": int(query.skips)}
-        del fields["id"]
-        await meta.propose(lambda request: commands.create_continuous_query(request, **fields), deadline)
+        command = commands.CreateContinuousQuery(user=query.user, zone=query.zone, done=done, **clauses)
+        await meta.propose(command, deadline)
 
     async def _validate(self, query: ContinuousQuery) -> None:
         """Run the SELECT with a limit of 0 rows, and reject it if it can never succeed with the current series."""
@@ -109,7 +107,7 @@ class ContinuousQueryRunner:
         if self._node.meta.state.continuous.get(statement.name) is None:
             text = f"CQ {statement.name} doesn't exist."
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, text, detailed_code=_CQ_MISSING)
-        await self._node.meta.propose(lambda request: commands.drop_continuous_query(request, statement.name), deadline)
+        await self._node.meta.propose(commands.DropContinuousQuery(statement.name), deadline)
 
     async def show(self, dialect: Dialect, deadline: Deadline) -> LiteralResult:
         """Return the result of SHOW CQS."""
@@ -194,9 +192,7 @@ class ContinuousQueryRunner:
         """Record in the meta group that a window is finished. Return whether the record was confirmed."""
         deadline = self._node.deadline(self._node.settings.write_timeout_ms)
         try:
-            await self._node.meta.propose(
-                lambda request: commands.end_window(request, query.name, query.id, due), deadline
-            )
+            await self._node.meta.propose(commands.EndWindow(query.name, query.id, due), deadline)
         except CallerError as error:
             logger.warning("continuous query %s: cannot record a completed window yet: %s", query.name, error.message)
             return False

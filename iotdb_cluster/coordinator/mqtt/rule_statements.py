@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 
 from msgspec import structs
 
@@ -54,12 +53,13 @@ class MqttStatements:
         """Create or drop a rule, and wait until the reachable nodes use the change."""
         node = self._node
         self._privileges.require_locally(call.session, _OPERATION)
+        command: commands.Command
         if isinstance(statement, st.DropMqttRule):
-            command = partial(commands.drop_mqtt_rule, name=statement.name, if_exists=statement.if_exists)
+            command = commands.DropMqttRule(name=statement.name, if_exists=statement.if_exists)
         else:
             rule = self._resolve(call.session, statement.rule)
-            command = partial(
-                commands.create_mqtt_rule, rule=rule, replace=statement.replace, if_not_exists=statement.if_not_exists
+            command = commands.CreateMqttRule(
+                rule=rule, replace=statement.replace, if_not_exists=statement.if_not_exists
             )
         deadline = node.deadline(node.settings.write_timeout_ms)
         try:

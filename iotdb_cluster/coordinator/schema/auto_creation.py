@@ -19,7 +19,6 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
@@ -399,7 +398,7 @@ class AutoCreation:
         for name, kind in added.items():
             column = name, kind.name, dialect.default_encoding(kind).name, compressor
             try:
-                await meta.propose(partial(_extension_command, template, column), deadline)
+                await meta.propose(commands.ExtendTemplate(template, [column]), deadline)
             except CallerError:
                 await meta.barrier(deadline)
                 if all(existing.name != name for existing in meta.state.templates.get(template).columns):
@@ -502,7 +501,3 @@ def _default_facts(kind: ClientType, dialect: Dialect, aligned: bool) -> SeriesD
     return declaration_of(
         build_series_spec("", kind, dialect.default_encoding(kind), dialect.default_compressor, aligned=aligned)
     )
-
-
-def _extension_command(template: str, column: tuple[str, str, str, str], request: RequestId) -> bytes:
-    return commands.extend_template(request, template, [column])

@@ -134,7 +134,7 @@ class SchemaCatalog:
                 raise CallerError(Status.METADATA_ERROR, f"Storage group is not set for current seriesPath: [{device}]")
             path = database_for(split_path(device), self._node.settings.storage_group_level)
             try:
-                await self._node.meta.propose(lambda request: commands.create_database(request, path), deadline)
+                await self._node.meta.propose(commands.CreateDatabase(path), deadline)
             except CallerError as error:
                 if error.code != Status.PATH_ALREADY_EXIST:
                     raise

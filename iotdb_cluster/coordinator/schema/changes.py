@@ -78,7 +78,7 @@ class SchemaChanges:
 
     async def create_database(self, path: str, deadline: Deadline) -> None:
         try:
-            await self._node.meta.propose(lambda request: commands.create_database(request, path), deadline)
+            await self._node.meta.propose(commands.CreateDatabase(path), deadline)
         except CallerError as error:
             if error.code not in (Status.PATH_ALREADY_EXIST, Status.PATH_ILLEGAL):
                 raise
@@ -96,7 +96,7 @@ class SchemaChanges:
         matches = [self._node.meta.state.databases(PathPattern.parse(path)) for path in paths]
         if all(matches):  # otherwise the command is refused
             await freeze_before_drop(self._node, [database for match in matches for database in match], deadline)
-        result = await self._node.meta.propose(lambda request: commands.drop_databases(request, paths), deadline)
+        result = await self._node.meta.propose(commands.DropDatabases(paths), deadline)
         pause_ms = 2.0
         while any(self._node.meta.state.database(database_id) is not None for database_id in result["ids"]):
             if deadline.left_ms <= pause_ms:
@@ -132,10 +132,10 @@ class SchemaChanges:
 
     async def set_ttl(self, path: str, ttl_ms: int | None, deadline: Deadline) -> None:
         if ttl_ms is None:
-            await self._node.meta.propose(lambda request: commands.unset_ttl(request, path), deadline)
+            await self._node.meta.propose(commands.SetTtl(path, None), deadline)
         else:
             stored = mark_ttl_active(ttl_ms) if self._node.meta.state.has_legacy_time_units else ttl_ms
-            await self._node.meta.propose(lambda request: commands.set_ttl(request, path, stored), deadline)
+            await self._node.meta.propose(commands.SetTtl(path, stored), deadline)
         await self._node.meta.settle(deadline)  # from now on no node proposes expiries based on the former TTL
 
     async def set_first_ttl(self, path: str, ttl_ms: int, deadline: Deadline) -> None:
@@ -143,20 +143,20 @@ class SchemaChanges:
         await self.set_ttl(path, ttl_ms, deadline)
         meta, clock_ms = self._node.meta, self._node.clock.wall_ms()
         if (database := meta.state.database_of(path)) is not None and database.id in meta.state.grace.holds:
-            await meta.propose(lambda request: commands.end_grace(request, [database.id], clock_ms), deadline)
+            await meta.propose(commands.EndGrace(clock_ms, [database.id]), deadline)
 
     async def set_path_ttl(self, path: str, ttl_ms: int | None, deadline: Deadline) -> None:
         """Set the TTL of a database, a device or everything below a path. With None, points never expire."""
         if path == "root":  # neither a device nor a database
             return
-        await self._node.meta.propose(lambda request: commands.set_path_ttl(request, path, ttl_ms), deadline)
+        await self._node.meta.propose(commands.SetPathTtl(path, ttl_ms), deadline)
         await self._node.meta.settle(deadline)
 
     async def unset_path_ttl(self, path: str, deadline: Deadline) -> None:
         if path == "root":
             raise CallerError(Status.PATH_ILLEGAL, "root is not a device: to set a TTL on all data, use root.**")
         try:
-            await self._node.meta.propose(lambda request: commands.unset_path_ttl(request, path), deadline)
+            await self._node.meta.propose(commands.UnsetPathTtl(path), deadline)
         except CallerError as error:
             if path != "root.**" or error.code != Status.TIMESERIES_NOT_EXIST:  # root.** is always listed
                 raise

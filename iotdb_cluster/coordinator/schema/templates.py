@@ -91,9 +91,7 @@ class TemplateStatements:
         except CallerError as error:
             text = f"create template error -{error.message}"
             raise CallerError(error.code, text, detailed_code=_ILLEGAL) from None
-        await self._node.meta.propose(
-            lambda request: commands.create_template(request, name, aligned, columns), deadline
-        )
+        await self._node.meta.propose(commands.CreateTemplate(name, aligned, columns), deadline)
 
     async def _extend(self, statement: ExtendTemplate, deadline: Deadline) -> None:
         await self._node.meta.barrier(deadline)
@@ -103,14 +101,12 @@ class TemplateStatements:
         if duplicate is not None:
             text = f"Measurement [{duplicate}] already exist in schemaengine template {statement.name}"
             raise CallerError(Status.METADATA_ERROR, text, detailed_code=_EXISTS)
-        await self._node.meta.propose(
-            lambda request: commands.extend_template(request, statement.name, columns), deadline
-        )
+        await self._node.meta.propose(commands.ExtendTemplate(statement.name, columns), deadline)
         await self._node.meta.settle(deadline)
         await propagate_template(self._node, self._changes, statement.name, deadline)
 
     async def _drop(self, statement: DropTemplate, deadline: Deadline) -> None:
-        await self._node.meta.propose(lambda request: commands.drop_template(request, statement.name), deadline)
+        await self._node.meta.propose(commands.DropTemplate(statement.name), deadline)
 
     async def _set(self, statement: SetTemplate, deadline: Deadline) -> None:
         name, path = statement.name, statement.path
@@ -125,7 +121,7 @@ class TemplateStatements:
         if self._node.meta.state.database_of(path) is None and not any(below):
             text = f"Storage group is not set for current seriesPath: [{path}]"
             raise CallerError(Status.METADATA_ERROR, text, detailed_code=_NO_DATABASE)
-        await self._node.meta.propose(lambda request: commands.assign_template(request, name, path, True), deadline)
+        await self._node.meta.propose(commands.AssignTemplate(name, path, True), deadline)
         await self._node.meta.settle(deadline)
 
     async def _unset(self, statement: UnsetTemplate, deadline: Deadline) -> None:
@@ -140,7 +136,7 @@ class TemplateStatements:
         ]
         if using:
             raise CallerError(Status.TEMPLATE_IN_USE, f"Template is in use on {using[0]}")
-        await self._node.meta.propose(lambda request: commands.assign_template(request, name, path, False), deadline)
+        await self._node.meta.propose(commands.AssignTemplate(name, path, False), deadline)
         await self._node.meta.settle(deadline)
 
     # --- devices ------------------------------------------------------------------------------------------------------

@@ -139,7 +139,7 @@ class DefinitionStatements:
         if grant.privileges:
             fields = grant.name, grant.is_role, grant.grant, grant.privileges, grant.scope, grant.option
             try:
-                await meta.propose(lambda id_: commands.change_table_privileges(id_, *fields), deadline)
+                await meta.propose(commands.ChangeTablePrivileges(*fields), deadline)
             except CallerError as error:
                 error.detailed_code = error.detailed_code or detailed_code(error.message)
                 raise
@@ -151,13 +151,13 @@ async def change_catalog(
 ) -> None:
     """Propose a change of the table catalog. The caller checks privileges. Raises CallerError if it is refused.
 
-    For `starts`, see `commands.change_tables`.
+    For `starts`, see `commands.ChangeTables`.
     """
     await freeze_before_drop(node, _dropped_tables(node, change), deadline)
     binds_source = _binds_source(node, change)
     if binds_source and isinstance(change, changes.DefineRollup):
         change = structs.replace(change, rollup=without_erased_windows(node, change.rollup))
-    value = await node.meta.propose(partial(commands.change_tables, change=change, starts=starts), deadline)
+    value = await node.meta.propose(commands.ChangeTables.of(change, starts), deadline)
     if "refused" in value:
         code, message = value["refused"]
         raise table_error(TableStatus(code), message)

@@ -7,7 +7,7 @@ from iotdb_cluster.cluster.transport import RefreshFailure, RollupStatus
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before
-from iotdb_cluster.meta.continuous import NO_OWNER
+from iotdb_cluster.meta.records import NO_OWNER
 from iotdb_cluster.query.requests import ListRollups, Steps
 from iotdb_cluster.tables.catalog import Rollup
 from iotdb_cluster.tables.information_schema import Row

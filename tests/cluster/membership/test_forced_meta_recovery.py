@@ -176,13 +176,9 @@ def test_recovery_after_losing_two_of_three_nodes_requires_accept_loss() -> None
         trial.refused(survivor, f"unreachable nodes {sorted(lost)} were a majority of the members [1, 2, 3]")
         trial.refused(survivor, "or accept the loss with --accept-loss")
         trial.force(survivor, accept_loss=True)
-        trial.decide(lambda request: commands.set_ttl(request, "root.shape0", 1_000_000_000_000))
+        trial.decide(commands.SetTtl("root.shape0", 1_000_000_000_000))
         with pytest.raises(CallerError, match="recovered by force-meta without it"):
-            trial.decide(
-                lambda request: commands.register_node(
-                    request, lost[0], 0, 9, trial.state().nodes[lost[0] - 1].address, 1
-                )
-            )
+            trial.decide(commands.RegisterNode(lost[0], 0, 9, trial.state().nodes[lost[0] - 1].address, 1))
         for node in lost:  # they are a majority of the old generation
             trial.restart(node)
         trial.until(lambda: sorted(trial.removed()) == sorted(lost))

@@ -36,13 +36,13 @@ class Trial(LoadedTrial):
     def begin(self) -> None:
         """Start a membership change, because replicas can be moved only during one."""
         slot = self.state().table.slots_of(1)[0]
-        self.decide(lambda request: commands.rebalance(request, [(1, 2, [slot])]))
+        self.decide(commands.Rebalance([(1, 2, [slot])]))
 
     def shift(self, number: int, add: int, remove: int) -> None:
         """Request that a group's replica moves from node `remove` to node `add`."""
         leaving = self.record(number).replica_of(remove)
         assert leaving is not None
-        self.decide(lambda request: commands.shift_group(request, number, [add], [leaving.id]))
+        self.decide(commands.ShiftGroup(number, [add], [leaving.id]))
 
     def dead(self, number: int) -> list[int]:
         """Return the ids of a group's replicas on lost nodes."""
@@ -51,7 +51,7 @@ class Trial(LoadedTrial):
     def force(self, number: int, accept_loss: bool = False) -> None:
         """Force a group into its next generation without its lost replicas."""
         generation, dead = self.record(number).generation + 1, self.dead(number)
-        self.decide(lambda request: commands.force_group(request, number, generation, dead, accept_loss))
+        self.decide(commands.ForceGroup(number, generation, dead, accept_loss))
 
 
 @pytest.mark.slow
@@ -168,7 +168,7 @@ def test_group_that_lost_half_its_replicas_recovers_when_forced() -> None:
         trial.restart_all()
         trial.simulation.run_until(1_000)
         for number, add in ((1, 3), (4, 2)):  # a new replica never sees the previous generation
-            trial.decide(lambda request, n=number, a=add: commands.shift_group(request, n, [a], []))  # type: ignore[misc]
+            trial.decide(commands.ShiftGroup(number, [add], []))
             trial.until(lambda number=number: trial.is_reconfigured(number))  # type: ignore[misc]
         trial.verify()
 
@@ -182,7 +182,7 @@ def test_forced_recovery_can_be_repeated_after_a_survivor_dies() -> None:
         trial.lose(second)
         dead = trial.dead(1)
         trial.lose(third)
-        trial.decide(lambda request: commands.force_group(request, 1, 2, dead))
+        trial.decide(commands.ForceGroup(1, 2, dead, accept_loss=False))
         trial.simulation.run_until(5_000)
         assert not trial.leader(1)
         with pytest.raises(

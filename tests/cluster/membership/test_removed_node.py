@@ -25,7 +25,7 @@ class RemovalTrial(Trial):
     removes = True
 
     def remove(self, number: int, dead: int) -> None:
-        self.decide(lambda request: commands.leave_node(request, number, dead))
+        self.decide(commands.LeaveNode(number, dead))
         self.until(lambda: self.state().node(number) is None)
 
 

@@ -30,7 +30,7 @@ from iotdb_cluster.cluster.transport.proposals import GROUP_PREFIX
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Moved, NotLeader, Status
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.meta import commands
+from iotdb_cluster.meta import command_codec, commands
 from iotdb_cluster.raft import ConfState, Entries, Message, MessageType, RaftSnapshot
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.simulation.disk import SimulatedDisk
@@ -62,7 +62,7 @@ class MetaLog:
 
 
 def entry(index: int) -> bytes:
-    return commands.create_user(RequestId(1, 1, index, 1), f"user{index}", "hash")
+    return command_codec.encode(commands.CreateUser(f"user{index}", "hash"), RequestId(1, 1, index, 1))
 
 
 def applied(machine: MetaMachine, first: int, last: int, term: int) -> None:

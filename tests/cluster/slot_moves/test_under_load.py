@@ -112,9 +112,9 @@ class Moves(Trial):
 
     def begin(self, source_group: int, target_group: int, slots: list[int]) -> int:
         if self.state().change is None:
-            self.decide(lambda request: commands.rebalance(request, [(source_group, target_group, slots)]))
+            self.decide(commands.Rebalance([(source_group, target_group, slots)]))
         try:
-            value = self.decide(lambda request: commands.begin_move(request, source_group, target_group, slots))
+            value = self.decide(commands.BeginMove(source_group, target_group, slots))
         except CallerError:  # the meta group's leader also executes the rebalance, and can be first
             for move in self.state().moves:
                 if (move.target, sorted(slot for slot, _ in move.slots)) == (target_group, sorted(slots)):
@@ -351,7 +351,7 @@ def test_repeated_slot_moves_under_random_faults_lose_no_data(seed: int) -> None
                     trial.simulation.network.block(other, first)
             elif fault == "cancel":
                 trial.simulation.run_until(rng.randrange(100))
-                trial.decide(lambda request, move=move: commands.end_move(request, move, "giver"))  # type: ignore[misc]
+                trial.decide(commands.EndMove(move, "giver"))
             trial.simulation.run_until(rng.randrange(1_500))
             trial.simulation.network.heal()
             if dead:

@@ -54,7 +54,7 @@ def warnings(trial: Trial) -> str:
 def store_cutoff(trial: Trial, cutoff: int) -> None:
     """Freeze the only view as expiry does before it erases rows."""
     (view,) = trial.state().tables.materialized_views()
-    trial.decide(lambda request: commands.change_tables(request, RecordExpiry("plant", view.id, (((), cutoff),))))
+    trial.decide(commands.ChangeTables.of(RecordExpiry("plant", view.id, (((), cutoff),))))
 
 
 def test_frozen_view_keeps_the_aggregates_of_deleted_rows(trial: Trial, sql: SqlSession) -> None:
