@@ -1,6 +1,7 @@
 """Style checks that ruff does not cover: function length, docstrings, leftover markers and document titles."""
 
 import ast
+import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -96,3 +97,14 @@ def test_names_exported_by_packages_are_defined() -> None:
 def test_generated_documents_are_current() -> None:
     outdated = [str(path) for path, text in generated_files().items() if path.read_text() != text]
     assert not outdated, f"run python -m iotdb_cluster.tools.documents: {outdated}"
+
+
+def test_rules_do_not_read_the_templates_of_expressions() -> None:
+    """A rule must match the classes of `expressions/nodes.py`, so that the spelling of SQL cannot change a plan."""
+    package = ROOT / "iotdb_cluster" / "table_sql"
+    readers = {
+        path.relative_to(package).as_posix()
+        for path in package.rglob("*.py")
+        if re.search(r"\.template\b|\bHOLE\b", path.read_text())
+    }
+    assert readers == {"expressions/tree.py", "expressions/nodes.py", "generate/expressions.py"}

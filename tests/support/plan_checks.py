@@ -58,7 +58,7 @@ def _own_columns(sql):
     return {
         operand.name
         for part in sql.walk()
-        for text, operand in zip(part.form.split(HOLE), part.operands, strict=False)
+        for text, operand in zip(part.template.split(HOLE), part.operands, strict=False)
         if text.endswith("WITH RECURSIVE steps(")
     }
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from iotdb_cluster.table_sql.expressions.nodes import And, Cast, Compare, Not, NullTest, null_test
 from iotdb_cluster.table_sql.expressions.tree import COORDINATOR, ColumnRef, EngineFunction, Literal, Sql, joined
 from iotdb_cluster.table_sql.expressions.values import failure
 from iotdb_cluster.table_sql.generate.expressions import expression_sql
@@ -50,3 +51,12 @@ def test_aggregates_of_random_numbers_are_independent(call):
     db = MemoryTables().create("t", "x DOUBLE", [(1, 1.0), (2, 1.0)])
     first, second = db.postgres_query(f"SELECT {call}, {call} FROM t")[1][0]
     assert first != second
+
+
+def test_a_typed_node_equals_its_template_and_survives_replacement():
+    assert Cast(A, "DOUBLE") == Sql("(CAST({} AS DOUBLE))", A)
+    test = Not(NullTest(A, is_null=True))
+    comparison, renamed_test = And([Compare(A, "<", B), test]).with_columns({"c1": C}).operands
+    assert (comparison.left, comparison.symbol, comparison.right) == (C, "<", B)
+    assert null_test(renamed_test) == ("c12", False)
+    assert null_test(test.with_columns({"c1": Cast(B, "DOUBLE")})) is None

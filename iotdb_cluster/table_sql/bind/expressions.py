@@ -30,6 +30,7 @@ from iotdb_cluster.table_sql.expressions.calls import (
 from iotdb_cluster.table_sql.expressions.casts import cast, type_named
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.neighbor_rows import NeighborForm
+from iotdb_cluster.table_sql.expressions.nodes import Exists, NullTest
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, order_by
 from iotdb_cluster.table_sql.expressions.picks import RowPick
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
@@ -46,15 +47,12 @@ from iotdb_cluster.table_sql.expressions.types import (
     ArrayType,
 )
 from iotdb_cluster.table_sql.expressions.values import (
-    NO_FACTS,
     NULL,
-    ConditionFacts,
     SqlValue,
     bind,
     check_comparable,
     column_value,
     computed_value,
-    condition,
     constant,
     evaluate_once,
 )
@@ -380,28 +378,20 @@ def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
     return compiler.workspace.time_keys.with_range_of_list(test, value, candidates, compiler.rules)
 
 
-def _negate_if(value: SqlValue, negate: object = True) -> SqlValue:
-    if not negate:
-        return value
-    test = value.facts.null_test
-    facts = NO_FACTS if test is None else ConditionFacts(null_test=(test[0], not test[1]))
-    if value.facts.existing_rows:
-        facts = ConditionFacts(missing_rows=value.facts.existing_rows)
-    return computed_value(Sql("NOT {}", condition(value, "NOT")), BOOLEAN, facts)
+def _negate_if(value: SqlValue, negate: object) -> SqlValue:
+    return operators.negation(value) if negate else value
 
 
 def _is(compiler: SqlCompiler, node: exp.Is) -> SqlValue:
     value, other = compiler.value(node.this), node.expression
-    facts = NO_FACTS
     if isinstance(other, exp.Null):
-        sql = Sql("{} IS NULL", value)
-        facts = ConditionFacts(null_test=(value.name, True)) if value.is_column else NO_FACTS
+        sql: Sql = NullTest(value.sql, is_null=True)
     elif isinstance(other, exp.Boolean):
         test = compiler.rules.condition(value, "IS TRUE or IS FALSE")
-        sql = Sql("{} IS NOT DISTINCT FROM {}", test, compiler.value(other))
+        sql = Sql("({} IS NOT DISTINCT FROM {})", test, compiler.value(other))
     else:
         raise syntax_error("IS must be followed by [NOT] NULL, TRUE, FALSE or DISTINCT FROM")
-    return _negate_if(computed_value(sql, BOOLEAN, facts), node.args.get("negate"))
+    return _negate_if(SqlValue(sql, BOOLEAN), node.args.get("negate"))
 
 
 def _like(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
@@ -455,8 +445,7 @@ def _conversion(compiler: SqlCompiler, node: Conversion) -> SqlValue:
 
 
 def _exists(compiler: SqlCompiler, node: exp.Exists) -> SqlValue:
-    rows = compiler.relation(node.this, tests_existence=True).sql
-    return computed_value(Sql("EXISTS {}", rows), BOOLEAN, ConditionFacts(existing_rows=rows))
+    return SqlValue(Exists(compiler.relation(node.this, tests_existence=True).sql), BOOLEAN)
 
 
 def _scalar_subquery(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
@@ -761,7 +750,7 @@ COMMON_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     exp.Neg: _negative,
     exp.And: lambda compiler, node: operators.all_of(_conditions(compiler, node)),
     exp.Or: lambda compiler, node: operators.any_of(_conditions(compiler, node)),
-    exp.Not: lambda compiler, node: _negate_if(compiler.rules.condition(compiler.value(node.this), "NOT")),
+    exp.Not: lambda compiler, node: operators.negation(compiler.rules.condition(compiler.value(node.this), "NOT")),
     exp.DPipe: _concatenation,
     exp.Between: _between,
     exp.In: _in,

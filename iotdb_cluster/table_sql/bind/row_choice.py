@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
+from iotdb_cluster.table_sql.expressions.nodes import Compare, Integer
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, order_by
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.table_sql.expressions.values import ConditionFacts, SqlValue, comparison_key
@@ -52,5 +53,5 @@ def _lowest_ranks(
     )
     ranked = Window(node, {rank: WindowColumn(sql, partition, WINDOWS[function].ranks, order)})
     # DuckDB finds the rows with `row_number() = 1` without sorting.
-    test = Sql("({} {} {})", ColumnRef(rank), "=" if highest == 1 else "<=", highest)
+    test = Compare(ColumnRef(rank), "=" if highest == 1 else "<=", Integer(highest))
     return Filter(ranked, [Condition(test, ConditionFacts({rank: (1, highest)}))])

@@ -9,6 +9,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.table_sql.errors import shorten, unsupported
+from iotdb_cluster.table_sql.expressions.nodes import Cast, Compare, Integer
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import Sql, SqlText, joined
 from iotdb_cluster.table_sql.expressions.types import (
@@ -99,7 +100,7 @@ def cast(value: SqlValue, target: ClientType, calendar: Calendar, *, safe: bool 
         text = "concat(v // 10000, '-', v // 100 % 100, '-', v % 100)"
         attempt = f"CASE WHEN v BETWEEN 10000101 AND 99991231 THEN TRY_CAST({text} AS DATE) END"
         return _try_convert(attempt, value, target, safe=safe)
-    return computed_value(_between_numbers(value, target, calendar, "TRY_CAST" if safe else "CAST"), target)
+    return SqlValue(_between_numbers(value, target, calendar, safe=safe), target)
 
 
 def coerce_to_time(value: SqlValue, target: ClientType, calendar: Calendar) -> SqlValue:
@@ -139,21 +140,21 @@ def _parse_time(text: str, target: ClientType, calendar: Calendar, ambiguous: st
     return calendar.parse(text)
 
 
-def _between_numbers(value: SqlValue, target: ClientType, calendar: Calendar, operator: str) -> Sql:
+def _between_numbers(value: SqlValue, target: ClientType, calendar: Calendar, *, safe: bool) -> Sql:
     source, sql = value.type, value.sql
     if source is TIMESTAMP and target is DATE:
-        return Sql("CAST({} AS DATE)", calendar.local(sql))
+        return Sql("(CAST({} AS DATE))", calendar.local(sql))
     if source is DATE and target is TIMESTAMP:
-        return calendar.instant(Sql("CAST({} AS TIMESTAMP)", sql))
+        return Sql("({})", calendar.instant(Sql("CAST({} AS TIMESTAMP)", sql)))
     if BLOB in (source, target) or target is DATE:
         raise semantic_error(f"cannot cast {type_name(source)} to {target.name}")
     if source is DATE:
         sql = bind("year(d) * 10000 + month(d) * 100 + day(d)", d=sql)
     if target is BOOLEAN:
-        return Sql("{} <> 0", sql)
+        return Compare(sql, "<>", Integer(0))
     if source in FLOATS and target not in FLOATS:
         sql = Sql("floor(CAST({} AS DOUBLE) + 0.5)", sql)
-    return Sql("{}({} AS {})", operator, sql, SQL_TYPES[target])
+    return Sql("(TRY_CAST({} AS {}))", sql, SQL_TYPES[target]) if safe else Cast(sql, SQL_TYPES[target])
 
 
 def _from_text(target: ClientType, calendar: Calendar, ambiguous: str) -> Sql:

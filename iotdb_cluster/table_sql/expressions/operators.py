@@ -11,6 +11,7 @@ from typing import Any, Protocol, TypeVar
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.table_sql.expressions.casts import coerce_to_time
+from iotdb_cluster.table_sql.expressions.nodes import And, Compare, Not, Or
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import EMPTY, Literal, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import (
@@ -95,14 +96,19 @@ def compare(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar) ->
     sides = left, right
     left, right = comparable(left, right, calendar, f"the comparison {symbol}")
 
-    def without_nan(first: SqlValue, second: SqlValue) -> Sql:  # DuckDB orders NaN above all numbers
+    def nan_guard(first: SqlValue, second: SqlValue) -> Sql:  # DuckDB orders NaN above all numbers
         high, low = (first, second) if symbol[0] == ">" else (second, first)
-        unknown = Sql(" OR {} IS NULL", low) if not low.is_constant else EMPTY
-        return Sql("{first} {symbol} {second} AND (NOT isnan({high}){unknown})", first, symbol, second, high, unknown)
+        return Sql(" AND (NOT isnan({}){})", high, EMPTY if low.is_constant else Sql(" OR {} IS NULL", low))
 
-    sql = evaluate_once((left, right), without_nan) if may_be_nan else Sql("{} {} {}", left, symbol, right)
+    def guarded(first: SqlValue, second: SqlValue) -> Sql:
+        return Sql("{} {} {}{}", first, symbol, second, nan_guard(first, second))
+
     facts = comparison_facts(symbol, sides, (left, right))
-    return computed_value(sql, BOOLEAN, replace(facts, bounds=bounds) if bounds else facts)
+    facts = replace(facts, bounds=bounds) if bounds else facts
+    if may_be_nan and not (left.is_repeatable and right.is_repeatable):
+        return computed_value(evaluate_once((left, right), guarded), BOOLEAN, facts)
+    sql = Compare(left.sql, symbol, right.sql, nan_guard(left, right) if may_be_nan else EMPTY)
+    return SqlValue(sql, BOOLEAN, facts=facts)
 
 
 def between(value: SqlValue, low: SqlValue, high: SqlValue, rules: ComparisonRules) -> SqlValue:
@@ -254,10 +260,10 @@ def all_of(conditions: Sequence[SqlValue]) -> SqlValue:
             narrow_bounds(ranges, name, span)
         for name, strings in facts.choices.items():
             choices[name] = derive(frozenset.intersection, choices[name], strings) if name in choices else strings
-    sql = joined((condition(value, "AND").sql for value in conditions), " AND ")
+    sql = And([condition(value, "AND").sql for value in conditions])
     exact = all(value.facts.exact for value in conditions)
     comparisons = tuple(each._replace(is_whole=False) for value in conditions for each in value.facts.comparisons)
-    return computed_value(sql or "true", BOOLEAN, ConditionFacts(ranges, choices, exact, comparisons, bounds))
+    return SqlValue(sql, BOOLEAN, facts=ConditionFacts(ranges, choices, exact, comparisons, bounds))
 
 
 def any_of(conditions: Sequence[SqlValue]) -> SqlValue:
@@ -277,8 +283,12 @@ def any_of(conditions: Sequence[SqlValue]) -> SqlValue:
         for name in branches[0].bounds
         if all(name in facts.bounds for facts in branches)
     }
-    sql = joined((condition(value, "OR").sql for value in conditions), " OR ")
-    return computed_value(sql, BOOLEAN, ConditionFacts(ranges, choices, bounds=bounds))
+    sql = Or([condition(value, "OR").sql for value in conditions])
+    return SqlValue(sql, BOOLEAN, facts=ConditionFacts(ranges, choices, bounds=bounds))
+
+
+def negation(value: SqlValue) -> SqlValue:
+    return SqlValue(Not(condition(value, "NOT").sql), BOOLEAN)
 
 
 def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None, *, ignores_case: bool = False) -> SqlValue:

@@ -1,7 +1,8 @@
 """The tree of a scalar expression. Only `generate` turns it into text.
 
-An inner node is a fixed form of DuckDB's syntax with operands. The leaves are columns, literals, subqueries and the
-functions whose calls have traits. Nodes are immutable, and are equal if their structures are.
+An inner node is a fixed template of DuckDB's syntax with operands; those that rules inspect have classes in `nodes`. The
+leaves are columns, literals, subqueries and the functions whose calls have traits. Nodes are immutable, and are equal
+if their structures are, whatever their classes.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ from iotdb_cluster.table_sql.expressions.variables import Late, Variable, assume
 TEMPLATES_MAX = 2_048  # exceeds the number of templates in the source
 LITERAL_SIZE = 24  # of any literal but a long string
 SHORT_STRING_CHARS_MAX = 128
-HOLE = "\0"  # the place of an operand in a form
+HOLE = "\0"  # the place of an operand in a template
+_WRAPPERS = HOLE, f"({HOLE})"
 
 # The traits of a leaf, which each expression that contains it inherits. They are plain bits, since `Flag` is slow.
 VOLATILE = 1  # DuckDB assumes side effects, as it does for a check that raises an error
@@ -52,13 +54,13 @@ def _parse_template(template: str) -> tuple[str, tuple[int, ...]]:
 class Sql:
     """An expression or a part of one, built from a template: `Sql("if({x} < 0, {}, {x})", x, refusal)`.
 
-    Each `{}`, and each label where it first appears, takes the next argument. A string or number becomes part of the
-    `form`, so it must be neither the user's text nor the name of a column: use `Literal` and `ColumnRef`.
+    Each `{}`, and each label where it first appears, takes the next argument. A string or number becomes part of its
+    `template`, so it must be neither the user's text nor the name of a column: use `Literal` and `ColumnRef`.
 
     `columns` are the names of the columns that it reads, in order. `size` estimates the length of its text.
     """
 
-    __slots__ = ("_hash", "_is_operand", "columns", "form", "operands", "size", "traits")
+    __slots__ = ("_hash", "_is_operand", "columns", "operands", "size", "template", "traits")
 
     name = ""  # of the column, if the expression is nothing more
 
@@ -67,24 +69,24 @@ class Sql:
         texts, operands = _flatten(map(arguments.__getitem__, indexes))
         self._set(anonymous.format(*texts), operands)
 
-    def _set(self, form: str, operands: Sequence[Sql]) -> Sql:
+    def _set(self, template: str, operands: Sequence[Sql]) -> Sql:
         columns: list[str] = []
-        size = len(form) - len(operands)
+        size = len(template) - len(operands)
         traits = 0
-        digest = hash(form)
+        digest = hash(template)
         for operand in operands:
             columns += operand.columns
             size += operand.size
             traits |= operand.traits
             digest = hash((digest, operand._hash))
-        self.form: str = form
+        self.template: str = template
         self.operands: tuple[Sql, ...] = tuple(operands)
         self.columns: tuple[str, ...] = tuple(dict.fromkeys(columns) if len(columns) > 1 else columns)
         self.size: int = size
         self.traits: int = traits
         self._hash: int = digest
         # Anything but a whole expression merges into its parent, so a tree does not depend on how it was assembled.
-        self._is_operand: bool = form[:1] == "(" and form[-1] == ")"
+        self._is_operand: bool = template[:1] == "(" and template[-1] == ")"
         return self
 
     @property
@@ -139,7 +141,19 @@ class Sql:
         for index, operand in enumerate(operands):
             operands[index] = operand.rewritten(replacement)
             has_changed |= operands[index] is not operand
-        return Sql.__new__(Sql)._set(self.form, operands) if has_changed else self
+        if not has_changed:
+            return self
+        rebuilt = Sql.__new__(type(self))
+        for attribute in () if type(self) is Sql else self.__slots__:  # such as the symbol of a comparison
+            setattr(rebuilt, attribute, getattr(self, attribute))
+        return rebuilt._set(self.template, operands)
+
+    def unwrapped(self) -> Sql:
+        """Return the expression without redundant parentheses."""
+        node = self
+        while len(node.operands) == 1 and node.template in _WRAPPERS:
+            node = node.operands[0]
+        return node
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Sql):
@@ -149,7 +163,9 @@ class Sql:
         pending = [(self, other)]
         for left, right in pending:
             if left is not right:
-                if left._hash != right._hash or left.form != right.form or type(left) is not type(right):
+                if left._hash != right._hash or left.template != right.template:
+                    return False
+                if type(left) is not type(right) and (isinstance(left, Leaf) or isinstance(right, Leaf)):
                     return False
                 pending += zip(left.operands, right.operands, strict=True)
         return True
@@ -172,7 +188,7 @@ class Sql:
         raise TypeError("an expression is not text: pass it to Sql() as an argument")
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({', '.join(map(repr, (self.form.replace(HOLE, '{}'), *self.operands)))})"
+        return f"{type(self).__name__}({', '.join(map(repr, (self.template.replace(HOLE, '{}'), *self.operands)))})"
 
 
 SqlText: TypeAlias = Sql | str
@@ -181,7 +197,7 @@ SqlArgument: TypeAlias = Sql | HasSql | str | float
 
 
 def _flatten(arguments: Iterable[Any]) -> tuple[list[str], list[Sql]]:
-    """Return the text that each argument adds to a form, and the operands of all."""
+    """Return the text that each argument adds to a template, and the operands of all."""
     texts = []
     operands = []
     for argument in arguments:
@@ -192,7 +208,7 @@ def _flatten(arguments: Iterable[Any]) -> tuple[list[str], list[Sql]]:
             texts.append(HOLE)
             operands.append(node)
         else:
-            texts.append(node.form)
+            texts.append(node.template)
             operands += node.operands
     return texts, operands
 
@@ -208,12 +224,12 @@ def as_sql(text: SqlText) -> Sql:
 
 
 class Leaf(Sql):
-    """A node without operands. Its `form` only identifies it among the leaves of its class."""
+    """A node without operands. Its `template` only identifies it among the leaves of its class."""
 
     __slots__ = ()
 
     def __init__(self, identity: str, size: int, columns: tuple[str, ...] = (), traits: int = 0) -> None:
-        self.form = identity
+        self.template = identity
         self.operands = ()
         self.columns = columns
         self.size = size

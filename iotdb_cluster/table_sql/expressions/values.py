@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.table_sql.errors import too_complex
 from iotdb_cluster.table_sql.expressions.decimals import sortable_text
+from iotdb_cluster.table_sql.expressions.nodes import Cast
 from iotdb_cluster.table_sql.expressions.tree import (
     EMPTY,
     VOLATILE,
@@ -71,9 +72,8 @@ class ConditionFacts:
     """The constraints on columns that a condition implies, keyed by column name.
 
     `ranges` are inclusive. If `exact`, the ranges and choices are equivalent to the condition. `bounds` are inclusive
-    limits of numeric columns, which may be wider than the condition's. `null_test` is set if the condition only tests
-    that a column is null (True) or is not (False). `existing_rows` is a subquery that must have rows, and
-    `missing_rows` one that must not. If the condition is a BETWEEN, `between` is the column that it tests.
+    limits of numeric columns, which may be wider than the condition's. If the condition is a BETWEEN, `between` is the
+    column that it tests.
     """
 
     ranges: Mapping[str, Late[tuple[int, int]]] = field(default_factory=dict)
@@ -81,9 +81,6 @@ class ConditionFacts:
     exact: bool = False
     comparisons: tuple[ColumnComparison, ...] = ()
     bounds: Mapping[str, Late[tuple[float, float]]] = field(default_factory=dict)
-    null_test: tuple[str, bool] | None = None
-    existing_rows: Sql = EMPTY
-    missing_rows: Sql = EMPTY
     between: str = ""
 
     def equivalent_comparisons(self, column: str) -> list[ColumnComparison]:
@@ -92,10 +89,9 @@ class ConditionFacts:
         return own if self.between == column and len(own) == 2 else [each for each in own if each.is_whole]
 
     @property
-    def present_columns(self) -> set[str]:
-        """The columns that are not null if the condition is true."""
-        tested = () if self.null_test is None or self.null_test[1] else self.null_test[:1]
-        return {*self.ranges, *self.choices, *self.bounds, *tested, *(each.column for each in self.comparisons)}
+    def columns(self) -> set[str]:
+        """The constrained columns, none of which is null if the condition is true."""
+        return {*self.ranges, *self.choices, *self.bounds, *(each.column for each in self.comparisons)}
 
 
 NO_FACTS = ConditionFacts()
@@ -267,7 +263,7 @@ def widen(value: SqlValue, kind: Type) -> SqlValue:
     if kind not in FLOATS and assume(isinstance, value.known, int):
         return constant(value.known, kind)
     source = Sql("NULL") if value.type is None else value.sql
-    return SqlValue(Sql("(CAST({} AS {}))", source, SQL_TYPES[kind]), kind, is_repeatable=value.is_repeatable)
+    return SqlValue(Cast(source, SQL_TYPES[kind]), kind, is_repeatable=value.is_repeatable)
 
 
 def unify(values: Sequence[SqlValue], context: str) -> list[SqlValue]:

@@ -72,7 +72,7 @@ class ExpressionWriter:
         if isinstance(sql, Leaf):
             return sql.name or self._leaf(sql)
         pieces = [""] * (2 * len(sql.operands) + 1)
-        pieces[::2] = sql.form.split(HOLE)
+        pieces[::2] = sql.template.split(HOLE)
         pieces[1::2] = map(self._text, sql.operands)
         return "".join(pieces)
 

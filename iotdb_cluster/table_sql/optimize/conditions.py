@@ -53,7 +53,7 @@ def simplify_outer_joins(plan: QueryPlan) -> None:
         for tested, condition in tested_inputs(node):
             for below, arrived in reached_nodes(tested, condition):
                 if isinstance(below, Join) and (below.kind.keeps_left or below.kind.keeps_right):
-                    present = arrived.facts.present_columns
+                    present = arrived.present_columns
                     keeps_left = below.kind.keeps_left and present.isdisjoint(defined_columns(below.right))
                     keeps_right = below.kind.keeps_right and present.isdisjoint(defined_columns(below.left))
                     below.kind = _JOIN_KINDS[keeps_left, keeps_right]

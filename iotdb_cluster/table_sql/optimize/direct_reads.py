@@ -6,9 +6,10 @@ from collections.abc import Mapping, Sequence
 
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.table_sql.expressions.calls import Ranks
+from iotdb_cluster.table_sql.expressions.nodes import MeanOfState, ValueIfFound, ValueInRow
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
 from iotdb_cluster.table_sql.expressions.picks import RowPick
-from iotdb_cluster.table_sql.expressions.tree import HOLE, LITERAL_SIZE, ColumnRef, Sql
+from iotdb_cluster.table_sql.expressions.tree import LITERAL_SIZE, ColumnRef, Sql
 from iotdb_cluster.table_sql.expressions.types import BOOLEAN, DOUBLE, INT32, INT64, STRING, TEXT, DecimalType, Type
 from iotdb_cluster.table_sql.expressions.values import SqlValue
 from iotdb_cluster.table_sql.expressions.variables import Late, derive, late_dict, late_record, late_tuple
@@ -43,7 +44,7 @@ from iotdb_cluster.table_sql.plan.operators import (
     WindowStart,
 )
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.table_sql.plan.row_filters import plain_constant, row_filter, unwrapped
+from iotdb_cluster.table_sql.plan.row_filters import plain_constant, row_filter
 from iotdb_cluster.table_sql.plan.scans import (
     AllRows,
     AnyRows,
@@ -209,27 +210,26 @@ class _Builder:
     def _source(self, expression: Sql | RowPick) -> ColumnSource:
         if isinstance(expression, RowPick):
             raise _NoOperatorError
-        form, sql = unwrapped(expression)
+        sql = expression.unwrapped()
         if sql.name:
             return sql.name
         bins = self._plan.time_keys.bins.get(expression)
         if bins is not None and bins.width and self._scan is not None and self._scan.is_time(bins.source.name):
             return WindowStart(bins.source.name, bins.width, bins.origin)
-        # What remains are the forms in which `States` reads its own columns.
+        return self._finished_state(sql)
+
+    def _finished_state(self, sql: Sql) -> StateMean | EndValue:
         names = [operand.name for operand in sql.operands]
-        parts = [self._states.get(name, "").partition("_")[0] for name in names]
-        if form == f"{HOLE} / {HOLE}" and parts == ["sum", "count"]:
+        if isinstance(sql, MeanOfState) and all(names):
             return StateMean(*names)
-        if form == f"CASE WHEN {HOLE} = {HOLE} THEN {HOLE} END" and all(names) and parts[0]:
+        if isinstance(sql, ValueInRow) and all(names):
             return EndValue(*names)
-        if form == f"CASE WHEN {HOLE} IS NOT NULL THEN {HOLE} END" and all(names) and parts[0]:
-            return EndValue(names[0], *names)
-        if (
-            form == f"CASE WHEN {HOLE} IS NOT NULL THEN CASE WHEN {HOLE} = {HOLE} THEN {HOLE} END END"
-            and all(parts)
-            and names[0] in names[1:3]
-        ):
-            return EndValue(*names[1:])
+        if isinstance(sql, ValueIfFound) and names[0] in self._states:
+            key, value = sql.operands
+            if value.name:
+                return EndValue(key.name, *names)
+            if isinstance(value, ValueInRow) and key in value.operands[:2]:  # a null time equals no other
+                return self._finished_state(value)
         raise _NoOperatorError
 
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from operator import ge, le
 
+from iotdb_cluster.table_sql.expressions.nodes import Exists, Not
 from iotdb_cluster.table_sql.expressions.variables import assume
 from iotdb_cluster.table_sql.optimize.states import read_end_row
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import Filter, Join, JoinKind, PlanNode, Select, TableRead
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.table_sql.plan.scans import AllRows, ScanPlan
-from iotdb_cluster.table_sql.plan.subqueries import subqueries_in
+from iotdb_cluster.table_sql.plan.subqueries import Subquery
 from iotdb_cluster.table_sql.plan.table_rows import TableRows
 
 
@@ -28,26 +29,26 @@ def decide_existence_by_end_rows(plan: QueryPlan) -> None:
 
 
 def _reduce_subquery(plan: QueryPlan, node: Filter, condition: Condition) -> None:
-    facts = condition.facts
-    # Above a grouping, the facts name a subquery that the condition has replaced.
-    for subquery in set(subqueries_in(facts.existing_rows or facts.missing_rows)) & {*subqueries_in(condition.sql)}:
-        root = subquery.root  # only EXISTS reads this plan: an equal subquery whose rows matter has another
-        if not isinstance(root, Select) or root.order or root.is_distinct or root.offset or root.limit == 0:
-            continue
-        if isinstance(matches := root.input, Filter) and (inner := _unfiltered_scan(matches.input)) is not None:
-            rows = TableRows(inner, matches.conditions)
-            if (newest := _deciding_end(rows)) is not None:
-                root.limit = None
-                matches.input = _end_rows(plan, inner, newest)
-                if facts.missing_rows:
-                    node.input = _without_superseded_rows(plan, node.input, rows, newest)
+    test = condition.sql.operand if isinstance(condition.sql, Not) else condition.sql
+    if not isinstance(test, Exists) or not isinstance(test.operand, Subquery) or test.operand.renamings:
+        return
+    root = test.operand.root  # only EXISTS reads this plan: an equal subquery whose rows matter has another
+    if not isinstance(root, Select) or root.order or root.is_distinct or root.offset or root.limit == 0:
+        return
+    if isinstance(matches := root.input, Filter) and (inner := _unfiltered_scan(matches.input)) is not None:
+        rows = TableRows(inner, matches.conditions)
+        if (newest := _deciding_end(rows)) is not None:
+            root.limit = None
+            matches.input = _end_rows(plan, inner, newest)
+            if isinstance(condition.sql, Not):
+                node.input = _without_superseded_rows(plan, node.input, rows, newest)
 
 
 def _reduce_anti_join(plan: QueryPlan, join: Join, condition: Condition) -> None:
     if (inner := _unfiltered_scan(join.right)) is None:
         return
-    compared = {name for each in join.conditions for name in each.facts.present_columns if name in inner.columns}
-    if condition.facts.null_test not in [(name, True) for name in (inner.time, *compared)]:
+    compared = {name for each in join.conditions for name in each.present_columns if name in inner.columns}
+    if condition.null_test not in [(name, True) for name in (inner.time, *compared)]:
         return
     rows = TableRows(inner, join.conditions)
     if (newest := _deciding_end(rows)) is not None:

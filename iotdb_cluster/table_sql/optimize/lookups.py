@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import NamedTuple
 
+from iotdb_cluster.table_sql.expressions.nodes import NullTest
 from iotdb_cluster.table_sql.expressions.operators import MIRRORED
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.table_sql.expressions.types import BOOLEAN
@@ -44,7 +45,7 @@ class _Lookup(NamedTuple):
 
     @property
     def is_found(self) -> Sql:
-        return Sql("({} IS NOT NULL)", ColumnRef(self.scan.time))
+        return NullTest(ColumnRef(self.scan.time), is_null=False)
 
     @property
     def checks_values(self) -> bool:

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlCall
+from iotdb_cluster.table_sql.expressions.nodes import MeanOfState, NullTest, ValueIfFound, ValueInRow
 from iotdb_cluster.table_sql.expressions.picks import RowPick
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import DATE, NUMBERS, TIMESTAMP
@@ -118,7 +119,7 @@ def read_end_row(plan: QueryPlan, node: PlanNode, rows: TableRows, *, newest: bo
         field = column_value(required, scan.columns[required].type)
         time, value = (states.column(part, field, Needs.ENDS) for part in (f"{end}_time", end))
         scan.filters = []
-        present = Filter(node, [Condition(Sql("({} IS NOT NULL)", time))])
+        present = Filter(node, [Condition(NullTest(time, is_null=False))])
         return Compute(present, {scan.time: time, required: value})
     values = {name: states.in_end_row(end, field, ColumnRef(scan.time)) for name, field in fields.items()}
     return Compute(node, values) if values else node
@@ -126,7 +127,7 @@ def read_end_row(plan: QueryPlan, node: PlanNode, rows: TableRows, *, newest: bo
 
 def required_field(scan: ScanPlan) -> str | None:
     """Return a field if the scan's only row filter is that it is not null."""
-    test = scan.filters[0].facts.null_test if len(scan.filters) == 1 else None
+    test = scan.filters[0].null_test if len(scan.filters) == 1 else None
     return test[0] if test is not None and not test[1] and scan.category_of(test[0]) is Category.FIELD else None
 
 
@@ -199,7 +200,7 @@ class _States:
         return Sql("CAST(coalesce(sum({}), 0) AS BIGINT)", count) if self.are_merged else count
 
     def quotient(self, total: Sql, count: Sql) -> Sql:
-        return Sql("{} / {}", total, count)
+        return MeanOfState(total, count)
 
     def end(self, end: str, value: SqlValue, by: SqlValue, call: SqlCall) -> Sql | RowPick | None:
         if self._is_field(by):
@@ -222,12 +223,12 @@ class _States:
             return None
         if self.are_merged:
             return call.pick("min" if end == "first" else "max", result, time, key)
-        return result if result == key else Sql("CASE WHEN {} IS NOT NULL THEN {} END", key, result)
+        return result if result == key else ValueIfFound(key, result)
 
     def in_end_row(self, end: str, field: SqlValue, row_time: Sql) -> Sql:
         """Return a field's value in the first or last row: null unless its own first or last value is there."""
         field_time = self.column(f"{end}_time", field, Needs.ENDS)
-        return Sql("CASE WHEN {} = {} THEN {} END", field_time, row_time, self.column(end, field, Needs.ENDS))
+        return ValueInRow(field_time, row_time, self.column(end, field, Needs.ENDS))
 
     def _is_field(self, value: SqlValue) -> bool:
         return self._rows.scan.category_of(value.name) is Category.FIELD

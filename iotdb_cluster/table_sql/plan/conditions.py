@@ -8,6 +8,7 @@ from typing import TypeAlias, TypeVar
 
 from sqlglot import exp
 
+from iotdb_cluster.table_sql.expressions.nodes import null_test
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.values import NO_FACTS, ConditionFacts
 
@@ -31,10 +32,21 @@ class Condition:
     can_fail: bool = True
     is_whole: bool = True
 
+    @property
+    def null_test(self) -> tuple[str, bool] | None:
+        """The column that it only tests for null, and whether that must be null."""
+        return null_test(self.sql) if self.is_whole else None
+
+    @property
+    def present_columns(self) -> set[str]:
+        """The columns that are not null if it is true."""
+        test = self.null_test
+        return self.facts.columns if test is None or test[1] else {*self.facts.columns, test[0]}
+
     def renamed(self, renaming: Renaming) -> Condition:
         """Return what the condition says about the rows of an input. It stays whole if all its columns are there."""
         mentioned, facts = self.sql.columns, self.facts
-        replaced = {name: sql for name in {*mentioned, *facts.present_columns} if (sql := renaming(name)) is not None}
+        replaced = {name: sql for name in {*mentioned, *facts.columns} if (sql := renaming(name)) is not None}
         columns = {name: sql.name for name, sql in replaced.items() if sql.name}
         computes = any(name in replaced and name not in columns for name in mentioned)
         is_whole = self.is_whole and self.sql.reads_only(replaced)
@@ -52,11 +64,9 @@ class Condition:
             for each in facts.comparisons
             if each.column in columns
         )
-        test = facts.null_test
-        null_test = (columns[test[0]], test[1]) if test is not None and test[0] in columns else None
         return Condition(
             renamed if is_whole else self.sql,
-            ConditionFacts(ranges, choices, is_exact, comparisons, kept(facts.bounds), null_test),
+            ConditionFacts(ranges, choices, is_exact, comparisons, kept(facts.bounds)),
             self.node,
             self.can_fail or computes,
             is_whole,

@@ -6,14 +6,14 @@ It matches the generated expression, whose meaning is the engine's, so the rules
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Sequence
 from itertools import chain, product
 from typing import Any, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.table_sql.expressions.tree import HOLE, Literal, Sql
+from iotdb_cluster.table_sql.expressions.nodes import And, Cast, Compare, Integer, Or, null_test
+from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Literal, Sql
 from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive, late_tuple
 from iotdb_cluster.tables.scans.value_tests import IS_NOT_NULL, IS_NULL, RowFilter, ValueTest
 
@@ -21,20 +21,9 @@ ALTERNATIVES_MAX = 8
 CONDITION_SIZE_MAX = 1_000  # the engine is faster for many tests
 EXACT_FLOAT_MAX = 1 << 24  # integers up to this are the same in every numeric type
 
-_COMPARISON = re.compile(rf"{HOLE} (=|<>|<=?|>=?) ({HOLE}|\d{{1,18}})")
-_COMPARISON_WITHOUT_NAN = re.compile(rf"{HOLE} (>=?) ({HOLE}) AND \(NOT isnan\({HOLE}\)(?: OR {HOLE} IS NULL)?\)")
-_WIDENINGS = {f"CAST({HOLE} AS {kind})" for kind in ("BIGINT", "FLOAT", "DOUBLE")}
-
+_WIDENED_TYPES = ("BIGINT", "FLOAT", "DOUBLE")
 
 _Alternatives: TypeAlias = tuple[tuple[Late[ValueTest], ...], ...]
-
-
-def unwrapped(sql: Sql) -> tuple[str, Sql]:
-    """Return an expression without redundant parentheses, after its form without the outer ones."""
-    while sql.form in (HOLE, f"({HOLE})"):
-        (sql,) = sql.operands
-    is_enclosed = sql.form.startswith("(") and sql.form.endswith(")")
-    return "" if not sql.operands else sql.form[1:-1] if is_enclosed else sql.form, sql
 
 
 def row_filter(conditions: Sequence[Sql]) -> Late[RowFilter] | None:
@@ -53,44 +42,40 @@ def _conjunction(conditions: Sequence[Sql]) -> _Alternatives | None:
 
 
 def _alternatives(condition: Sql) -> _Alternatives | None:
-    form, sql = unwrapped(condition)
-    if sql.name:
-        return ((ValueTest(sql.name, "=", 1),),)
-    if not form:
-        return None
-    if form == " AND ".join(HOLE * len(sql.operands)):
-        return _conjunction(sql.operands)
-    if form == " OR ".join(HOLE * len(sql.operands)):
-        branches = [each for operand in sql.operands if (each := _alternatives(operand))]
-        return tuple(chain(*branches)) if len(branches) == len(sql.operands) else None
-    if form == f"NOT {HOLE}":
-        negated, tested = unwrapped(sql.operands[0])
-        column = tested.operands[0].name if negated == f"{HOLE} {IS_NULL}" else ""
-        return ((ValueTest(column, IS_NOT_NULL),),) if column else None
-    test = _test(form, sql.operands) if sql.operands[0].name else None
-    return None if test is None else ((test,),)
+    match condition.unwrapped():
+        case ColumnRef(name=column):
+            return ((ValueTest(column, "=", 1),),)
+        case And(operands=operands):
+            return _conjunction(operands)
+        case Or(operands=operands):
+            branches = [each for operand in operands if (each := _alternatives(operand))]
+            return tuple(chain(*branches)) if len(branches) == len(operands) else None
+        case Compare() as comparison:
+            test = _value_test(comparison)
+            return None if test is None else ((test,),)
+        case other:
+            tested = null_test(other)
+            return None if tested is None else ((ValueTest(tested[0], IS_NULL if tested[1] else IS_NOT_NULL),),)
 
 
-def _test(form: str, operands: Sequence[Sql]) -> Late[ValueTest] | None:
-    column = operands[0].name
-    if form in (f"{HOLE} {IS_NULL}", f"{HOLE} {IS_NOT_NULL}"):
-        return ValueTest(column, form.removeprefix(f"{HOLE} "))
-    excludes_nan = len(operands) > 2
-    comparison = (_COMPARISON_WITHOUT_NAN if excludes_nan else _COMPARISON).fullmatch(form)
-    if comparison is None or operands[2:] != operands[: len(operands[2:])]:
+def _value_test(comparison: Compare) -> Late[ValueTest] | None:
+    column = comparison.left.name
+    symbol = comparison.symbol
+    if not column or (comparison.excludes_nan and symbol[0] != ">"):  # that guard is for the right side
         return None
-    symbol, right = comparison.groups()
-    constant = plain_constant(operands[1]) if right == HOLE else int(right)
+    constant = plain_constant(comparison.right)
     if constant is None or (assume(isinstance, constant, str) and symbol not in ("=", "<>")):
         return None
-    return derive(ValueTest, column, symbol, constant, symbol[0] == ">" and not excludes_nan)
+    return derive(ValueTest, column, symbol, constant, symbol[0] == ">" and not comparison.excludes_nan)
 
 
 def plain_constant(expression: Sql) -> Late[Any] | None:
     """Return the value of a string, boolean or finite number, or None for any other expression."""
-    form, sql = unwrapped(expression)
-    if form in _WIDENINGS:
-        number = plain_constant(sql.operands[0])
+    sql = expression.unwrapped()
+    if isinstance(sql, Integer):
+        return sql.value
+    if isinstance(sql, Cast) and sql.sql_type in _WIDENED_TYPES:
+        number = plain_constant(sql.operand)
         return (
             number if assume(lambda value: isinstance(value, int) and abs(value) <= EXACT_FLOAT_MAX, number) else None
         )

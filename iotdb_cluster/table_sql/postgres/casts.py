@@ -14,6 +14,7 @@ from iotdb_cluster.common.postgres.doubles import MIDPOINT_RANGE
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.casts import INTEGER_TEXT
 from iotdb_cluster.table_sql.expressions.decimals import NUMERIC_DIGITS_MAX, calculate
+from iotdb_cluster.table_sql.expressions.nodes import Cast
 from iotdb_cluster.table_sql.expressions.temporal.arithmetic import add_interval
 from iotdb_cluster.table_sql.expressions.temporal.intervals import interval_text_sql, parse_interval
 from iotdb_cluster.table_sql.expressions.times import Calendar, floor_div, floor_mod
@@ -107,7 +108,7 @@ def convert(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
     if (is_number(source) and is_number(target)) or {source, target} <= {OID, *ALL_INTEGERS}:
         return _number(value, target)
     if {source, target} == {INT32, BOOLEAN}:
-        return computed_value(Sql("CAST({} AS {})", value, SQL_TYPES[target]), target)
+        return SqlValue(Cast(value.sql, SQL_TYPES[target]), target)
     if source in DATE_TIMES and (target in DATE_TIMES or (target is TIME_OF_DAY and source is not DATE)):
         return _time(value, target, calendar)
     if source is TIME_OF_DAY and target is INTERVAL:
@@ -170,7 +171,7 @@ def _number(value: SqlValue, target: Type) -> SqlValue:
         return computed_value(bind(body, v=numeric_text(value)), target)
     # DuckDB rounds twice when it converts a long DECIMAL directly.
     sql = numeric_text(value) if is_numeric(source) and target in FLOATS else value.sql
-    return SqlValue(Sql("(CAST({} AS {}))", sql, SQL_TYPES[target]), target, is_repeatable=value.is_repeatable)
+    return SqlValue(Cast(sql, SQL_TYPES[target]), target, is_repeatable=value.is_repeatable)
 
 
 def _time(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:

@@ -16,6 +16,7 @@ from iotdb_cluster.table_sql.expressions import operators
 from iotdb_cluster.table_sql.expressions.arrays import map_elements, reserve_copy
 from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction
 from iotdb_cluster.table_sql.expressions.conventions import Conventions
+from iotdb_cluster.table_sql.expressions.nodes import Compare
 from iotdb_cluster.table_sql.expressions.operators import MIRRORED, comparison_facts, value_bounds
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.temporal.arithmetic import TEMPORAL_TYPES, negate_interval, time_arithmetic
@@ -233,7 +234,7 @@ class PostgresRules(TypeRules):
         facts = comparison_facts(symbol, (left, right), (first, second))
         if is_number(right.type) and right.is_constant:
             facts = replace(facts, bounds=value_bounds(symbol, left, constant(derive(float, right.known), DOUBLE)))
-        return computed_value(Sql("{} {} {}", first, symbol, second), BOOLEAN, facts)
+        return SqlValue(Compare(first.sql, symbol, second.sql), BOOLEAN, facts=facts)
 
     def _stored_range(self, time: SqlValue) -> tuple[Late[int], Late[int]]:
         """Return the first and last stored times that read as a constant. If there are none, the last is the lesser."""
@@ -252,7 +253,7 @@ class PostgresRules(TypeRules):
         if symbol not in ("=", "<>") or first == last:
             return super().compare(symbol, time, first if symbol in (">=", "<") else last)
         is_within = operators.between(time, first, last, TypeRules(self.calendar))
-        return is_within if symbol == "=" else computed_value(Sql("NOT {}", is_within), BOOLEAN)
+        return is_within if symbol == "=" else operators.negation(is_within)
 
     def quantified(self, symbol: str, is_all: bool, value: SqlValue, column: SqlValue, relation: Sql) -> SqlValue:
         return operators.with_each_row(symbol, is_all, value, self.comparable(value, column, symbol), relation)
