@@ -27,11 +27,22 @@ BATCH = 7  # rows that are read of a table before it is known to be large
 BY_METER = "OVER (PARTITION BY meter ORDER BY time)"
 NEAREST = "FROM readings r WHERE r.meter = a.meter AND r.time {} a.time ORDER BY r.time {} LIMIT 1"
 RANKED = "SELECT * FROM (SELECT *, {}() OVER (PARTITION BY {} ORDER BY {}) AS n FROM readings) AS r WHERE n {}"
+SECONDS = "(SELECT floor(extract(epoch FROM time) / 60) * 60 AS t, kw FROM readings) s"
 
 # fmt: off
 # For each rule, queries in the syntax of both dialects unless they are marked, with the rows that each scan returns.
 # A fragment aggregates in two parts. A time is written as @ and its milliseconds.
 READS = {
+    "inline_subqueries": {
+        "SELECT site, avg(x) FROM (SELECT site, kw AS x FROM readings) s GROUP BY 1": [2],
+        "SELECT max(y) FROM (SELECT x + 1 AS y FROM (SELECT kw + 1 AS x FROM readings) a) b": [2],
+        f"SELECT t, avg(kw) FROM {SECONDS} GROUP BY 1": [1],
+        f"SELECT to_timestamp(t), avg(kw) FROM {SECONDS} GROUP BY t ORDER BY 1 LIMIT 1": [1],
+        "table: SELECT t, avg(kw) FROM (SELECT date_bin(100ms, time) AS t, kw FROM readings) s GROUP BY 1": [2],
+        "SELECT count(*) FROM (SELECT CAST(time AS DATE) AS d FROM readings) s WHERE d > DATE '1970-02-01'": [0],
+        "SELECT code, sum(kw) FROM alarms JOIN (SELECT meter, kw FROM readings) r USING (meter) GROUP BY 1": [3, 2],
+        "SELECT code, sum(kw) FROM (SELECT code, kw FROM alarms JOIN readings USING (meter)) j GROUP BY 1": [3, 2],
+    },
     "push_conditions": {
         f"SELECT max(d) FROM (SELECT meter, kw - lag(kw) {BY_METER} AS d FROM readings) s WHERE meter = 'm2'": [TIMES],
         "SELECT * FROM (SELECT time, kw FROM readings UNION ALL SELECT time, code FROM alarms) u WHERE time > @180":
@@ -393,6 +404,51 @@ def test_distinct_refuses_to_sort_by_a_window_call_over_other_columns(db):
 def test_an_outer_join_keeps_the_unmatched_rows_that_a_condition_allows(db):
     text = "SELECT code, kw FROM alarms a {} JOIN readings r USING (time, meter) WHERE code > 1 ORDER BY 1"
     assert db.query(text.format("LEFT"))[1] == db.query(text.format("FULL"))[1] == [(2, None), (3, None)]
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT code, x FROM alarms LEFT JOIN (SELECT meter, coalesce(kw, 1) AS x FROM readings) r USING (meter)",
+        "SELECT x, y, count(*) FROM (SELECT site AS x, site AS y FROM readings) s GROUP BY x, y",
+        "SELECT x, y, count(*) FROM (SELECT site AS x, site AS y FROM readings) s GROUP BY ROLLUP (x, y)",
+        "SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY x), percentile_cont(0.5) WITHIN GROUP (ORDER BY y) "
+        "FROM (SELECT kw AS x, kw AS y FROM readings) s",
+        "SELECT rank() OVER (ORDER BY n) FROM (SELECT CAST(substr(meter, 2) AS INTEGER) AS n FROM readings) s",
+        "SELECT x, (SELECT max(code) FROM alarms WHERE code < x) FROM (SELECT kw / 2 AS x FROM readings) s GROUP BY 1",
+        "SELECT upper(r.meter), (SELECT count(*) FROM alarms WHERE upper(meter) < upper(r.meter)) "
+        "FROM (SELECT meter FROM readings) r JOIN alarms a ON r.meter = a.meter GROUP BY 1",
+        f"SELECT to_timestamp(t), count(*) FROM {SECONDS} WHERE to_timestamp(t) < @50 GROUP BY 1",
+    ],
+)
+def test_inlining_keeps_the_result(db, query):
+    for run, text in in_dialects(db, query):
+        assert check_same_result(run, text, ())
+
+
+def test_neighbor_columns_read_the_expression_of_an_inlined_column(db):
+    rows = "(SELECT time, meter, kw * 2 AS x FROM readings) s"
+    text = f"SELECT max(d) FROM (SELECT x - lag(x) {BY_METER} AS d FROM {rows}) w"
+    assert "merge partial aggregates" in str(db.query(f"EXPLAIN {text}"))
+    assert check_same_result(db.query, text, ())
+
+
+@pytest.mark.parametrize("rules", [RULES, ()])
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT code FROM (SELECT code, * FROM alarms) s ORDER BY 1",
+        "SELECT n - 1 FROM (SELECT code, code + 1 AS n FROM alarms) s GROUP BY code ORDER BY 1",
+        "SELECT DISTINCT code FROM (SELECT code, code + 1 AS n FROM alarms) s ORDER BY n",
+    ],
+)
+def test_a_column_of_a_plain_subquery_stands_for_its_expression(db, query, rules):
+    assert db.query(query, rules=rules)[1] == [(1,), (2,), (3,)]
+
+
+def test_an_expression_of_a_subquery_does_not_group_its_operand(db):
+    with pytest.raises(CallerError, match="'code' must appear in GROUP BY"):
+        db.query("SELECT code FROM (SELECT code, code % 2 AS n FROM alarms) s GROUP BY n")
 
 
 def test_a_subquery_reads_the_computed_keys_of_its_enclosing_query(db):

@@ -91,18 +91,23 @@ class GroupByBinder:
 
     def resolve(self, sql: Sql) -> Sql:
         """Rewrite an expression over input rows to use the group keys. Raises CallerError for an ungrouped column."""
-        sql = self._workspace.subqueries.substitute(sql, self._variable_keys)
-        for name in sql.columns:
-            if name in self._ungrouped:
-                label = self._ungrouped[name]
-                raise semantic_error(f"column '{label}' must appear in GROUP BY or in an aggregate function", "42803")
-        return sql
+        grouped = self._workspace.subqueries.substitute(sql, self._variable_keys)
+        labels = [self._ungrouped[name] for name in grouped.columns if name in self._ungrouped]
+        if not labels:
+            return grouped
+        # A subquery's column also counts as grouped if its definition reads only what the keys' definitions provide.
+        definitions = self._source.definitions
+        keys = {key.replaced(definitions): column for key, column in self._variable_keys.items()}
+        grouped = sql.replaced(definitions).replaced(keys)
+        if not {*self._ungrouped, *joined(definitions.values()).columns}.isdisjoint(grouped.columns):
+            raise semantic_error(f"column '{labels[0]}' must appear in GROUP BY or in an aggregate function", "42803")
+        return grouped
 
     def resolve_value(self, value: SqlValue) -> SqlValue:
         sql = self.resolve(value.sql)
         return (
             column_value(sql.name, value.type)
-            if value.is_column or value.sql in self._variable_keys
+            if sql.name and (value.is_column or value.sql in self._variable_keys)
             else SqlValue(sql, value.type)
         )
 

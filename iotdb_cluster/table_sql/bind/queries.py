@@ -11,9 +11,7 @@ from typing import NamedTuple
 
 from sqlglot import exp
 
-from iotdb_cluster.table_sql.bind.dialects import SqlDialect
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
-from iotdb_cluster.table_sql.bind.grouping_sets import has_grouping_sets
 from iotdb_cluster.table_sql.bind.joins import cross_join, join
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, Workspace
 from iotdb_cluster.table_sql.bind.selects import SelectBinder
@@ -27,7 +25,6 @@ from iotdb_cluster.table_sql.expressions.values import SqlValue, check_comparabl
 from iotdb_cluster.table_sql.parse.parser import Fill, WindowTable, allow_only, unsupported_node
 from iotdb_cluster.table_sql.plan.nodes import SetOperation, SingleRow, TableRead, Values
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.table_sql.plan.table_rows import table_rows
 from iotdb_cluster.tables.catalog import UNNAMED_PREFIX, Category, Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 
@@ -112,11 +109,7 @@ class _Binder:
             allow_only(node, "with_", *_SELECT_PARTS, *_MODIFIERS)
             first = node.args.get("from_")
             source = Relation(SingleRow(), ()) if first is None else self._table(first.this, context)
-            source = (
-                self._apply_joins(source, node, context)
-                if node.args.get("joins")
-                else _inline_projection(source, node, self._workspace.dialect)
-            )
+            source = self._apply_joins(source, node, context)
         elif isinstance(node, exp.Subquery):
             allow_only(node, "this", "with_", "alias", "joins", *_MODIFIERS)
             source = self.query(node.this, context, derived=derived or has_modifiers)
@@ -189,9 +182,9 @@ class _Binder:
 
     def _apply_joins(self, first: Relation, node: exp.Expr, context: _Context) -> Relation:
         """Apply the joins of a node. A comma binds less tightly than JOIN."""
-        relations = [_inline_columns(first) if node.args.get("joins") else first]
+        relations = [first]
         for clause in node.args.get("joins") or ():
-            right = _inline_columns(self._table(clause.this, _join_context(clause, relations, context)))
+            right = self._table(clause.this, _join_context(clause, relations, context))
             if any(value for part, value in clause.args.items() if part != "this"):
                 relations[-1] = join(relations[-1], right, clause, self._compiler(context))
             else:
@@ -365,37 +358,6 @@ def _join_context(clause: exp.Join, preceding: Sequence[Relation], context: _Con
     return _Context(
         ColumnScope([field for relation in preceding for field in relation.fields], context.scope), context.ctes
     )
-
-
-def _inline_projection(source: Relation, node: exp.Select, dialect: SqlDialect) -> Relation:
-    """Replace a subquery that only computes columns with its table, so that rules see one SELECT over a table."""
-    if source.inlined is None or (has_grouping_sets(node) and not _has_distinct_columns(source.inlined)):
-        return source
-    clauses = [child for child in node.iter_expressions() if child.arg_key not in ("from_", "with_")]
-    # Gap filling needs the bounds of a column, and subqueries can refer only to the keys that are columns.
-    for part in (part for clause in clauses for part in clause.find_all(exp.Query, exp.Anonymous)):
-        if isinstance(part, exp.Query) or ((function := dialect.scalar_of(part)) and function.fills_gaps):
-            return source
-    return _with_names_of(source, source.inlined)
-
-
-def _inline_columns(side: Relation) -> Relation:
-    """Replace a side of a join with its table, if it only filters that and selects columns."""
-    inlined = side.inlined
-    # An outer join would not make a computed column null.
-    if inlined is None or table_rows(inlined.node) is None or not _has_distinct_columns(inlined):
-        return side
-    return _with_names_of(side, inlined)
-
-
-def _has_distinct_columns(relation: Relation) -> bool:
-    """Return whether each field is a column of its own. Otherwise grouping sets could not make just one null."""
-    return len({field.value.name for field in relation.fields if field.value.is_column}) == len(relation.fields)
-
-
-def _with_names_of(subquery: Relation, inlined: Relation) -> Relation:
-    pairs = zip(subquery.fields, inlined.fields, strict=True)
-    return replace(inlined, fields=[replace(field, value=inner.value) for field, inner in pairs])
 
 
 def _is_table(node: exp.Expr) -> bool:

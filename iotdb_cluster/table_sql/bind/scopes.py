@@ -59,14 +59,14 @@ class RelationField:
 class Relation:
     """A bound table, join or subquery: its plan, and the names of its columns.
 
-    `order` is the row order for diff and FILL. A subquery that only filters a table and computes columns has those rows
-    as `inlined`, with its expressions as the fields.
+    `order` is the row order for diff and FILL. A subquery that only filters rows and computes columns has their
+    expressions as `definitions`.
     """
 
     node: PlanNode
     fields: Sequence[RelationField]
     order: Sequence[OrderTerm] = ()
-    inlined: Relation | None = None
+    definitions: Mapping[Sql, Sql] = field(default_factory=dict)
 
 
 def qualifier_of(node: exp.Column) -> tuple[str, ...]:
@@ -148,7 +148,7 @@ class GroupedSelect(NamedTuple):
 
 @dataclass(slots=True)
 class Workspace:
-    """The mutable state shared by all parts of one statement's binding. Without `pushdown`, nothing is optimized."""
+    """The mutable state shared by all parts of one statement's binding. Without `pushdown`, no rule runs."""
 
     dialect: SqlDialect
     statement: QueryText

@@ -32,13 +32,12 @@ from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import (
     Compute,
     Filter,
-    Join,
     PlanNode,
     Select,
     Window,
     WindowColumn,
-    defined_columns,
 )
+from iotdb_cluster.table_sql.plan.scans import ScanPlan
 from iotdb_cluster.table_sql.plan.table_rows import table_rows
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 
@@ -46,7 +45,6 @@ from iotdb_cluster.tables.errors import semantic_error, syntax_error
 # subqueries. Beyond this many, OFFSET 0 prevents that.
 INLINED_SELECTS_MAX = 2
 NESTED_KEYS_MAX = 4  # depth to which numeric keys of GROUP BY are recognized inside each other
-INLINED_CHARS_MAX = 500  # length of an expression that the enclosing query may repeat instead of its column
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +99,28 @@ def _without_sort_key(field: RelationField, order: Sequence[OrderTerm]) -> Relat
     return replace(field, value=SqlValue(Sql("(' ' || {})", derivation.text), NUMERIC))
 
 
+def _without_ambiguous_copies(source: Relation) -> Relation:
+    """Make the columns of a subquery that have the same name and definition one column, as in `SELECT kw, *`."""
+    if not source.definitions:
+        return source
+    firsts: dict[tuple[str | None, Sql], SqlValue] = {}
+    fields = []
+    for field in source.fields:
+        identity = field.label and field.label.lower(), source.definitions.get(field.value.sql, field.value.sql)
+        first = firsts.setdefault(identity, field.value)
+        fields.append(
+            replace(field, value=first) if first is not field.value and first.type == field.value.type else field
+        )
+    return replace(source, fields=fields)
+
+
+def _only_scan(node: PlanNode) -> ScanPlan | None:
+    """Return the scan of a stored table below any filters and plain subqueries."""
+    while isinstance(node, Filter) or (isinstance(node, Select) and not node.operations()):
+        node = node.input
+    return None if (rows := table_rows(node)) is None else rows.scan
+
+
 class SelectBinder:
     """Binds the clauses of one query over its `source` relation.
 
@@ -113,7 +133,12 @@ class SelectBinder:
     def __init__(
         self, node: exp.Expr, source: Relation, outer: SqlCompiler, *, derived: bool, keeps_order: bool
     ) -> None:
-        self._node, self._source = node, source
+        self._has_grouping_sets = has_grouping_sets(node)
+        # A subtotal can make one of two equal columns null.
+        source = replace(source, definitions={}) if self._has_grouping_sets else _without_ambiguous_copies(source)
+        outer.workspace.time_keys.definitions.update(source.definitions)
+        self._node = node
+        self._source = source
         self._clauses = outer.workspace.dialect.clauses
         self._derived, self._keeps_order = derived, keeps_order
         self._workspace, self._select_state = outer.workspace, SelectState()
@@ -122,7 +147,6 @@ class SelectBinder:
         distinct = node.args.get("distinct") if isinstance(node, exp.Select) else None
         self._distinct_on = distinct and distinct.args.get("on")
         self._distinct = bool(distinct and not self._distinct_on)
-        self._has_grouping_sets = has_grouping_sets(node)
         self._conditions: list[SqlValue] = []
         self._added: set[Sql] = set()  # the computed columns that the rows already have
         options = limit.args.get("limit_options") if (limit := node.args.get("limit")) else None
@@ -434,8 +458,8 @@ class SelectBinder:
         workspace, source, fill = self._workspace, self._source, self._node.args.get("fill")
         limit = None if self._has_ties else self._count("limit")
         offset = self._count("offset") or 0
-        if limit == 0 and self._clauses.limit_zero_reads_nothing and (table := table_rows(source.node)) is not None:
-            table.scan.narrow(1, 0)  # tools probe for columns this way
+        if limit == 0 and self._clauses.limit_zero_reads_nothing and (scan := _only_scan(source.node)) is not None:
+            scan.narrow(1, 0)  # tools probe for columns this way
         times = {field.value.sql for field in source.fields if field.is_time}
         values = [field.value for field in fields]
         row_order = list(source.order if grouping is None else grouping.order)
@@ -458,7 +482,7 @@ class SelectBinder:
         kept_order = (
             self._export_keys(outputs, names, order or row_order, fields, grouping) if self._keeps_order else []
         )
-        select = Select(rows, outputs, order, self._distinct, limit, offset, is_barrier)
+        select = Select(rows, outputs, order, self._distinct, limit, offset, is_barrier, self._keeps_order)
         results = [
             RelationField(
                 field.label,
@@ -467,7 +491,7 @@ class SelectBinder:
             )
             for field, column in zip(fields, columns, strict=True)
         ]
-        return Relation(select, results, kept_order, self._inlined_relation(select, results))
+        return Relation(select, results, kept_order, self._definitions(select))
 
     def _export_keys(
         self,
@@ -495,24 +519,28 @@ class SelectBinder:
             workspace.device_keys[name] = tuple(export(key) for key in keys if key in names or not self._distinct)
         return [key._replace(sql=ColumnRef(export(key.sql))) for key in order]
 
-    def _inlined_relation(self, select: Select, results: Sequence[RelationField]) -> Relation | None:
-        """Return the filtered table or join with the select list as its fields, if the SELECT does nothing else."""
-        if not self._derived or not self._workspace.pushdown or self._keeps_order or select.operations():
-            return None
-        if not (_computes_from_table(select) or _selects_from_join(select)):
-            return None
-        values = select.outputs.values()
-        fields = [
-            replace(result, value=value if value.is_column else SqlValue(value.sql, value.type))
-            for value, result in zip(values, results, strict=True)
-        ]
-        return Relation(select.input, fields, self._source.order)
+    def _definitions(self, select: Select) -> dict[Sql, Sql]:
+        """Return the expression of each result that depends only on its row, if the SELECT is a plain projection."""
+        source = self._source
+        rows = select.input.input if self._conditions and isinstance(select.input, Filter) else select.input
+        if not self._derived or rows is not source.node or select.operations():
+            return {}
+        return {
+            ColumnRef(name): source.definitions.get(value.sql, value.sql)
+            for name, value in select.outputs.items()
+            if value.sql.columns and value.sql.is_portable
+        }
 
     def _check_distinct(self, values: Sequence[SqlValue], order: Sequence[OrderTerm], names: dict[Sql, str]) -> None:
         allow_only(self._node.args["distinct"])
         check_comparable(*(value.type for value in values))
-        results = {sql: ColumnRef(name) for sql, name in names.items()}
-        keys = (key.sql.replaced(results).with_columns(self._window_sql).replaced(results) for key in order)
+        definitions = self._source.definitions
+        results = {sql.replaced(definitions): ColumnRef(name) for sql, name in names.items()}
+
+        def over_results(sql: Sql) -> Sql:
+            return sql.replaced(definitions).replaced(results)
+
+        keys = (over_results(over_results(key.sql).with_columns(self._window_sql)) for key in order)
         if not joined(keys).reads_only(set(names.values())):
             raise semantic_error("with SELECT DISTINCT, the keys of ORDER BY must appear in the select list", "42P10")
 
@@ -547,21 +575,3 @@ class SelectBinder:
         if repeated:
             rows = Window(rows, {name: WindowColumn(sql) for name, sql in self._window_sql.items()})
         return rows, [key._replace(sql=rewrite(sql, repeated)) for key, sql in zip(order, keys, strict=True)]
-
-
-def _computes_from_table(select: Select) -> bool:
-    """Return whether a SELECT only filters one table and computes short expressions of its columns."""
-    rows = table_rows(select.input)
-    if rows is None or not all(rows.scan.is_local(sql) for sql in select.expressions()):
-        return False
-    values = select.outputs.values()
-    if not all(value.is_column or (value.sql.columns and value.sql.size <= INLINED_CHARS_MAX) for value in values):
-        return False
-    tests = [condition.sql for condition in rows.remaining]
-    return all(rows.scan.columns.keys() >= set(test.columns) and not test.is_random for test in tests)
-
-
-def _selects_from_join(select: Select) -> bool:
-    """Return whether a SELECT only filters a join and selects some of its columns."""
-    source = select.input.input if isinstance(select.input, Filter) else select.input
-    return isinstance(source, Join) and defined_columns(source) >= {value.name for value in select.outputs.values()}

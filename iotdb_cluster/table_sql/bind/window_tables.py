@@ -93,7 +93,7 @@ class _WindowCall:
         start = window_label(workspace, time, bins)
         if self._name == "TUMBLE":
             fields = self._fields(window_start=start, window_end=combine(start, "+", size, TIMESTAMP))
-            return replace(source, fields=fields, inlined=None)
+            return replace(source, fields=fields)
         number = workspace.new_column(INT64).sql
         first = Sql("{} - {} * {}", start, number, step) if self._name == "HOP" else start.sql
         last = Sql("{} + {}", first, size) if self._name == "HOP" else Sql("{} + ({} + 1) * {}", first, number, step)

@@ -1,8 +1,8 @@
 """The tree of a scalar expression. Only `generate` turns it into text.
 
-An inner node is a fixed template of DuckDB's syntax with operands; those that rules inspect have classes in `nodes`. The
-leaves are columns, literals, subqueries and the functions whose calls have traits. Nodes are immutable, and are equal
-if their structures are, whatever their classes.
+An inner node is a fixed template of DuckDB's syntax with operands; those that rules inspect have classes in `nodes`.
+The leaves are columns, literals, subqueries and the functions whose calls have traits. Nodes are immutable, and are
+equal if their structures are, whatever their classes.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.table_sql.errors import too_complex
@@ -47,6 +47,7 @@ from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive, 
 from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
 from iotdb_cluster.tables.errors import semantic_error
 
+T = TypeVar("T")
 SQL_CHARS_MAX = 2 * MIB  # length of the generated SQL
 
 _ERROR = EngineFunction("error", VOLATILE)
@@ -87,6 +88,23 @@ class ConditionFacts:
         """Return the comparisons of a column that together are the whole condition, or an empty list."""
         own = [each for each in self.comparisons if each.column == column]
         return own if self.between == column and len(own) == 2 else [each for each in own if each.is_whole]
+
+    def renamed(self, columns: Mapping[str, str]) -> ConditionFacts:
+        """Return the facts about some columns under their new names. No comparison stays whole."""
+
+        def kept(by_column: Mapping[str, T]) -> dict[str, T]:
+            return {columns[name]: fact for name, fact in by_column.items() if name in columns}
+
+        ranges = kept(self.ranges)
+        choices = kept(self.choices)
+        # Two columns can get the same name, of whose facts only one is then kept.
+        is_exact = self.exact and len(ranges) + len(choices) == len(self.ranges) + len(self.choices)
+        comparisons = tuple(
+            each._replace(column=columns[each.column], is_whole=False)
+            for each in self.comparisons
+            if each.column in columns
+        )
+        return ConditionFacts(ranges, choices, is_exact, comparisons, kept(self.bounds))
 
     @property
     def columns(self) -> set[str]:

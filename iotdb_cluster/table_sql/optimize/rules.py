@@ -18,6 +18,7 @@ from iotdb_cluster.table_sql.optimize.conditions import (
 from iotdb_cluster.table_sql.optimize.direct_reads import bypass_engine, filter_without_engine
 from iotdb_cluster.table_sql.optimize.distinct import push_distinct
 from iotdb_cluster.table_sql.optimize.existence import decide_existence_by_end_rows
+from iotdb_cluster.table_sql.optimize.inlining import inline_subqueries
 from iotdb_cluster.table_sql.optimize.joined_aggregates import aggregate_before_joins
 from iotdb_cluster.table_sql.optimize.limits import push_limits
 from iotdb_cluster.table_sql.optimize.local_times import unroll_calendar_windows, unroll_zone_offsets
@@ -36,6 +37,7 @@ from iotdb_cluster.table_sql.plan.query import QueryPlan
 Rule: TypeAlias = Callable[[QueryPlan], None]
 
 RULES: tuple[Rule, ...] = (
+    inline_subqueries,  # rewrites only the kinds of nodes and fields that binding produces
     # Which rows and columns are needed.
     simplify_outer_joins,
     push_conditions,

@@ -104,7 +104,7 @@ def _implied_by(condition: Condition, tested: PlanNode, relations: tuple[PlanNod
         yield _Comparison(tested, each.column, each.symbol, each.other, roots or relations, bool(roots))
         if isinstance(each.other.sql, Subquery) and each.other.sql.columns and not each.other.sql.renamings:
             yield from _with_chosen_time(tested, each.column, each.symbol, each.other.sql)
-    for subquery in subqueries_in(condition.sql) if isinstance(condition.sql, Exists) else ():
+    for subquery in subqueries_in(condition.sql.operand) if isinstance(condition.sql, Exists) else ():
         if isinstance(root := subquery.root, Select) and isinstance(root.input, Filter) and not subquery.renamings:
             yield from _correlations(tested, subquery, root.input)
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from sqlglot import exp
 
@@ -12,7 +12,6 @@ from iotdb_cluster.table_sql.expressions.nodes import null_test
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.values import NO_FACTS, ConditionFacts
 
-T = TypeVar("T")
 Renaming: TypeAlias = Callable[[str], Sql | None]
 """Returns the expression over an input that has the values of an output column, or None if there is none."""
 RENAMED_CHARS_MAX = 65_536  # length of a condition in which columns were replaced with their expressions
@@ -45,29 +44,12 @@ class Condition:
 
     def renamed(self, renaming: Renaming) -> Condition:
         """Return what the condition says about the rows of an input. It stays whole if all its columns are there."""
-        mentioned, facts = self.sql.columns, self.facts
-        replaced = {name: sql for name in {*mentioned, *facts.columns} if (sql := renaming(name)) is not None}
+        mentioned = self.sql.columns
+        replaced = {name: sql for name in {*mentioned, *self.facts.columns} if (sql := renaming(name)) is not None}
         columns = {name: sql.name for name, sql in replaced.items() if sql.name}
         computes = any(name in replaced and name not in columns for name in mentioned)
         is_whole = self.is_whole and self.sql.reads_only(replaced)
         renamed = self.sql.with_columns(replaced) if is_whole else self.sql
         is_whole &= not computes or renamed.size <= RENAMED_CHARS_MAX
-
-        def kept(by_column: Mapping[str, T]) -> dict[str, T]:
-            return {columns[name]: fact for name, fact in by_column.items() if name in columns}
-
-        ranges, choices = kept(facts.ranges), kept(facts.choices)
-        # Two outputs can be the same input column, of whose facts only one is then kept.
-        is_exact = facts.exact and len(ranges) + len(choices) == len(facts.ranges) + len(facts.choices)
-        comparisons = tuple(
-            each._replace(column=columns[each.column], is_whole=False)
-            for each in facts.comparisons
-            if each.column in columns
-        )
-        return Condition(
-            renamed if is_whole else self.sql,
-            ConditionFacts(ranges, choices, is_exact, comparisons, kept(facts.bounds)),
-            self.node,
-            self.can_fail or computes,
-            is_whole,
-        )
+        sql = renamed if is_whole else self.sql
+        return Condition(sql, self.facts.renamed(columns), self.node, self.can_fail or computes, is_whole)

@@ -280,7 +280,8 @@ class GapFill(UnaryNode):
 class Select(UnaryNode):
     """Computes `outputs` in place of the input's columns, and applies DISTINCT, ORDER BY, OFFSET and LIMIT.
 
-    DuckDB moves no condition into a node that `is_barrier`.
+    DuckDB moves no condition into a node that `is_barrier`. If it `keeps_order`, its outputs include the sort keys
+    and device keys by which enclosing queries follow a series.
     """
 
     outputs: dict[str, SqlValue]
@@ -289,6 +290,7 @@ class Select(UnaryNode):
     limit: int | None = None
     offset: int = 0
     is_barrier: bool = False
+    keeps_order: bool = False
 
     @property
     def skips_rows(self) -> bool:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
+from copy import copy
 
 from iotdb_cluster.runtime.cancellation import interruption_point
-from iotdb_cluster.table_sql.expressions.tree import COORDINATOR, EMPTY, SUBQUERY, Leaf, Sql, joined
+from iotdb_cluster.table_sql.expressions.tree import COORDINATOR, EMPTY, SUBQUERY, ColumnRef, Leaf, Sql, joined
 from iotdb_cluster.table_sql.plan.nodes import PlanNode
 
 SUBQUERY_SIZE = 20  # what a subquery adds to the `size` of an expression
@@ -24,6 +25,13 @@ class Subquery(Leaf):
         self.root = root
         self.results = results
         self.renamings: Sequence[Mapping[Sql, Sql]] = ()
+
+    def with_outer_expressions(self, rewrite: Callable[[Sql], Sql]) -> Subquery:
+        """Return the same subquery after `rewrite` has renamed columns of enclosing queries, in its plan too."""
+        renamed = copy(self)
+        renamed.columns = joined(rewrite(ColumnRef(name)) for name in self.columns).columns
+        renamed.renamings = [{rewrite(old): rewrite(new) for old, new in each.items()} for each in self.renamings]
+        return renamed
 
 
 def subqueries_in(sql: Sql) -> list[Subquery]:

@@ -99,10 +99,12 @@ def _seconds_as_micros(seconds: SqlValue, base: int = 0) -> SqlValue:
 
 
 def from_epoch(compiler: SqlCompiler, seconds: SqlValue) -> SqlValue:
-    if (label := compiler.workspace.time_keys.epochs.get(seconds.sql)) is not None:
+    time_keys = compiler.workspace.time_keys
+    if (label := time_keys.epochs.get(seconds.sql)) is not None:
         return label
-    seconds = number_argument(seconds, compiler.rules, "to_timestamp", DOUBLE)
-    return instant_from(_seconds_as_micros(seconds, YEAR_2000_US // SECOND_US), compiler.workspace.calendar)
+    number = number_argument(seconds, compiler.rules, "to_timestamp", DOUBLE)
+    time = instant_from(_seconds_as_micros(number, YEAR_2000_US // SECOND_US), compiler.workspace.calendar)
+    return time_keys.record_epoch_time(time, seconds, compiler.rules)
 
 
 def within(number: SqlValue, low: int, high: int, name: str, calendar: Calendar) -> SqlValue:

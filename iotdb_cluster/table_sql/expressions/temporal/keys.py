@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.table_sql.expressions.operators import MIRRORED, any_of, narrow_bounds
@@ -17,6 +17,7 @@ from iotdb_cluster.table_sql.expressions.types import DATE, INSTANTS, LOCAL_TIME
 from iotdb_cluster.table_sql.expressions.values import NULL, ConditionFacts, SqlValue
 from iotdb_cluster.table_sql.expressions.variables import assume, derive
 
+T = TypeVar("T")
 _DATE_UNITS = ("day", "week", "month", "quarter", "year")
 
 
@@ -39,6 +40,9 @@ class TimeKeys:
     `bins` has the labels of windows. `steps` has all expressions that are constant within windows, such as the hour of
     the day. `epochs` maps the label of a window in seconds to that label as a TIMESTAMP. `local_times` maps a
     wall-clock time to its instant and zone, and `dates` a local date, or a time in each row's zone, to its instant.
+
+    `definitions` has the expressions of the columns of subqueries. What follows from them may name the subquery's own
+    columns, and then takes effect only if it is inlined.
     """
 
     bins: dict[Sql, Bins] = field(default_factory=dict)
@@ -48,6 +52,44 @@ class TimeKeys:
     dates: dict[Sql, Sql] = field(default_factory=dict)
     named_periods: dict[Sql, NamedPeriod] = field(default_factory=dict)
     needs_exact_ranges: bool = False  # gap filling adds the windows of the whole range that WHERE implies
+    definitions: dict[Sql, Sql] = field(default_factory=dict)
+
+    def substitute(self, columns: Mapping[str, Sql]) -> None:
+        """Replace columns with their expressions in everything that has been recorded."""
+
+        def replaced(sql: Sql) -> Sql:
+            return sql if columns.keys().isdisjoint(sql.columns) else sql.with_columns(columns)
+
+        def moved(bins: Bins) -> Bins:
+            return replace(bins, source=replaced(bins.source))
+
+        def updated(entries: Mapping[Sql, T], update: Callable[[T], T]) -> dict[Sql, T]:
+            return {replaced(sql): update(entry) for sql, entry in entries.items()}
+
+        self.bins = updated(self.bins, moved)
+        self.steps = updated(self.steps, moved)
+        self.epochs = updated(self.epochs, lambda label: replace(label, sql=replaced(label.sql)))
+        self.local_times = updated(self.local_times, lambda local: (replaced(local[0]), local[1]))
+        self.dates = updated(self.dates, replaced)
+        self.named_periods = updated(self.named_periods, lambda period: period._replace(bins=moved(period.bins)))
+
+    def _origin(self, value: SqlValue) -> Sql:
+        """Return the expression of a value, or its definition if it is a column of a subquery."""
+        return self.definitions.get(value.sql, value.sql) if self.definitions else value.sql
+
+    def _latest_name(self, column: Sql) -> str:
+        """Return the name under which a subquery selects one of its columns, by which other conditions refer to it."""
+        return next((copy.name for copy, sql in reversed(self.definitions.items()) if sql == column), column.name)
+
+    def record_epoch_time(self, time: SqlValue, seconds: SqlValue, rules: TypeRules) -> SqlValue:
+        """Record a time that is computed from a subquery's window in seconds, and return it with that window's type."""
+        origin = self._origin(seconds)
+        if (label := self.epochs.get(origin)) is None:
+            return time
+        time = rules.cast(time, TIMESTAMP)
+        self.definitions[time.sql] = label.sql
+        self.epochs[time.sql.replaced({seconds.sql: origin})] = label
+        return time
 
     def common_windows(self, sql: Sql, time: str) -> tuple[Bins | None, Sql]:
         """Return windows within which all steps of the column `time` in `sql` are constant, and the remaining SQL."""
@@ -66,8 +108,8 @@ class TimeKeys:
         """Record that a value is constant within each of the wall-clock `bins` of a time, and return the value."""
         if time.type is TIMESTAMP:
             self.steps[value.sql] = bins
-        elif time.type is LOCAL_TIMESTAMP and not bins.width and time.sql in self.local_times:
-            source, calendar = self.local_times[time.sql]
+        elif time.type is LOCAL_TIMESTAMP and not bins.width and self._origin(time) in self.local_times:
+            source, calendar = self.local_times[self._origin(time)]
             self.steps[value.sql] = replace(bins, calendar=calendar, source=source)
         return value
 
@@ -80,22 +122,24 @@ class TimeKeys:
 
     def record_cast(self, value: SqlValue, source: SqlValue, calendar: Calendar) -> SqlValue:
         """Record a cast of a time to a date or to a wall-clock time, and return its result."""
+        origin = self._origin(source)
         if source.type is TIMESTAMP and value.type is LOCAL_TIMESTAMP:
             self.local_times[value.sql] = source.sql, calendar
         if source.type is TIMESTAMP and value.type is DATE:
             self.dates[value.sql] = source.sql
-            if source.sql in self.bins and (bins := self.steps.get(source.sql)) is not None:
+            if origin in self.bins and (bins := self.steps.get(origin)) is not None:
                 for unit in (unit for unit in _DATE_UNITS if bins == unit_bins(unit, calendar, bins.source)):
                     self.named_periods[value.sql] = NamedPeriod(unit, bins)
-        elif source.type is LOCAL_TIMESTAMP and value.type is DATE and source.sql in self.dates:
-            self.dates[value.sql] = self.dates[source.sql]
+        elif source.type is LOCAL_TIMESTAMP and value.type is DATE and origin in self.dates:
+            self.dates[value.sql] = self.dates[origin]
         return self.record_steps(value, source, unit_bins("day", calendar, source.sql)) if value.type is DATE else value
 
     def with_range_of_list(
         self, test: SqlValue, key: SqlValue, candidates: Sequence[SqlValue], rules: TypeRules
     ) -> SqlValue:
         """Add to `key IN (candidates)` the range that it implies for the time, if the key is a window or local date."""
-        if key.is_column or (key.sql not in self.bins and key.sql not in self.dates):
+        origin = self._origin(key)
+        if origin.name or self.needs_exact_ranges or (origin not in self.bins and origin not in self.dates):
             return test
         matches = [self.with_range(NULL, "=", key, candidate, rules) for candidate in candidates]
         return replace(test, facts=any_of(matches).facts)
@@ -104,15 +148,16 @@ class TimeKeys:
         """Add to the comparison of a window or local time with a constant the range that it implies for the time."""
         if key.is_constant:
             symbol, key, bound = MIRRORED[symbol], bound, key
-        if not bound.is_constant or bound.placeholder or symbol == "<>" or key.is_column or self.needs_exact_ranges:
+        origin = self._origin(key)
+        if not bound.is_constant or bound.placeholder or symbol == "<>" or origin.name or self.needs_exact_ranges:
             return test
         day = rules.calendar.units_of(DAY_US)
-        if key.sql in self.bins and key.type is TIMESTAMP:
-            source, length = self.bins[key.sql].source, self.bins[key.sql].longest
-        elif key.sql in self.dates:
-            source, length = self.dates[key.sql], day
-        elif key.sql in self.local_times and key.type is LOCAL_TIMESTAMP:
-            source, length = self.local_times[key.sql][0], 0
+        if origin in self.bins and key.type is TIMESTAMP:
+            source, length = self.bins[origin].source, self.bins[origin].longest
+        elif origin in self.dates:
+            source, length = self.dates[origin], day
+        elif origin in self.local_times and key.type is LOCAL_TIMESTAMP:
+            source, length = self.local_times[origin][0], 0
         else:
             return test
         if bound.type not in (*INSTANTS, LOCAL_TIMESTAMP, DATE, *STRING_TYPES):
@@ -128,5 +173,5 @@ class TimeKeys:
 
         ranges = dict(test.facts.ranges)
         if source.name:
-            narrow_bounds(ranges, source.name, derive(span, time))
+            narrow_bounds(ranges, source.name if origin is key.sql else self._latest_name(source), derive(span, time))
         return replace(test, facts=ConditionFacts(ranges))
