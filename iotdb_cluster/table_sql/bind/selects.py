@@ -18,15 +18,32 @@ from iotdb_cluster.table_sql.bind.expressions import SelectState, SqlCompiler, c
 from iotdb_cluster.table_sql.bind.fill import fill_groups, translate_fill
 from iotdb_cluster.table_sql.bind.grouping import GroupByBinder, times_last
 from iotdb_cluster.table_sql.bind.grouping_sets import GroupKey, expand_sets, has_grouping_sets
-from iotdb_cluster.table_sql.bind.row_choice import first_of_each, first_with_ties, with_volatile_columns
-from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, only_field, qualifier_of
+from iotdb_cluster.table_sql.bind.scopes import (
+    ColumnScope,
+    Relation,
+    RelationField,
+    Workspace,
+    only_field,
+    qualifier_of,
+)
 from iotdb_cluster.table_sql.bind.windows import named_windows, ordering
 from iotdb_cluster.table_sql.errors import shorten, unsupported
 from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction
-from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
+from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
+from iotdb_cluster.table_sql.expressions.nodes import Compare, Integer
+from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending, order_by
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, as_sql, joined
 from iotdb_cluster.table_sql.expressions.types import INT64, NUMERIC, STRING_TYPES
-from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue, check_comparable, column_value, widen
+from iotdb_cluster.table_sql.expressions.values import (
+    NULL,
+    ConditionFacts,
+    SqlValue,
+    check_comparable,
+    column_value,
+    comparison_key,
+    widen,
+)
+from iotdb_cluster.table_sql.functions.registry import WINDOWS
 from iotdb_cluster.table_sql.parse.parser import Fill, allow_only, operands
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import (
@@ -222,17 +239,17 @@ class SelectBinder:
             return rows, fields, order
         workspace = self._workspace
         values = [*(field.value for field in fields), *(SqlValue(key.sql, key.type) for key in order), *keys]
-        rows, columns = with_volatile_columns(workspace, rows, values)
+        rows, columns = _with_volatile_columns(workspace, rows, values)
         fields = [replace(field, value=columns.get(field.value.sql, field.value)) for field in fields]
         order = [key._replace(sql=columns[key.sql].sql) if key.sql in columns else key for key in order]
         if keys:
-            rows = first_of_each(workspace, rows, [columns.get(key.sql, key) for key in keys], order)
+            rows = _first_of_each(workspace, rows, [columns.get(key.sql, key) for key in keys], order)
         if self._has_ties:
             if not order:
                 raise syntax_error("WITH TIES needs ORDER BY")
             if self._distinct or (limit := self._count("limit")) is None:
                 raise unsupported("WITH TIES together with DISTINCT or a null row count")
-            rows = first_with_ties(workspace, rows, order, limit and limit + (self._count("offset") or 0))
+            rows = _first_with_ties(workspace, rows, order, limit and limit + (self._count("offset") or 0))
         return rows, fields, order
 
     def _qualify(self, fields: Sequence[RelationField], compiler: SqlCompiler) -> list[Condition]:
@@ -575,3 +592,47 @@ class SelectBinder:
         if repeated:
             rows = Window(rows, {name: WindowColumn(sql) for name, sql in self._window_sql.items()})
         return rows, [key._replace(sql=rewrite(sql, repeated)) for key, sql in zip(order, keys, strict=True)]
+
+
+def _with_volatile_columns(
+    workspace: Workspace, node: PlanNode, values: Sequence[SqlValue]
+) -> tuple[PlanNode, dict[Sql, SqlValue]]:
+    """Compute the volatile ones among some values as columns, because DuckDB does not allow them in OVER.
+
+    Return the new node, and the column of each such value by its SQL.
+    """
+    columns = {value.sql: workspace.new_column(value.type) for value in values if value.sql.is_volatile}
+    for sql, column in columns.items():
+        workspace.device_keys[column.name] = workspace.device_of(sql)
+    return Compute(node, {column.name: sql for sql, column in columns.items()}) if columns else node, columns
+
+
+def _first_of_each(
+    workspace: Workspace, node: PlanNode, keys: Sequence[SqlValue], order: Sequence[OrderTerm]
+) -> Filter:
+    """Keep the first row with each value of `keys`."""
+    partition = {key.sql for key in keys}
+    return _lowest_ranks(workspace, node, "row_number", keys, [key for key in order if key.sql not in partition], 1)
+
+
+def _first_with_ties(workspace: Workspace, node: PlanNode, order: Sequence[OrderTerm], rows: int) -> Filter:
+    """Keep the first `rows` rows, and those that sort like the last of them."""
+    return _lowest_ranks(workspace, node, "rank", (), order, rows)
+
+
+def _lowest_ranks(
+    workspace: Workspace,
+    node: PlanNode,
+    function: str,
+    partition: Sequence[SqlValue],
+    order: Sequence[OrderTerm],
+    highest: int,
+) -> Filter:
+    rank = workspace.names.new()
+    sql = GroupWindow(Sql("{}()", function), order_by(order)).sql(
+        [comparison_key(key.sql, key.type) for key in partition]
+    )
+    ranked = Window(node, {rank: WindowColumn(sql, partition, WINDOWS[function].ranks, order)})
+    # DuckDB finds the rows with `row_number() = 1` without sorting.
+    test = Compare(ColumnRef(rank), "=" if highest == 1 else "<=", Integer(highest))
+    return Filter(ranked, [Condition(test, ConditionFacts({rank: (1, highest)}))])
