@@ -426,6 +426,11 @@ def test_inlining_keeps_the_result(db, query):
         assert check_same_result(run, text, ())
 
 
+def test_a_cached_plan_merges_inlined_keys_only_if_their_literals_are_equal(db):
+    text = "SELECT x, y FROM (SELECT code + 1 AS x, code + {} AS y FROM alarms) s GROUP BY x, y ORDER BY 1 LIMIT 1"
+    assert [db.query(text.format(number))[1] for number in (1, 2, 1)] == [[(2, 2)], [(2, 3)], [(2, 2)]]
+
+
 def test_neighbor_columns_read_the_expression_of_an_inlined_column(db):
     rows = "(SELECT time, meter, kw * 2 AS x FROM readings) s"
     text = f"SELECT max(d) FROM (SELECT x - lag(x) {BY_METER} AS d FROM {rows}) w"
