@@ -15,7 +15,6 @@ from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, UNREACHABLE, CommandFailed
 from iotdb_cluster.server.findings import findings
-from iotdb_cluster.server.ports import connection_on, port_taken
 
 TIMEOUT_S = 30.0
 DEFAULT_PORTS = (9003, 9004, 40010, 40011, 55560, 31999, 18080)
@@ -54,6 +53,8 @@ def _send(client: NodetoolClient, request: nodetool.Request[nodetool.ResponseT])
 
 def _unreachable_error(reason: str) -> CommandFailed:
     """Build the error for an unreachable node. It lists default ports in use, which prevent a node from starting."""
+    from iotdb_cluster.server.ports import connection_on, port_taken  # slow to load
+
     in_use = [
         f"{port} ({connection_on(port) or 'another program is listening'})"
         for port in DEFAULT_PORTS

@@ -1,7 +1,8 @@
-"""Keeps outgoing connections from occupying the ports of nodes on the same machine.
+"""Opens outgoing TCP connections, with or without TLS. The command-line tools use this without loading asyncio.
 
-The kernel draws local ports from a range that includes the usual ports of a node. A client that polls a stopped node
-can even draw the port that it connects to, and TCP then connects the socket to itself.
+Connections must not occupy the ports of nodes on the same machine, but the kernel draws local ports from a range that
+includes them. A client that polls a stopped node can even draw the port that it connects to, and TCP then connects the
+socket to itself.
 """
 
 from __future__ import annotations
@@ -9,8 +10,16 @@ from __future__ import annotations
 import errno
 import os
 import socket
+import ssl
 import struct
 from contextlib import ExitStack
+
+_VALIDITY_ERRORS = (9, 10)  # OpenSSL's codes for a certificate that is not valid yet, and for one that has expired
+_NAME_ERRORS = (62, 64)  # OpenSSL's codes for a host name, and for an IP address, that the certificate does not list
+
+
+class TlsRefused(OSError):
+    """A port accepted the connection, but the TLS handshake failed."""
 
 
 def check_outgoing(connection: socket.socket) -> None:
@@ -28,3 +37,36 @@ def connect(host: str, port: int, timeout_s: float) -> socket.socket:
         check_outgoing(connection)
         on_error.pop_all()
     return connection
+
+
+def create_context(purpose: ssl.Purpose, authority: str) -> ssl.SSLContext:
+    """Create an SSL context that trusts the authorities in the file `authority`, or the system's if that is empty.
+
+    Raises ValueError, which names the file.
+    """
+    try:
+        context = ssl.create_default_context(purpose, cafile=authority or None)
+    except OSError as error:  # includes ssl.SSLError
+        reason = "no certificates in PEM format" if isinstance(error, ssl.SSLError) else error.strerror
+        raise ValueError(f"{authority}: {reason}") from None
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # existing authorities may lack the keyUsage extension
+    return context
+
+
+def wrap_client_socket(plain: socket.socket, context: ssl.SSLContext | None, host: str) -> socket.socket:
+    """Wrap a client socket in TLS, unless `context` is None. Raises TlsRefused with advice for the user."""
+    if context is None:
+        return plain
+    try:
+        return context.wrap_socket(plain, server_hostname=host)
+    except ssl.SSLCertVerificationError as error:
+        reason = error.verify_message.rstrip(".")
+        advice = "--ca FILE specifies the certificate authority"
+        if error.verify_code in _VALIDITY_ERRORS:
+            advice = "check this machine's clock, or renew it: docs/security.md, Renewing certificates"
+        elif error.verify_code in _NAME_ERRORS:
+            advice = "connect to a name or address in its subjectAltName: docs/security.md, TLS"
+        raise TlsRefused(f"its certificate is not accepted: {reason} ({advice})") from None
+    except ssl.SSLError as error:
+        advice = "check the port number, or connect without --ca and --tls"
+        raise TlsRefused(f"this port does not use TLS; {advice}: {error.reason}") from None

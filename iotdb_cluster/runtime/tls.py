@@ -1,4 +1,4 @@
-"""TLS contexts, and a listening port that accepts both TLS and plain connections, based on their first byte.
+"""A listening port that accepts both TLS and plain connections, based on their first byte.
 
 The protocol behind the port decides whether to allow plain connections. It can thus return a useful error, and TLS can
 be introduced while some peers still connect without it.
@@ -20,12 +20,6 @@ logger = logging.getLogger(__name__)
 HANDSHAKE = b"\x16"  # the first byte of TLS; frames of Thrift and lines of JSON begin otherwise
 PAUSE_S = 1.0  # pause after `accept` fails for lack of file descriptors
 FAILURE_LOG_INTERVAL_S = 60.0  # minimum interval between log lines about failed handshakes
-_VALIDITY_ERRORS = (9, 10)  # OpenSSL's codes for a certificate that is not valid yet, and for one that has expired
-_NAME_ERRORS = (62, 64)  # OpenSSL's codes for a host name, and for an IP address, that the certificate does not list
-
-
-class TlsRefused(OSError):
-    """A port accepted the connection, but the TLS handshake failed."""
 
 
 @dataclass(slots=True)
@@ -37,39 +31,6 @@ class Tls:
 
     server_context: ssl.SSLContext
     client_context: ssl.SSLContext | None = None
-
-
-def create_context(purpose: ssl.Purpose, authority: str) -> ssl.SSLContext:
-    """Create an SSL context that trusts the authorities in the file `authority`, or the system's if that is empty.
-
-    Raises ValueError, which names the file.
-    """
-    try:
-        context = ssl.create_default_context(purpose, cafile=authority or None)
-    except OSError as error:  # includes ssl.SSLError
-        reason = "no certificates in PEM format" if isinstance(error, ssl.SSLError) else error.strerror
-        raise ValueError(f"{authority}: {reason}") from None
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # existing authorities may lack the keyUsage extension
-    return context
-
-
-def wrap_client_socket(plain: socket.socket, context: ssl.SSLContext | None, host: str) -> socket.socket:
-    """Wrap a client socket in TLS, unless `context` is None. Raises TlsRefused with advice for the user."""
-    if context is None:
-        return plain
-    try:
-        return context.wrap_socket(plain, server_hostname=host)
-    except ssl.SSLCertVerificationError as error:
-        reason = error.verify_message.rstrip(".")
-        advice = "--ca FILE specifies the certificate authority"
-        if error.verify_code in _VALIDITY_ERRORS:
-            advice = "check this machine's clock, or renew it: docs/security.md, Renewing certificates"
-        elif error.verify_code in _NAME_ERRORS:
-            advice = "connect to a name or address in its subjectAltName: docs/security.md, TLS"
-        raise TlsRefused(f"its certificate is not accepted: {reason} ({advice})") from None
-    except ssl.SSLError as error:
-        advice = "check the port number, or connect without --ca and --tls"
-        raise TlsRefused(f"this port does not use TLS; {advice}: {error.reason}") from None
 
 
 def is_encrypted(transport: asyncio.BaseTransport) -> bool:

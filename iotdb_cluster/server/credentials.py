@@ -12,7 +12,7 @@ from pathlib import Path
 from iotdb_cluster.cluster.config import BadConfiguration, Settings
 from iotdb_cluster.cluster.config.credentials import Credentials, LoadedTls, TlsFile
 from iotdb_cluster.runtime.certificates import Certificate, format_time, parse_certificates
-from iotdb_cluster.runtime.tls import create_context
+from iotdb_cluster.runtime.sockets import create_context
 
 SECRET_BYTES_MIN = 16
 SECRET_BYTES_MAX = 4_096

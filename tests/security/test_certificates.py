@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from iotdb_cluster.runtime.tls import create_context
+from iotdb_cluster.runtime.sockets import create_context
 from tests.support.certificates import make_authority, make_certificate
 
 pytestmark = pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")

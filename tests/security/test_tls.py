@@ -26,7 +26,7 @@ from iotdb_cluster.rpc.peers.client import PeerPool
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from iotdb_cluster.rpc.peers.security import PeerSecurity
 from iotdb_cluster.rpc.peers.server import PeerServer
-from iotdb_cluster.runtime import tls
+from iotdb_cluster.runtime import sockets, tls
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.credentials import read_credentials
 from tests.support import processes
@@ -122,12 +122,12 @@ def test_clients_connect_only_over_tls_with_a_trusted_certificate(
 def test_name_mismatch_points_to_the_names_of_the_certificate(files: dict[str, Path], host: str) -> None:
     server_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server_context.load_cert_chain(files["certificate"], files["key"])
-    trusting = tls.create_context(ssl.Purpose.SERVER_AUTH, str(files["ca"]))
+    trusting = sockets.create_context(ssl.Purpose.SERVER_AUTH, str(files["ca"]))
     client, server = socket.socketpair()
     with ThreadPoolExecutor(1) as pool, client, server:
         pool.submit(server_context.wrap_socket, server, server_side=True)
-        with pytest.raises(tls.TlsRefused, match="connect to a name or address in its subjectAltName"):
-            tls.wrap_client_socket(client, trusting, host)
+        with pytest.raises(sockets.TlsRefused, match="connect to a name or address in its subjectAltName"):
+            sockets.wrap_client_socket(client, trusting, host)
 
 
 def test_certificates_are_renewed_while_the_node_serves(

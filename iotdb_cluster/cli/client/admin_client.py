@@ -16,7 +16,6 @@ from iotdb_cluster.common.addresses import format_host_ports, normalize_host
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.nodetool import Failure, Forming, Request, ResponseT
 from iotdb_cluster.runtime import sockets
-from iotdb_cluster.runtime.tls import TlsRefused, wrap_client_socket
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, REFUSED, UNREACHABLE
 
 RESPONSE_BYTES_MAX = 64 * 1024 * 1024
@@ -36,7 +35,7 @@ def send_admin_request(
     """Send a request to a nodetool port and return the response, or raise `AdminUnreachable`."""
     try:
         tcp_socket = sockets.connect(normalize_host(host), port, timeout_s)
-        with wrap_client_socket(tcp_socket, tls, normalize_host(host)) as connection:
+        with sockets.wrap_client_socket(tcp_socket, tls, normalize_host(host)) as connection:
             connection.sendall(json.dumps(request).encode() + b"\n")
             received = bytearray()
             while not received.endswith(b"\n") and len(received) < RESPONSE_BYTES_MAX:
@@ -46,7 +45,7 @@ def send_admin_request(
                 received += chunk
         response = json.loads(received)
     except (OSError, ValueError) as error:
-        kind = AdminTlsRefused if isinstance(error, TlsRefused) else AdminUnreachable
+        kind = AdminTlsRefused if isinstance(error, sockets.TlsRefused) else AdminUnreachable
         raise kind(f"{format_host_ports(normalize_host(host), port)}: {with_port_hint(error, host, port)}") from None
     return dict(response)
 

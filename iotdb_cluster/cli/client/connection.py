@@ -31,7 +31,7 @@ from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.codec.structs import decode, encode
 from iotdb_cluster.rpc.codec.wire import BINARY, COMPACT, MalformedMessage, MessageKind, read_checked
 from iotdb_cluster.runtime import sockets
-from iotdb_cluster.runtime.tls import wrap_client_socket
+from iotdb_cluster.runtime.sockets import wrap_client_socket
 
 CONNECT_TIMEOUT_S = 10.0  # also limits the wait for the first response
 LOGIN_TIMEOUT_S = 60.0  # the server delays logins after many failures

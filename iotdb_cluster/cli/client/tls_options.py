@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import click
 
-from iotdb_cluster.runtime.tls import create_context
+from iotdb_cluster.runtime.sockets import create_context
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 _META_KEY = "iotdb.tls"

@@ -29,7 +29,7 @@ from iotdb_cluster.cli.migrate.target import MigrationTarget
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.rpc.zones import zone_info
-from iotdb_cluster.runtime.tls import create_context
+from iotdb_cluster.runtime.sockets import create_context
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE, CommandFailed
 from iotdb_cluster.server.local_zone import machine_zone
 

@@ -17,7 +17,7 @@ from iotdb_cluster.cli.shell.runner import FAILED, exit_code_of, read_lines, run
 from iotdb_cluster.cli.shell.shell import CONNECTION_ERROR_MESSAGE, PROMPT, Shell
 from iotdb_cluster.cli.shell.splitter import split_lines
 from iotdb_cluster.dialects import DEFAULT_DIALECT
-from iotdb_cluster.runtime.tls import create_context
+from iotdb_cluster.runtime.sockets import create_context
 from iotdb_cluster.server.command_names import own_name
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE
 from iotdb_cluster.server.local_zone import machine_zone

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from typing import Any
 
 import pytest
@@ -51,3 +53,9 @@ def test_doctor_says_that_the_cluster_is_being_created(monkeypatch: pytest.Monke
     monkeypatch.setattr(admin_client, "send_admin_request", lambda *_: {"forming": True})
     with pytest.raises(CommandFailed, match=r"^the cluster is being created$"):
         doctor.main([], standalone_mode=False)
+
+
+def test_clients_of_the_nodetool_port_start_without_the_libraries_of_the_server() -> None:
+    modules = ", ".join(f"iotdb_cluster.cli.{name}" for name in ("nodetool.commands", "doctor", "top"))
+    loaded = subprocess.check_output([sys.executable, "-c", f"import sys, {modules}; print(*sys.modules)"], text=True)
+    assert not {"asyncio", "numpy"} & set(loaded.split())
