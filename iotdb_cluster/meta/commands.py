@@ -574,8 +574,10 @@ class ChangeTablePrivileges(_Command, tag="change_table_privileges"):
 
 NodeCommand: TypeAlias = RegisterNode | JoinNode | LeaveNode | LeaveNodes | RemoveNode | FinishRollback
 ChangeCommand: TypeAlias = SetReplication | Rebalance | PauseChange | ResumeChange | FinishChange
-GroupCommand: TypeAlias = CreateGroup | ShiftGroup | RecordConfiguration | RemoveGroup | ForceGroup
-MembershipCommand: TypeAlias = NodeCommand | ChangeCommand | GroupCommand | BeginMove | EndMove
+GroupCommand: TypeAlias = (
+    CreateGroup | ShiftGroup | RecordConfiguration | RemoveGroup | ForceGroup | BeginMove | EndMove
+)
+MembershipCommand: TypeAlias = NodeCommand | ChangeCommand | GroupCommand
 DatabaseCommand: TypeAlias = CreateDatabase | DropDatabases | FinishDrop | SetTtl | SetPathTtl | UnsetPathTtl
 GraceCommand: TypeAlias = AdvanceGrace | EndGrace | RecordErasure | RestoreErasure
 ContinuousCommand: TypeAlias = CreateContinuousQuery | DropContinuousQuery | EndWindow

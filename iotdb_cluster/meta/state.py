@@ -12,23 +12,12 @@ from iotdb_cluster.common import packing
 from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.common.request_ids import Admission, RequestId, RequestWindow, admission_error
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.meta import (
-    changes,
-    command_codec,
-    commands,
-    grace_commands,
-    groups,
-    losses,
-    members,
-    moves,
-    portable,
-    table_storage,
-)
+from iotdb_cluster.meta import changes, command_codec, commands, groups, losses, members, portable, table_storage
 from iotdb_cluster.meta.backups import BackupHistory
 from iotdb_cluster.meta.cluster import ClusterState, command_error
 from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
-from iotdb_cluster.meta.grace import ExpiryGrace
+from iotdb_cluster.meta.grace import ExpiryGrace, apply_grace_command, holding_shortened_ttls
 from iotdb_cluster.meta.levels import LEVEL, Features, features_at
 from iotdb_cluster.meta.mqtt_rules import MqttRules
 from iotdb_cluster.meta.partial_restores import PartialRestores
@@ -67,20 +56,21 @@ class MetaState:
         self._applied = 0
         self.cluster = ClusterState()
         self._databases = DatabaseRegistry()
-        self._auth = AuthState()
         self._window = RequestWindow()
         # The outcomes of the requests in the window: node -> sequence -> [value] or [error code, message].
         self._outcomes: dict[int, dict[int, Any]] = {}
         self._read_only = False
-        self._ttls = TtlRules()
-        self._templates = TemplateRegistry()
-        self._continuous = ContinuousQueries()
         self._restore: RestoreAttempt | None = None
-        self.tables = TableCatalog()  # read only
-        self.mqtt_rules = MqttRules()  # read only
-        self.grace = ExpiryGrace()  # read only
-        self.backups = BackupHistory()  # read only
-        self.partial_restores = PartialRestores()  # read only
+        # Other modules only read these parts.
+        self.auth = AuthState()
+        self.ttl_rules = TtlRules()
+        self.templates = TemplateRegistry()
+        self.continuous = ContinuousQueries()
+        self.tables = TableCatalog()
+        self.mqtt_rules = MqttRules()
+        self.grace = ExpiryGrace()
+        self.backups = BackupHistory()
+        self.partial_restores = PartialRestores()
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -143,21 +133,11 @@ class MetaState:
         as_set = self.ttl_as_set(stored)
         return None if as_set == stored and self.has_legacy_time_units else as_set
 
-    @property
-    def ttl_rules(self) -> TtlRules:
-        """The TTLs of paths. Read only."""
-        return self._ttls
-
     def ttl_policy(self, database: DatabaseRecord) -> TtlPolicy:
         """Return the TTLs that hide the points of a database."""
         if database.staged:
             return TtlPolicy(database.path)
-        return TtlPolicy.of(database.path, self.effective_ttl(database.ttl_ms), self._ttls)
-
-    @property
-    def templates(self) -> TemplateRegistry:
-        """Device templates. Read only."""
-        return self._templates
+        return TtlPolicy.of(database.path, self.effective_ttl(database.ttl_ms), self.ttl_rules)
 
     @property
     def members_changed(self) -> int:
@@ -261,19 +241,9 @@ class MetaState:
         return self.cluster.losses
 
     @property
-    def auth(self) -> AuthState:
-        """Users and roles. Read only."""
-        return self._auth
-
-    @property
     def read_only(self) -> bool:
         """Whether the cluster is in read-only mode (SET SYSTEM TO READONLY)."""
         return self._read_only
-
-    @property
-    def continuous(self) -> ContinuousQueries:
-        """The continuous queries. Read only."""
-        return self._continuous
 
     @property
     def restoring(self) -> bool:
@@ -310,7 +280,7 @@ class MetaState:
     def _portable(self) -> portable.PortableMetadata:
         ttls = {database.path: self.effective_ttl(database.ttl_ms) for database in self.databases(hidden=True)}
         return portable.PortableMetadata(
-            self._auth, self._templates, ttls, self._ttls, self._continuous, self.tables, self.mqtt_rules
+            self.auth, self.templates, ttls, self.ttl_rules, self.continuous, self.tables, self.mqtt_rules
         )
 
     def check_restorable(self, backup: str) -> None:
@@ -352,7 +322,7 @@ class MetaState:
 
     def _execute(self, index: int, command: commands.Command) -> Any:
         if self.features.expiry_grace:
-            with grace_commands.holding_shortened_ttls(self, index, command):
+            with holding_shortened_ttls(self, index, command):
                 return self._dispatch(index, command)
         value = self._dispatch(index, command)
         if features_at(self.level).expiry_grace:  # the command has completed an upgrade
@@ -394,7 +364,7 @@ class MetaState:
         if isinstance(command, commands.AccountCommand):
             self._change_accounts(command)
         elif isinstance(command, commands.GraceCommand):
-            grace_commands.apply(self, index, command)
+            apply_grace_command(self, index, command)
         elif isinstance(command, commands.RecordBackup):
             self.backups.record(command.backup, self.backups.cluster_id or command.cluster_id)
         elif isinstance(command, commands.SetSystemMode):
@@ -406,8 +376,8 @@ class MetaState:
     def _bootstrap(self, index: int, command: commands.Bootstrap) -> None:
         password_hash, administrator = command.password_hash, command.administrator
         if members.bootstrap(self.cluster, index, command):
-            self._auth = AuthState(administrator)
-            self._auth.set_password(administrator, password_hash)
+            self.auth = AuthState(administrator)
+            self.auth.set_password(administrator, password_hash)
 
     def _change_membership(self, index: int, command: commands.MembershipCommand) -> Any:
         if not self.bootstrapped:
@@ -425,10 +395,6 @@ class MetaState:
                 return self._drop_lost_databases(index, members.leave(self.cluster, index, command, self._schemas_in))
             case commands.RemoveNode():
                 return members.remove(self.cluster, index, command)
-            case commands.BeginMove():
-                return moves.begin_move(self.cluster, index, command)
-            case commands.EndMove():
-                return moves.end_move(self.cluster, index, command)
             case commands.FinishRollback():
                 losses.finish_rollback(self.cluster, command)
         return None
@@ -452,8 +418,8 @@ class MetaState:
                 return {"id": database.id}
             case commands.DropDatabases(paths):
                 dropped = self._databases.begin_drop(paths, index)
-                if self._templates.paths:
-                    self._templates.keep_within([database.path for database in self.databases()])
+                if self.templates.paths:
+                    self.templates.keep_within([database.path for database in self.databases()])
                 return {"ids": [database.id for database in dropped], "paths": [database.path for database in dropped]}
             case commands.FinishDrop(database_id):
                 self._finish_drop(database_id)
@@ -478,21 +444,21 @@ class MetaState:
             raise CallerError(Status.ILLEGAL_PARAMETER, f"TTL should not be negative: {ttl_ms}")
         changed = self._databases.set_ttl(command.path, ttl_ms, index)
         for database in changed:
-            self._ttls.remove(database.path, database.path + SUBTREE_SUFFIX)
+            self.ttl_rules.remove(database.path, database.path + SUBTREE_SUFFIX)
         return {"paths": [database.path for database in changed]}
 
     def _set_path_ttl(self, index: int, path: str, ttl_ms: int | None) -> None:
         database = None if is_table_path(path) else self._databases.by_path(path)
         if database is None or database.dropping:
-            self._ttls.set(path, ttl_ms)
+            self.ttl_rules.set(path, ttl_ms)
             return
         if ttl_ms is None:  # without these rules, the TTL of an ancestor path might apply
             if self.features.atomic_ttl_rules:
-                self._ttls.require_capacity(path, path + SUBTREE_SUFFIX)
-            self._ttls.set(path, None)
-            self._ttls.set(path + SUBTREE_SUFFIX, None)
+                self.ttl_rules.require_capacity(path, path + SUBTREE_SUFFIX)
+            self.ttl_rules.set(path, None)
+            self.ttl_rules.set(path + SUBTREE_SUFFIX, None)
         else:
-            self._ttls.remove(path, path + SUBTREE_SUFFIX)
+            self.ttl_rules.remove(path, path + SUBTREE_SUFFIX)
         self._databases.set_ttl(path, self._stored_ttl(ttl_ms), index)
 
     def _stored_ttl(self, ttl_ms: int | None) -> int | None:
@@ -500,13 +466,13 @@ class MetaState:
 
     def _unset_path_ttl(self, index: int, path: str) -> None:
         database = None if is_table_path(path) else self._databases.by_path(path)
-        had_rule = self._ttls.remove(path)
+        had_rule = self.ttl_rules.remove(path)
         if database is not None and not database.dropping:
-            had_rule |= self._ttls.remove(path + SUBTREE_SUFFIX) or database.ttl_ms is not None
+            had_rule |= self.ttl_rules.remove(path + SUBTREE_SUFFIX) or database.ttl_ms is not None
             self._databases.set_ttl(path, None, index)
         enclosing = self._databases.at_or_above(path)
         path_and_ttl = (enclosing.path, enclosing.ttl_ms) if enclosing is not None else ("", None)
-        if not had_rule and not self._ttls.covers(path, *path_and_ttl):
+        if not had_rule and not self.ttl_rules.covers(path, *path_and_ttl):
             raise CallerError(Status.TIMESERIES_NOT_EXIST, f"Not TTL rule set for {path}")
 
     def _change_definitions(self, index: int, command: commands.DefinitionCommand) -> Any:
@@ -519,19 +485,19 @@ class MetaState:
                     *parts, index, command, self.restoring, self._stored_ttl, self.features.line_sources
                 )
             case commands.CreateContinuousQuery():
-                self._continuous.create(index, command)
+                self.continuous.create(index, command)
             case commands.DropContinuousQuery(name):
-                self._continuous.drop(name)
+                self.continuous.drop(name)
             case commands.EndWindow():
-                self._continuous.end_window(command)
+                self.continuous.end_window(command)
             case commands.CreateTemplate(name, aligned, columns):
-                self._templates.create(name, aligned, columns)
+                self.templates.create(name, aligned, columns)
             case commands.ExtendTemplate(name, columns):
-                self._templates.extend(name, columns)
+                self.templates.extend(name, columns)
             case commands.DropTemplate(name):
-                self._templates.drop(name)
+                self.templates.drop(name)
             case commands.AssignTemplate():
-                assign = self._templates.set if command.on else self._templates.unset
+                assign = self.templates.set if command.on else self.templates.unset
                 assign(command.name, command.path)
             case commands.CreateMqttRule():
                 self.mqtt_rules.create(command)
@@ -540,7 +506,7 @@ class MetaState:
         return None
 
     def _change_accounts(self, command: commands.AccountCommand) -> None:
-        auth = self._auth
+        auth = self.auth
         match command:
             case commands.CreateUser(user, password_hash):
                 auth.create_user(user, password_hash)
@@ -581,7 +547,7 @@ class MetaState:
 
     def _disown(self, user: str) -> None:
         if self.features.account_ids:
-            self._continuous.disown(user)
+            self.continuous.disown(user)
             self.tables.disown(user)
 
     def _restore_fully(self, index: int, command: commands.FullRestoreCommand) -> Any:
@@ -589,7 +555,7 @@ class MetaState:
             self.check_restorable(command.backup)
             self._restore = RestoreAttempt(command.backup, index)
             # TTLs left by an earlier attempt would reject the backup's older points.
-            self._ttls = TtlRules()
+            self.ttl_rules = TtlRules()
             self._databases.set_ttl("root", None, index, hidden=True)
             return {"attempt": index}
         self.check_restore_attempt(command.attempt)
@@ -605,8 +571,8 @@ class MetaState:
     def _restore_items(self, index: int, items: portable.Items) -> None:
         before = self._portable()
         after = portable.install(before, items, index)
-        self._auth, self._templates = after.auth, after.templates
-        self._ttls, self._continuous, self.tables = after.ttl_rules, after.continuous, after.tables
+        self.auth, self.templates = after.auth, after.templates
+        self.ttl_rules, self.continuous, self.tables = after.ttl_rules, after.continuous, after.tables
         self.mqtt_rules = after.mqtt_rules
         for path, ttl_ms in after.database_ttls.items():
             if ttl_ms != before.database_ttls[path]:
@@ -625,9 +591,9 @@ class MetaState:
                 restore = restores.publishable(databases, attempt)
                 restores.publish_tables(self.tables, databases, index, restore, command.database, self._stored_ttl)
             case commands.PublishTree(definitions=definitions):
-                merged = definitions.merged_with(self._ttls, self._templates)
+                merged = definitions.merged_with(self.ttl_rules, self.templates)
                 restores.publish_tree(databases, index, command.attempt, self._stored_ttl(definitions.ttl_ms))
-                self._ttls, self._templates = merged
+                self.ttl_rules, self.templates = merged
             case commands.AbortPartialRestore(attempt):
                 restores.abort(databases, index, attempt)
         return None
@@ -648,7 +614,7 @@ class MetaState:
                 **self.cluster.dump(),
                 "applied": self._applied,
                 "storage_groups": self._databases.dump(),
-                "auth": self._auth.dump(),
+                "auth": self.auth.dump(),
                 "window": self._window.dump(),
                 "outcomes": [
                     [node, [[sequence, outcome] for sequence, outcome in sorted(outcomes.items())]]
@@ -656,9 +622,9 @@ class MetaState:
                 ],
                 "read_only": self._read_only,
                 # Omitted if empty, so that older releases produce the same bytes.
-                **({"ttls": self._ttls.dump()} if self._ttls else {}),
-                **({"templates": self._templates.dump()} if self._templates else {}),
-                **({"continuous": self._continuous.dump()} if len(self._continuous) else {}),
+                **({"ttls": self.ttl_rules.dump()} if self.ttl_rules else {}),
+                **({"templates": self.templates.dump()} if self.templates else {}),
+                **({"continuous": self.continuous.dump()} if len(self.continuous) else {}),
                 **({"restore": list(self._restore)} if self._restore else {}),
                 **({"tables": self.tables.dump()} if self.tables else {}),
                 **({"mqtt_rules": self.mqtt_rules.dump()} if self.mqtt_rules else {}),
@@ -678,13 +644,13 @@ class MetaState:
         state._applied = dumped["applied"]
         state.cluster = ClusterState.load(dumped, version)
         state._databases = DatabaseRegistry.load(dumped["storage_groups"])
-        state._auth = AuthState.load(dumped["auth"])
+        state.auth = AuthState.load(dumped["auth"])
         state._window = RequestWindow.load(dumped["window"])
         state._outcomes = {node: dict(items) for node, items in dumped["outcomes"]}
         state._read_only = dumped.get("read_only", False)
-        state._ttls = TtlRules.load(dumped.get("ttls", ()))
-        state._templates = TemplateRegistry.load(dumped.get("templates", ((), ())))
-        state._continuous = ContinuousQueries.load(dumped.get("continuous", ()))
+        state.ttl_rules = TtlRules.load(dumped.get("ttls", ()))
+        state.templates = TemplateRegistry.load(dumped.get("templates", ((), ())))
+        state.continuous = ContinuousQueries.load(dumped.get("continuous", ()))
         state._restore = RestoreAttempt(*dumped["restore"]) if "restore" in dumped else None
         state.tables = TableCatalog.load(**dumped.get("tables", {}))
         state.mqtt_rules = MqttRules(dumped.get("mqtt_rules", ()))

@@ -23,7 +23,7 @@ from tests.support.meta_model import apply
 # To add a field to the meta state: carry it in `meta/portable.py`, give it a value in `populated` and list it here; or
 # add it to `portable.CLUSTER_SPECIFIC` with the reason.
 RESTORED = {
-    "MetaState": "_databases _auth _ttls _templates _continuous tables mqtt_rules",
+    "MetaState": "_databases auth ttl_rules templates continuous tables mqtt_rules",
     "MqttRules": "_by_name",
     "MqttRule": "name topic database table time time_unit time_zone tags fields max_columns created_ms",
     "TableCatalog": "_databases _tables",

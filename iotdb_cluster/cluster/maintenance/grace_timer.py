@@ -10,8 +10,7 @@ from iotdb_cluster.common.durations import rounded_duration
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.meta import commands
-from iotdb_cluster.meta.grace import STEP_MS_MIN
-from iotdb_cluster.meta.grace_commands import depends_on_time
+from iotdb_cluster.meta.grace import STEP_MS_MIN, depends_on_time
 
 logger = logging.getLogger(__name__)
 
