@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from enum import StrEnum
 from typing import Any, TypeAlias
 
 from iotdb_cluster.common.errors import CallerError
@@ -23,6 +24,22 @@ PATHS_SHOWN_MAX = 20
 FIRST_FULL_RESTART_BELOW = 5  # release 0.4.0 wrote `full_restart` as 1, and meant clusters below this level
 # Given slots, returns the paths of the databases whose schema is in them.
 SchemasIn: TypeAlias = Callable[[set[int]], list[str]]
+
+
+class RegistrationRefusal(StrEnum):
+    """The reasons for refusing a registration that a node acts on. Each value is a phrase of the error message.
+
+    The state records only the code and message of an error, and every release must record the same ones.
+    """
+
+    NOT_A_MEMBER = "is not a member"
+    EXCLUDED = "is no longer a member"
+    ADDRESS_TAKEN = "has the address"
+    OUTDATED_START = "after start"
+
+    @classmethod
+    def of(cls, error: CallerError) -> RegistrationRefusal | None:
+        return next((refusal for refusal in cls if f" {refusal} " in error.message), None)
 
 
 def bootstrap(cluster: ClusterState, index: int, command: commands.Bootstrap) -> bool:
@@ -75,24 +92,27 @@ def register(cluster: ClusterState, index: int, command: commands.RegisterNode) 
     start, level, address = command.start, command.level, command.address
     node = cluster.nodes.get(identifier)
     if node is None:
-        raise command_error(f"node {identifier} is not a member of the cluster")
+        raise command_error(f"node {identifier} {RegistrationRefusal.NOT_A_MEMBER} of the cluster")
     if cluster.is_excluded(identifier):
         raise command_error(
-            f"node {identifier} is no longer a member of the meta group, which was recovered by force-meta without it"
+            f"node {identifier} {RegistrationRefusal.EXCLUDED} of the meta group, "
+            "which was recovered by force-meta without it"
         )
     if node.incarnation not in (0, incarnation):
         raise command_error(
             f"node {identifier} was registered with other data: if its disks were emptied, replace the node"
         )
     if start < max(node.start, 1):
-        raise command_error(f"node {identifier} reports start {start} after start {node.start}")
+        raise command_error(
+            f"node {identifier} reports start {start} {RegistrationRefusal.OUTDATED_START} {node.start}"
+        )
     if level < cluster.level:
         raise command_error(
             f"the cluster is at level {cluster.level}, node {identifier} only supports level {level}: upgrade it"
         )
     other = cluster.node_at(address)
     if other is not None and other.id != identifier:
-        raise command_error(f"node {other.id} already has the address {address.name}")
+        raise command_error(f"node {other.id} already {RegistrationRefusal.ADDRESS_TAKEN} {address.name}")
     labels = command.labels or node.labels
     cluster.nodes[identifier] = replace(
         node, incarnation=incarnation, start=start, address=address, level=level, labels=labels

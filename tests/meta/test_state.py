@@ -11,11 +11,12 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.auth import Privilege
 from iotdb_cluster.common import packing
-from iotdb_cluster.common.errors import CorruptData, InvariantViolation, OutcomeUnknown, Status
+from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViolation, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import INT64_MAX, SLOTS
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import META_GROUP, META_VOTERS_MAX, UNIT_KEY, MetaState, commands, mark_ttl_active
 from iotdb_cluster.meta.command_codec import encode
+from iotdb_cluster.meta.members import RegistrationRefusal
 from iotdb_cluster.meta.records import Replica
 from iotdb_cluster.schema import PathPattern
 from tests.support.meta_model import Meta, address, bootstrap
@@ -130,6 +131,26 @@ def test_a_full_restart_replays_with_the_threshold_of_the_release_that_wrote_it(
         meta.do(commands.RegisterNode, node, 70 + node, 1, address(node), cluster_level)
     register = partial(commands.RegisterNode, full_restart=full_restart)
     assert meta.do(register, 1, 71, 2, address(1), 8) == {"level": expected}
+
+
+@pytest.mark.parametrize(
+    ("node", "incarnation", "start", "expected"),
+    [
+        (4, 74, 1, RegistrationRefusal.NOT_A_MEMBER),
+        (3, 73, 1, RegistrationRefusal.EXCLUDED),
+        (2, 72, 1, RegistrationRefusal.ADDRESS_TAKEN),
+        (1, 71, 4, RegistrationRefusal.OUTDATED_START),
+        (1, 99, 6, None),
+    ],
+)
+def test_the_reason_for_a_refused_registration_is_recognized(
+    meta: Meta, node: int, incarnation: int, start: int, expected: RegistrationRefusal | None
+) -> None:
+    meta.do(commands.RegisterNode, 1, 71, 5, address(1), 1)
+    meta.do(commands.ForceGroup, META_GROUP, 2, [3], True)
+    with pytest.raises(CallerError) as caught:
+        meta.do(commands.RegisterNode, node, incarnation, start, address(1), 1)
+    assert RegistrationRefusal.of(caught.value) is expected
 
 
 def test_registration_with_a_wrong_identity_or_address_is_rejected(meta: Meta) -> None:

@@ -19,6 +19,7 @@ from iotdb_cluster.common.limits import PARTITIONS_PER_DATABASE_MAX
 from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.meta import LEVEL, META_VOTERS_MAX, MetaState, NodeRecord, commands
+from iotdb_cluster.meta.members import RegistrationRefusal
 from iotdb_cluster.partition.domains import Domain, pick_voters
 from iotdb_cluster.partition.placement import place_replicas
 from iotdb_cluster.partition.ring import Ring
@@ -109,13 +110,14 @@ class Registration:
         except CallerError as error:
             if error.code != Status.START_UP_ERROR:
                 raise
-            removed = any(text in error.message for text in ("is not a member", "is no longer a member"))
+            refusal = RegistrationRefusal.of(error)
+            removed = refusal in (RegistrationRefusal.NOT_A_MEMBER, RegistrationRefusal.EXCLUDED)
             is_first_generation = self._node.log.view(self._node.id).generation == 1  # this node's side was not forced
             if self._node.meta.state.is_removed_node(identity.identifier) or (removed and is_first_generation):
                 raise NodeRemoved(error.message) from None
-            if removed or "has the address" in error.message:
+            if removed or refusal is RegistrationRefusal.ADDRESS_TAKEN:
                 raise
-            if " after start " in error.message:
+            if refusal is RegistrationRefusal.OUTDATED_START:
                 raise NodeOutdated(f"{error.message}. {outdated_advice(identity.identifier)}") from None
             raise NodeRejected(error.message) from None
         self._compare_settings()
