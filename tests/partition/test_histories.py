@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from iotdb_cluster.meta import changes, moves
+from iotdb_cluster.meta import changes, groups
 from iotdb_cluster.partition import table
 from tests.partition.histories import History, SpreadHistory
 
@@ -16,7 +16,7 @@ PER_TEST = 25
 
 @pytest.fixture(autouse=True)
 def few_slots(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (table, moves, changes):
+    for module in (table, groups, changes):
         monkeypatch.setattr(module, "SLOTS", SLOTS)
 
 
