@@ -11,7 +11,7 @@ from msgspec import convert
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.membership import registration, upgrade_guard
 from iotdb_cluster.common.nodetool import Placement
-from iotdb_cluster.meta import LEVEL, META_GROUP, META_VOTERS_MAX
+from iotdb_cluster.meta import LEVEL, META_GROUP, META_VOTERS_MAX, commands
 from iotdb_cluster.meta.cluster import DOMAINS_LEVEL
 from iotdb_cluster.server.findings import placement_findings
 from iotdb_cluster.simulation.client import InsertRow
@@ -61,15 +61,15 @@ class Machines(Trial):
 
 
 def test_an_upgrade_moves_nothing_until_rebalance(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def ring_layout(*_: object) -> None:
-        return None
+    async def ring_layout(_: object, command: commands.Bootstrap, __: object) -> commands.Bootstrap:
+        return command
 
     # The nodes only pretend to be old, and would refuse each other. Full restarts have their own tests.
     monkeypatch.setattr(upgrade_guard, "needs_full_restart", lambda _: False)
     monkeypatch.setattr(upgrade_guard, "possibly_outdated", lambda _: [])
     with monkeypatch.context() as release:
         release.setattr(registration, "LEVEL", DOMAINS_LEVEL - 1)
-        release.setattr(registration.Registration, "_initial_placement", ring_layout)
+        release.setattr(registration.Registration, "_placed", ring_layout)
         trial = Machines("aaabc", 5)
     with trial:
         trial.write()
