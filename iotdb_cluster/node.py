@@ -23,9 +23,8 @@ from iotdb_cluster.cluster.membership.known_nodes import KnownNodes
 from iotdb_cluster.cluster.membership.own_disk import OwnDisk, open_own_disk
 from iotdb_cluster.cluster.membership.reconfiguration import is_leaving
 from iotdb_cluster.cluster.membership.registration import describe_node
-from iotdb_cluster.cluster.membership.rollback_guard import RollbackGuard
+from iotdb_cluster.cluster.membership.rollback_guard import RollbackGuard, Witness
 from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
-from iotdb_cluster.cluster.membership.witness import Witness
 from iotdb_cluster.cluster.multiraft import Channel, PeerOutbox, RaftDriver, RaftGroup
 from iotdb_cluster.cluster.multiraft.outbox import read_progress
 from iotdb_cluster.cluster.replicas import ClusterClock, MetaAccess, MetaMachine, NodeContext, Replicas

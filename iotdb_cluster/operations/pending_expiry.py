@@ -9,10 +9,10 @@ from msgspec import UNSET
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common import nodetool
-from iotdb_cluster.common.durations import rounded_duration
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.common.wording import rounded_duration
 from iotdb_cluster.meta import DatabaseRecord, commands
 from iotdb_cluster.storage import ShardId
 

@@ -1,4 +1,4 @@
-"""Replica placement: which nodes hold each data group.
+"""Replica placement: which nodes hold each data group, and which hosts and zones a quorum depends on.
 
 Every node heads one group and is a member of it. The other members are chosen by these goals, each of which takes
 precedence over the next:
@@ -22,9 +22,12 @@ from typing import TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from iotdb_cluster.partition.domains import Domain, pick_spread
+from iotdb_cluster.common.nodetool import Risk
+from iotdb_cluster.partition.domains import SCOPES, Domain, DomainScope, critical_domains, pick_spread, pick_voters
 from iotdb_cluster.partition.ring import Ring
-from iotdb_cluster.partition.view import GroupView
+from iotdb_cluster.partition.view import ClusterView, GroupView
+
+_META_GROUP = 0
 
 Placement: TypeAlias = dict[int, tuple[int, ...]]  # by header: the members, in ring order from the header
 _Matrix: TypeAlias = NDArray[np.int64]
@@ -32,6 +35,24 @@ _Matrix: TypeAlias = NDArray[np.int64]
 _SETTLED, _JOINING, _ABSENT = 0, 1, 2  # the cost of a replica on a node, by how much is left to copy
 _WITH_DATA = 4  # cost factor for a group that owns slots
 _FORBIDDEN = 1 << 61
+
+
+def quorum_risks(cluster: ClusterView) -> list[Risk]:
+    """Return the risks of the current placement. The only host of a cluster, or its only zone, is not reported."""
+    domains = {node.id: node.domain for node in cluster.nodes}
+    staying = {node: domains[node] for node in cluster.staying}
+    voters = {group.id: [replica.node for replica in group.replicas if replica.in_target] for group in cluster.groups}
+    voters[_META_GROUP] = list(cluster.meta_voters)
+    best_meta, best_data = pick_voters(staying, cluster.meta_voters_max), pick_spread(staying, cluster.replication, int)
+    stopped: dict[tuple[DomainScope, str, bool], list[int]] = {}
+    for scope in SCOPES:
+        if len({domain.name(scope) for domain in domains.values()}) == 1:
+            continue
+        for group, nodes in sorted(voters.items()):
+            avoidable = not critical_domains(staying, best_meta if group == _META_GROUP else best_data, scope)
+            for name in filter(None, critical_domains(domains, nodes, scope)):
+                stopped.setdefault((scope, name, avoidable), []).append(group)
+    return [Risk(scope, name, tuple(groups), avoidable) for (scope, name, avoidable), groups in sorted(stopped.items())]
 
 
 def place_replicas(

@@ -30,8 +30,7 @@ from iotdb_cluster.server.homes import REMOVED_FILE
 from iotdb_cluster.server.http.listener import start_influx, start_web
 from iotdb_cluster.server.http.machine_metrics import MachineMetrics
 from iotdb_cluster.server.launch import run_in_home
-from iotdb_cluster.server.machine import machine_stats, process_usage
-from iotdb_cluster.server.memory import usable_bytes
+from iotdb_cluster.server.memory import machine_stats, process_usage, usable_bytes
 from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.port_threads import PortThread
 from iotdb_cluster.server.ports import HeldPorts

@@ -1,18 +1,79 @@
-"""Deletes, truncates or puts back an older version of one file or directory of a stopped node."""
+"""Damages the files of a simulated node: flips bits, or deletes, truncates or puts back a file or directory."""
 
 from __future__ import annotations
 
 import posixpath
 import random
+import struct
 from collections.abc import Iterator
 from enum import StrEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
-from iotdb_cluster.simulation.disk_images import DiskImage
+from iotdb_cluster.runtime.world import make_durable_directories, replace_file
+from iotdb_cluster.simulation.disk import SimulatedDisk
+from iotdb_cluster.simulation.pages import PAGE_BYTES
+
+DiskImage: TypeAlias = dict[str, bytes]  # the contents of files by path
+
+LOG: Final = "/data/wal"
+BATCH_MAGIC: Final = b"ICLB"
+LATER_BATCHES_MIN: Final = 3  # this many later batches prove that an earlier one was synced
+_SEQUENCE = struct.Struct(">Q")
+_SEQUENCE_OFFSET: Final = 16
 
 LOST_END_BYTES = 40  # more than the record that closes a manifest, so that the last change is lost too
 # Chunk files are the most numerous, but their loss is the easiest to notice. A lost checkpoint ends a node's run.
 LOSS_WEIGHTS = {"manifest": 12, "directory": 8, "chunk file": 4, "checkpoint": 1}
+
+
+def take_image(disk: SimulatedDisk, directory: str = "/data") -> DiskImage:
+    """Return the files below a directory as they are at this instant."""
+    return {path: disk.peek(path, 0, size) for path, size in disk.files(directory)}
+
+
+def put_back(disk: SimulatedDisk, image: DiskImage, directory: str = "/data") -> None:
+    """Durably replace a directory of a stopped node with the image's files below it. An empty image wipes it."""
+    disk.power_on()
+    if disk.exists(directory):
+        disk.remove_tree(directory)
+        disk.sync_directory(posixpath.dirname(directory))
+    for path, content in image.items():
+        if path.startswith(f"{directory}/"):
+            make_durable_directories(disk, posixpath.dirname(path))
+            replace_file(disk, path, content, f"{path}.restoring")
+
+
+def flip_random_bit(disk: SimulatedDisk, rng: random.Random) -> str:
+    """Flip one random stored bit. Return a description of its location, or "" if there is none to flip."""
+    ranges = [(path, 0, size) for path, size in disk.files("/data") if size and not path.startswith(LOG)]
+    ranges += _synced_log_pages(disk)
+    if not ranges:
+        return ""
+    path, low, high = rng.choice(ranges)
+    offset = rng.randrange(low, high)
+    disk.flip(path, offset, rng.randrange(8))
+    return f"{path} at {offset}"
+
+
+def _synced_log_pages(disk: SimulatedDisk) -> list[tuple[str, int, int]]:
+    """Return (path, start, end) of the first page of each log batch that is certain to have been synced."""
+    batches = list(log_batches(disk))
+    newest = max((sequence for _, _, sequence in batches), default=0)
+    return [
+        (path, offset, offset + PAGE_BYTES)
+        for path, offset, sequence in batches
+        if sequence <= newest - LATER_BATCHES_MIN
+    ]
+
+
+def log_batches(disk: SimulatedDisk) -> Iterator[tuple[str, int, int]]:
+    """Yield (path, offset, sequence number) of each batch in the log."""
+    for path, size in disk.files(LOG):
+        if path.endswith(".log"):
+            for offset in range(PAGE_BYTES, size, PAGE_BYTES):
+                head = disk.peek(path, offset, _SEQUENCE_OFFSET + _SEQUENCE.size)
+                if head.startswith(BATCH_MAGIC):
+                    yield path, offset, _SEQUENCE.unpack_from(head, _SEQUENCE_OFFSET)[0]
 
 
 class Damage(StrEnum):

@@ -18,9 +18,7 @@ from iotdb_cluster.cluster.membership.bootstrap import NodeRejected
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.node import ClusterNode
-from iotdb_cluster.simulation.corruption import flip_random_bit
-from iotdb_cluster.simulation.disk_images import DiskImage, put_back, take_image
-from iotdb_cluster.simulation.file_loss import draw_loss
+from iotdb_cluster.simulation.file_loss import DiskImage, draw_loss, flip_random_bit, put_back, take_image
 from iotdb_cluster.simulation.gray_faults import GrayFaults
 from iotdb_cluster.simulation.parameters import FAILING_DISK_OPERATIONS, LEFT_SICK, STALE, FaultPlan
 from iotdb_cluster.simulation.topology import Topology

@@ -12,8 +12,7 @@ from typing import Final, NamedTuple
 
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.simulation.corruption import LOG, log_batches
-from iotdb_cluster.simulation.disk_images import DiskImage, put_back, take_image
+from iotdb_cluster.simulation.file_loss import LOG, DiskImage, log_batches, put_back, take_image
 from iotdb_cluster.simulation.nemesis import Nemesis
 from iotdb_cluster.simulation.nodes import SERVES_AGAIN_MS, until_serving
 from iotdb_cluster.simulation.progress import ProgressChecker

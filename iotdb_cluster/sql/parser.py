@@ -14,7 +14,6 @@ from iotdb_cluster.sql.ast.expressions import Expression
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.sql.cache import StatementCache
-from iotdb_cluster.sql.hints import with_hint
 from iotdb_cluster.sql.inserts import scan_insert
 from iotdb_cluster.sql.lalr import TreeBuilder, build_parser, run_parser
 from iotdb_cluster.sql.lexer import GRAMMAR, TERMINALS, ContextualLexer, has_word
@@ -25,7 +24,7 @@ from iotdb_cluster.sql.rules.schema import SchemaRules, TemplateRules
 from iotdb_cluster.sql.rules.select import ExpressionRules, GroupRules, SelectRules
 from iotdb_cluster.sql.rules.show import ShowRules
 from iotdb_cluster.sql.rules.system import AccountRules, SystemRules
-from iotdb_cluster.sql.source import ParseSource
+from iotdb_cluster.sql.source import ParseSource, with_hint
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.sql.v012 import lexer as legacy_lexer
 from iotdb_cluster.sql.v012.select import V012SelectRules

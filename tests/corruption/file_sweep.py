@@ -16,8 +16,7 @@ from iotdb_cluster.common.errors import CallerError, SystemFault
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.disk_images import DiskImage, put_back, take_image
-from iotdb_cluster.simulation.file_loss import FileLoss, possible_losses
+from iotdb_cluster.simulation.file_loss import DiskImage, FileLoss, possible_losses, put_back, take_image
 from iotdb_cluster.simulation.nodes import PARTITION_MS, node_name
 from iotdb_cluster.simulation.swarm import cheap_passwords
 from tests.support.simulated_cluster import Trial

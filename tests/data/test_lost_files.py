@@ -12,8 +12,7 @@ from iotdb_cluster.data.cleanup_entries import CloseShards, MarkShards
 from iotdb_cluster.data.entries import DropDatabaseEntry, OpenShard
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.runtime.world import replace_file
-from iotdb_cluster.simulation.disk_images import DiskImage, put_back, take_image
-from iotdb_cluster.simulation.file_loss import Damage, FileLoss, possible_losses
+from iotdb_cluster.simulation.file_loss import Damage, DiskImage, FileLoss, possible_losses, put_back, take_image
 from iotdb_cluster.storage import ShardId, StagedShard
 from tests.data.test_group import DATABASE_ID, SLOT, Log
 

@@ -12,10 +12,9 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common.nodetool import Risk
 from iotdb_cluster.partition.domains import Domain, pick_voters
-from iotdb_cluster.partition.placement import place_replicas
+from iotdb_cluster.partition.placement import place_replicas, quorum_risks
 from iotdb_cluster.partition.plan import AddMetaMember, ShiftGroup, complete_plan, placement_repairs
 from iotdb_cluster.partition.ring import Ring
-from iotdb_cluster.partition.risks import quorum_risks
 from iotdb_cluster.partition.view import ClusterView, GroupView, ReplicaView
 from tests.partition.test_membership_plans import formed, leaving
 

@@ -15,8 +15,8 @@ from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_optio
 from iotdb_cluster.cli.nodetool import backup
 from iotdb_cluster.cli.nodetool import members as nodetool_members
 from iotdb_cluster.common import nodetool
-from iotdb_cluster.common.durations import rounded_duration
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.wording import rounded_duration
 from iotdb_cluster.server.command_names import own_name
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, UNREACHABLE
 

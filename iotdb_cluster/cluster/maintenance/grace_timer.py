@@ -6,9 +6,9 @@ import asyncio
 import logging
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.durations import rounded_duration
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.wording import rounded_duration
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.grace import STEP_MS_MIN, depends_on_time
 

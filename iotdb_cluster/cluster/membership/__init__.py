@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from iotdb_cluster.cluster.membership.assembly import Membership
-from iotdb_cluster.cluster.membership.slot_reconciliation import pending_slot_decisions
+from iotdb_cluster.cluster.membership.reconcilers import pending_slot_decisions
 
 __all__ = [
     "Membership",

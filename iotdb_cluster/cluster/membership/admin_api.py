@@ -35,8 +35,8 @@ from iotdb_cluster.meta import (
     command_error,
     commands,
 )
+from iotdb_cluster.partition.placement import quorum_risks
 from iotdb_cluster.partition.plan import MoveSlots, complete_plan, placement_repairs, rebalance
-from iotdb_cluster.partition.risks import quorum_risks
 from iotdb_cluster.partition.view import ClusterView
 from iotdb_cluster.runtime.world import Pool
 

@@ -30,9 +30,9 @@ from iotdb_cluster.cluster.replicas.lifecycle import Replicas, promise_ms
 from iotdb_cluster.cluster.replicas.links import Links
 from iotdb_cluster.cluster.replicas.meta_access import SETTLE_MS, MetaAccess
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
-from iotdb_cluster.cluster.replicas.parallel_syncs import run_syncs
 from iotdb_cluster.cluster.replicas.sickness import SLOW_MARGIN_MS, Cause, Symptom
 from iotdb_cluster.cluster.replicas.snapshots import SnapshotProgress, SnapshotReceiver, SnapshotSender
+from iotdb_cluster.cluster.replicas.staging import run_syncs
 from iotdb_cluster.cluster.replicas.step_down import StepDown
 
 __all__ = [

@@ -24,8 +24,7 @@ from iotdb_cluster.cluster.replicas.bandwidth import Bandwidth
 from iotdb_cluster.cluster.replicas.comparison import ReplicaComparison
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
-from iotdb_cluster.cluster.replicas.parallel_syncs import run_syncs
-from iotdb_cluster.cluster.replicas.staging import SnapshotFile, SnapshotStage, reopen_stage
+from iotdb_cluster.cluster.replicas.staging import SnapshotFile, SnapshotStage, reopen_stage, run_syncs
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, ResponseT, messages
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.common.limits import (

@@ -8,9 +8,11 @@ others are removed.
 
 from __future__ import annotations
 
+import asyncio
 import posixpath
 import re
-from collections.abc import Callable, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from functools import partial
 from typing import NamedTuple
@@ -20,10 +22,35 @@ import crc32c
 from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.common.limits import COPY_UNSYNCED_BYTES
 from iotdb_cluster.data.checkpoints import newest_index
-from iotdb_cluster.runtime.world import File, FileSystem, file_checksum, make_durable_directories
+from iotdb_cluster.runtime.tasks import cancel_and_wait
+from iotdb_cluster.runtime.world import File, FileSystem, Pool, Workers, file_checksum, make_durable_directories
+
+JOBS_PER_BATCH = 8  # jobs that a thread runs before it returns to the event loop
 
 _PATH = re.compile(r"(?:units/(?:shared|[0-9]+\.-?[0-9]+\.[0-9]+)/)?[0-9a-z-]+(?:\.[a-z]+)?")
 _PART = ".part"
+
+
+async def run_syncs(workers: Workers, jobs: Iterable[Callable[[], None]], threads: int) -> None:
+    """Run independent jobs on up to `threads` threads. None is still running when this returns or raises."""
+    waiting = deque(jobs)
+    batch_size = max(1, min(JOBS_PER_BATCH, len(waiting) // threads))
+
+    async def run_batches() -> None:
+        while waiting:
+            batch = [waiting.popleft() for _ in range(min(batch_size, len(waiting)))]
+            await workers.run(_run_all, batch, pool=Pool.SYNC)
+
+    tasks = [asyncio.ensure_future(run_batches()) for _ in range(min(threads, len(waiting)))]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        await cancel_and_wait(*tasks)
+
+
+def _run_all(jobs: Iterable[Callable[[], None]]) -> None:
+    for job in jobs:
+        job()
 
 
 class SnapshotFile(NamedTuple):

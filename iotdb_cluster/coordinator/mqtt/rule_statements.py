@@ -23,8 +23,7 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.mqtt.definitions import options_text
-from iotdb_cluster.tables.mqtt.preview import preview_columns
-from iotdb_cluster.tables.mqtt.rows import ReadContext
+from iotdb_cluster.tables.mqtt.rows import ReadContext, preview_columns
 
 COLLECT_TIMEOUT_MS = 1_000  # a node that does not respond within this time is left out
 _OPERATION = "MANAGE_MQTT_RULES"

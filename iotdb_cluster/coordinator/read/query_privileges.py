@@ -10,7 +10,7 @@ from iotdb_cluster.auth.privileges import no_permission
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.query.devices.sets import DeviceSelection
-from iotdb_cluster.query.planner.newer_syntax import dialect_for
+from iotdb_cluster.query.planner.choice import dialect_for
 from iotdb_cluster.query.requests import (
     IsTag,
     ListQueries,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.durations import rounded_duration
+from iotdb_cluster.common.wording import rounded_duration
 from iotdb_cluster.meta import DatabaseRecord, MetaState
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.rpc.handler import Completion

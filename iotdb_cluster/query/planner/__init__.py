@@ -15,13 +15,12 @@ from iotdb_cluster.dialects.queries import QueryOptions
 from iotdb_cluster.query.expressions.values import SEMANTIC_ERROR, invalid_query
 from iotdb_cluster.query.plan import PlanHeader, QueryContext, QueryPlan
 from iotdb_cluster.query.planner.checks import check_query, computes_on_time, operation_of
-from iotdb_cluster.query.planner.choice import PlanKind, choose_plan, match_paths
+from iotdb_cluster.query.planner.choice import PlanKind, choose_plan, dialect_for, match_paths
 from iotdb_cluster.query.planner.devices import prepare_by_device
 from iotdb_cluster.query.planner.into import prepare_into
 from iotdb_cluster.query.planner.last import check_last, plan_last
 from iotdb_cluster.query.planner.levels import plan_by_level
 from iotdb_cluster.query.planner.matching import DeviceMatch
-from iotdb_cluster.query.planner.newer_syntax import dialect_for
 from iotdb_cluster.query.planner.series import plan_by_time
 from iotdb_cluster.query.planner.tags import plan_by_tags
 from iotdb_cluster.query.planner.wide import plan_wide

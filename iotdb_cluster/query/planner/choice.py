@@ -7,11 +7,15 @@ by series. The general plans can also list their series from sets, so `choose_pl
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from enum import Enum
+from functools import cache
 from itertools import pairwise, takewhile
 from typing import TypeAlias
 
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.dialects import Dialect
+from iotdb_cluster.query.functions.registry import LEGACY_FUNCTIONS, aggregate_of
 from iotdb_cluster.query.plan import QueryContext
 from iotdb_cluster.query.planner.compiler import EXPANSIONS_MAX, too_many_expansions
 from iotdb_cluster.query.planner.devices import own_paths
@@ -24,13 +28,48 @@ from iotdb_cluster.query.planner.tags import TAGGED_SERIES_MAX
 from iotdb_cluster.query.planner.wide import is_plain_aggregation
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.schema import split_path
-from iotdb_cluster.sql.ast.expressions import paths_of
+from iotdb_cluster.sql.ast.expressions import Between, Call, Expression, IsNull, Match, Path, children_of, paths_of
 from iotdb_cluster.sql.ast.queries import Query
 
 PREFIXES_MIN = 4  # a statement that names fewer devices one by one is faster series by series
 WIDE_SERIES_MIN = 250  # a statement with a path that matches this many series is planned by set if possible
 
 SchemaMatch: TypeAlias = DeviceMatch | SeriesByPattern
+
+
+def dialect_for(query: Query, dialect: Dialect) -> Dialect:
+    """Return the dialect with the query options that apply to this statement."""
+    return _variant(dialect) if dialect.query.for_newer_syntax is not None and _is_newer(query) else dialect
+
+
+@cache  # dialects are cache keys, and are compared by identity
+def _variant(dialect: Dialect) -> Dialect:
+    return replace(dialect, query=dialect.query.for_newer_syntax or dialect.query)
+
+
+def _is_newer(query: Query) -> bool:
+    if query.into or query.fill is not None or any("**" in prefix for prefix in query.from_):
+        return True
+    nodes = [item.expression for item in query.items]
+    computed = [node for node in nodes if children_of(node) and aggregate_of(node) is None]
+    if computed and (any(item.alias for item in query.items) or not all(map(_is_legacy_call, computed))):
+        return True
+    return any(map(_has_newer_node, nodes if query.where is None else [*nodes, query.where]))
+
+
+def _is_legacy_call(node: Expression) -> bool:
+    return isinstance(node, Call) and all(isinstance(argument, Path) for argument in node.arguments)
+
+
+def _has_newer_node(node: Expression) -> bool:
+    match node:
+        case Path(text):
+            return "**" in text
+        case Call(name) if name.upper() not in LEGACY_FUNCTIONS:
+            return True
+        case IsNull() | Between() | Match(negated=True):
+            return True
+    return any(map(_has_newer_node, children_of(node)))
 
 
 class PlanKind(Enum):

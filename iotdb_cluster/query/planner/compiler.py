@@ -71,7 +71,7 @@ from iotdb_cluster.sql.ast.expressions import (
     Unary,
     children_of,
 )
-from iotdb_cluster.sql.hints import QUOTED_DATE
+from iotdb_cluster.sql.source import QUOTED_DATE
 
 NamedSeries: TypeAlias = tuple[SeriesInfo, str]
 SeriesFinder: TypeAlias = Callable[[str], Sequence[NamedSeries]]

@@ -13,11 +13,10 @@ from iotdb_cluster.schema import Cell
 from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, Path, TimeOperand, Unary
 from iotdb_cluster.sql.ast.nesting import check_nesting
 from iotdb_cluster.sql.ast.statements import Delete, Insert
-from iotdb_cluster.sql.hints import QUOTED_DATE
 from iotdb_cluster.sql.names import first_duplicate, node_of, unquote
 from iotdb_cluster.sql.rules.common import check_names, raise_syntax_error, require_root
 from iotdb_cluster.sql.rules.select import timestamp_of
-from iotdb_cluster.sql.source import SOURCE, syntax_error
+from iotdb_cluster.sql.source import QUOTED_DATE, SOURCE, syntax_error
 from iotdb_cluster.sql.times import int64_of, semantic_error
 
 _INTEGER = re.compile(r"[+-]?[0-9]+")

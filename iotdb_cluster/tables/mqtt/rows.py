@@ -17,12 +17,14 @@ from iotdb_cluster.common.blocks import RowBlock
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB, TABLE_TAGS_MAX
-from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule, RuleMessage
+from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule, RuleMessage, TopicTree
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.layout import attribute_key, device_of_tags
+from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE
 from iotdb_cluster.tables.mqtt.layouts import RowLayout
 from iotdb_cluster.tables.mqtt.payloads import Record, invalid_payload, read_records
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes, read_time_ns
@@ -37,6 +39,9 @@ _TABLE_COLUMN_BYTES = 50
 _layouts = Cache[Hashable, RowLayout]("mqtt_layouts", bytes_max=LAYOUTS_BYTES_MAX)
 
 _COLLISION = "the row would overwrite another one whose time differs only below the cluster's timestamp_precision"
+
+ROWS_MAX = 100
+ERROR_COLUMN = "Rejected"  # cannot be a table's column, whose names are in lower case
 
 
 class ReadContext(NamedTuple):
@@ -252,3 +257,28 @@ def attribute_values(rows: Iterable[MessageRow]) -> dict[str, dict[str, bytes]]:
         for column, position in row.layout.attributes:
             values.setdefault(attribute_key(column), {})[row.device] = to_text(row.values[position]) or b""
     return values
+
+
+def preview_columns(
+    message: RuleMessage, table: Table | None, context: ReadContext, unit_ns: int
+) -> list[tuple[str, ClientType, list[Any]]]:
+    """Return the name, type and cells of each column that the message writes. Raises CallerError if it has no row."""
+    rule = message.rule
+    if TopicTree([rule]).match(message.topic) is None:
+        raise semantic_error(f"the topic '{abbreviate(message.topic)}' does not match '{rule.topic}'")
+    table = table or Table(rule.database, rule.table, tuple(NEW_TABLE.values()))
+    while (converted := MessageRows([message], table, context, None)).new_columns:
+        table = structs.replace(table, columns=(*table.columns, *converted.new_columns.values()))
+    (error,) = converted.errors
+    if error is not None and not converted.rows:
+        raise error
+    rows = []
+    for row in converted.rows[:ROWS_MAX]:
+        layout = row.layout
+        cells: dict[str, Any] = {table.time.name: (context.now_ns if row.time_ns is None else row.time_ns) // unit_ns}
+        cells |= {name: to_text(row.values[position]) for name, position in layout.identity}
+        cells |= {column.name: to_text(row.values[position]) for column, position in layout.attributes}
+        rows.append(cells | {column.name: cell for column, cell in zip(layout.fields, row.cells, strict=True)})
+    names = dict.fromkeys(name for cells in rows for name in cells)
+    columns = [(name, table.by_name[name].type, [cells.get(name) for cells in rows]) for name in names]
+    return columns if error is None else [*columns, (ERROR_COLUMN, ClientType.STRING, [error.message] * len(rows))]

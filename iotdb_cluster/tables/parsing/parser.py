@@ -15,12 +15,12 @@ from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.parsing.definitions import DefinitionRules
 from iotdb_cluster.tables.parsing.lexer import GRAMMAR, QUOTED_NAME, SPACE, STRING, TERMINALS, TableLexer
-from iotdb_cluster.tables.parsing.mqtt import MqttStatementRules
 from iotdb_cluster.tables.parsing.names import TableStatementSource
 from iotdb_cluster.tables.parsing.rules import (
     CommonRules,
     ConditionRules,
     HistoryRules,
+    MqttStatementRules,
     PrivilegeRules,
     RowRules,
     SessionRules,

@@ -1,6 +1,8 @@
-"""The grammar rules of statements about sessions, rows, devices, listings and privileges."""
+"""The grammar rules of statements about sessions, rows, devices, listings, privileges and MQTT rules."""
 
 from __future__ import annotations
+
+from typing import TypeAlias
 
 from lark.lexer import Token
 
@@ -15,8 +17,11 @@ from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, ambiguous_date, is_arithmetic
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.mqtt.definitions import define_rule
 from iotdb_cluster.tables.parsing.names import current_database, fold_name, resolve_table
 from iotdb_cluster.tables.parsing.values import date_time, value_rows
+
+_Clauses: TypeAlias = tuple[str, GrantScope, dict[str, str]]
 
 _MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _GLOBAL = tuple(privilege.value for privilege in GroupedPrivilege if privilege not in PATH_SCOPED)
@@ -27,6 +32,33 @@ _GLOBAL_WORDS = {
     "SYSTEM": tuple(name for name in _GLOBAL if name not in _SECURITY),
     "ALL": _GLOBAL,
 }
+
+
+class MqttStatementRules:
+    """Parser callbacks for the statements that create, preview, list and drop MQTT rules."""
+
+    def mqtt_option(self, name: Token, _: Token, value: Token) -> tuple[str, str]:
+        return fold_name(name), unquote(value)
+
+    def mqtt_clauses(self, topic: Token, table: GrantScope, *options: tuple[str, str]) -> _Clauses:
+        if len(dict(options)) < len(options):
+            raise semantic_error("an option is specified twice")
+        return unquote(topic), table, dict(options)
+
+    def create_mqtt_rule(self, replace: bool, if_not_exists: bool, name: Token, clauses: _Clauses) -> st.CreateMqttRule:
+        return st.CreateMqttRule(define_rule(fold_name(name), *clauses), replace, if_not_exists)
+
+    def preview_mqtt_rule(self, clauses: _Clauses, topic: Token, payload: Token) -> st.PreviewMqttRule:
+        return st.PreviewMqttRule(define_rule("", *clauses), unquote(topic), unquote(payload))
+
+    def drop_mqtt_rule(self, if_exists: bool, name: Token) -> st.DropMqttRule:
+        return st.DropMqttRule(fold_name(name), if_exists)
+
+    def show_mqtt_rules(self) -> st.ShowMqttRules:
+        return st.ShowMqttRules()
+
+    def show_mqtt_rejections(self) -> st.ShowMqttRejections:
+        return st.ShowMqttRejections()
 
 
 def _integer(text: str) -> int:

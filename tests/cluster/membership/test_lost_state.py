@@ -11,11 +11,11 @@ import pytest
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.log import MissingDisk
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected
-from iotdb_cluster.cluster.membership.witness import Witness
+from iotdb_cluster.cluster.membership.rollback_guard import Witness
 from iotdb_cluster.cluster.replicas import meta_replica
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.simulation.disk_images import DiskImage, put_back, take_image
+from iotdb_cluster.simulation.file_loss import DiskImage, put_back, take_image
 from iotdb_cluster.simulation.nodes import node_name, until_serving
 from iotdb_cluster.simulation.swarm import cheap_passwords
 from tests.support.simulated_cluster import Trial

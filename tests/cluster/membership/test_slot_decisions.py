@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from iotdb_cluster.cluster.membership.slot_reconciliation import pending_slot_decisions
+from iotdb_cluster.cluster.membership.reconcilers import pending_slot_decisions
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data.entries import EntryHeader, encode
 from iotdb_cluster.data.group import DataGroup
