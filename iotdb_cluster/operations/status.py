@@ -26,6 +26,7 @@ from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.meta import META_GROUP, GroupRecord, NodeState
 from iotdb_cluster.operations.partitions import resolve_path, shards_of
 from iotdb_cluster.partition.slots import partition_bounds
+from iotdb_cluster.tables.display import DisplayNames
 
 PROBE_MS = 1_000  # a node that does not respond within this time is shown as off
 DIGEST_MS = 600_000  # a digest reads all data of a group
@@ -184,7 +185,8 @@ class StatusCommands:
         """Describe each corrupt shard of this node's replica by its database, time range and cause."""
         machine = self._node.machines.get(group.id)
         corrupt = {} if machine is None else machine.data.corrupt_shards()
-        return [f"{describe_shard(self._node, shard)}: {reason}" for shard, reason in sorted(corrupt.items())]
+        names = DisplayNames(self._node.meta.state.tables.all_tables() if corrupt else ())
+        return [f"{describe_shard(self._node, shard, names)}: {reason}" for shard, reason in sorted(corrupt.items())]
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 

@@ -72,10 +72,10 @@ class _Difference:
     is_blocking: bool
 
 
-def describe_shard(node: NodeContext, shard: ShardId) -> str:
-    """Name a shard by its table or tree database, and its time range."""
+def describe_shard(node: NodeContext, shard: ShardId, names: DisplayNames | None = None) -> str:
+    """Name a shard by its table or tree database, and its time range. Pass `names` when describing many shards."""
     database = node.meta.state.database(shard.database_id)
-    names = DisplayNames(node.meta.state.tables.all_tables())
+    names = names or DisplayNames(node.meta.state.tables.all_tables())
     name = f"database {shard.database_id}" if database is None else names.of(database.path)
     low, high = partition_bounds(key_partition(shard.shard_key), node.partition_interval)
     return f"{name} from {low} to {high}"
