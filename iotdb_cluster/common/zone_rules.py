@@ -56,3 +56,10 @@ def rules_digest(names: Iterable[str]) -> str:
 def load_all_rules() -> str:
     """Read all rules, so that a later update of the package cannot affect this process, and return their version."""
     return f"{tzdata.IANA_VERSION} ({rules_digest(region_names())})"
+
+
+def offset_text(seconds: int, colon: str = ":") -> str:
+    """Format seconds east of UTC as "+01:00", with the seconds if there are any."""
+    minutes, rest = divmod(abs(seconds), 60)
+    text = f"{'-' if seconds < 0 else '+'}{minutes // 60:02}{colon}{minutes % 60:02}"
+    return f"{text}{colon}{rest:02}" if rest else text

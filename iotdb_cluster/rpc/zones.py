@@ -6,7 +6,7 @@ import re
 from datetime import timedelta, timezone, tzinfo
 from zoneinfo import ZoneInfo
 
-from iotdb_cluster.common.zone_rules import region
+from iotdb_cluster.common.zone_rules import offset_text, region
 
 _OFFSET = re.compile(r"([+-])(\d{1,2}|\d\d:\d\d|\d\d\d\d|\d\d:\d\d:\d\d|\d{6})")
 _PREFIXED = re.compile(r"(UTC|GMT|UT)([+-].*)?")
@@ -29,14 +29,6 @@ def _offset_seconds(text: str) -> int:
     return -total if match[1] == "-" else total
 
 
-def _offset_text(seconds: int) -> str:
-    if seconds == 0:
-        return "Z"
-    minutes, rest = divmod(abs(seconds), 60)
-    text = f"{'-' if seconds < 0 else '+'}{minutes // 60:02}:{minutes % 60:02}"
-    return f"{text}:{rest:02}" if rest else text
-
-
 def is_offset(text: str) -> bool:
     """Return whether the zone is an offset, which needs no zone database."""
     return text == "Z" or text[:1] in ("+", "-") or _PREFIXED.fullmatch(text) is not None
@@ -48,11 +40,12 @@ def canonical_zone(text: str) -> str:
     Raises ValueError if the zone is unknown. The first use of a region reads a file of the zone database.
     """
     if text == "Z" or text[:1] in ("+", "-"):
-        return _offset_text(_offset_seconds(text))
+        seconds = _offset_seconds(text)
+        return offset_text(seconds) if seconds else "Z"
     prefixed = _PREFIXED.fullmatch(text)
     if prefixed is not None:
         seconds = _offset_seconds(prefixed[2]) if prefixed[2] else 0
-        return prefixed[1] + (_offset_text(seconds) if seconds else "")
+        return prefixed[1] + (offset_text(seconds) if seconds else "")
     _region(text)
     return text
 

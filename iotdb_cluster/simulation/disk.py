@@ -15,11 +15,11 @@ from __future__ import annotations
 import errno
 import os
 import posixpath
-import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from random import Random
 from typing import Literal
 
 from iotdb_cluster.common.errors import check
@@ -79,13 +79,13 @@ class SimulatedDisk:
 
     def __init__(
         self,
-        random: random.Random | None = None,
+        random: Random | None = None,
         *,
         capacity: int | None = None,
         directories: tuple[str, ...] = (),
         trace: Callable[..., None] | None = None,
     ) -> None:
-        self.random = random if random is not None else _seeded(0)
+        self.random = random if random is not None else Random(0)
         self.capacity = capacity
         self.copy_on_write = False  # overwriting needs free pages, as on btrfs
         self.calls = 0  # mutating calls so far
@@ -120,10 +120,10 @@ class SimulatedDisk:
         directory, name = self._parent(path)
         node = directory.live.get(name)
         if isinstance(node, _Directory):
-            raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
+            raise _os_error(errno.EISDIR, path)
         if node is None:
             if not create:
-                raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+                raise _os_error(errno.ENOENT, path)
             created = Inode()
             self._mutate("open", path, lambda: self._apply_name_change(_NameChange(((directory, name, created),))))
             node = created
@@ -141,7 +141,7 @@ class SimulatedDisk:
         if node is None:
             return []
         if not isinstance(node, _Directory):
-            raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), path)
+            raise _os_error(errno.ENOTDIR, path)
         return sorted(node.live)
 
     def make_directories(self, path: str) -> None:
@@ -155,7 +155,7 @@ class SimulatedDisk:
                 self._mutate("make_directories", path, partial(self._apply_name_change, change))
                 node = created
             if not isinstance(node, _Directory):
-                raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path)
+                raise _os_error(errno.EEXIST, path)
             directory = node
 
     def rename(self, source: str, target: str) -> None:
@@ -164,13 +164,13 @@ class SimulatedDisk:
         to_directory, to_name = self._parent(target)
         node = from_directory.live.get(from_name)
         if node is None:
-            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), source)
+            raise _os_error(errno.ENOENT, source)
         existing = to_directory.live.get(to_name)
         if isinstance(existing, _Directory) and existing is not node:
             if not isinstance(node, _Directory):
-                raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), target)
+                raise _os_error(errno.EISDIR, target)
             if existing.live:
-                raise OSError(errno.ENOTEMPTY, os.strerror(errno.ENOTEMPTY), target)
+                raise _os_error(errno.ENOTEMPTY, target)
         if (from_directory, from_name) == (to_directory, to_name):
             return
         change = _NameChange(((from_directory, from_name, None), (to_directory, to_name, node)))
@@ -181,17 +181,14 @@ class SimulatedDisk:
         directory, name = self._parent(path)
         node = directory.live.get(name)
         if node is None:
-            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+            raise _os_error(errno.ENOENT, path)
         if isinstance(node, _Directory):
-            raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
+            raise _os_error(errno.EISDIR, path)
         self._mutate("remove", path, lambda: self._apply_name_change(_NameChange(((directory, name, None),))))
 
     def remove_tree(self, path: str) -> None:
         path = _normalize(path)
-        node = self._find(path)
-        if not isinstance(node, _Directory):
-            number = errno.ENOENT if node is None else errno.ENOTDIR
-            raise OSError(number, os.strerror(number), path)
+        node = self._directory(path)
         for name in sorted(node.live):
             child_path = posixpath.join(path, name)
             if isinstance(node.live[name], _Directory):
@@ -203,10 +200,7 @@ class SimulatedDisk:
 
     def sync_directory(self, path: str) -> None:
         path = _normalize(path)
-        node = self._find(path)
-        if not isinstance(node, _Directory):
-            number = errno.ENOENT if node is None else errno.ENOTDIR
-            raise OSError(number, os.strerror(number), path)
+        node = self._directory(path)
         self._mutate("sync_directory", path, lambda: self._sync_directory(node))
 
     @property
@@ -229,7 +223,7 @@ class SimulatedDisk:
     def lock(self, path: str) -> File:
         path = _normalize(path)
         if path in self._locks:
-            raise BlockingIOError(errno.EWOULDBLOCK, os.strerror(errno.EWOULDBLOCK), path)
+            raise _os_error(errno.EWOULDBLOCK, path)
         file = self.open(path, create=True)
         check(isinstance(file, _SimulatedFile), "file %s is not a simulated file", file)
         self._locks[path] = file  # type: ignore[assignment]
@@ -242,7 +236,7 @@ class SimulatedDisk:
         """Make calls fail as `FaultRule` describes. A write or sync that fails may have done part of its work."""
         self.rules.append(FaultRule(operation, path, error, times, skip))
 
-    def power_cut(self, random: random.Random | None = None) -> None:
+    def power_cut(self, random: Random | None = None) -> None:
         """Simulate a power cut, which keeps a random part of the unsynced data. The disk is usable again at once.
 
         Files opened before are dead: their calls raise `PowerCut`.
@@ -317,13 +311,19 @@ class SimulatedDisk:
             node = node.live.get(name)
         return node
 
+    def _directory(self, path: str) -> _Directory:
+        node = self._find(path)
+        if not isinstance(node, _Directory):
+            raise _os_error(errno.ENOENT if node is None else errno.ENOTDIR, path)
+        return node
+
     def _parent(self, path: str) -> tuple[_Directory, str]:
         head, name = posixpath.split(path)
         directory = self._find(head)
         if not name or directory is None:
-            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+            raise _os_error(errno.ENOENT, path)
         if not isinstance(directory, _Directory):
-            raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), path)
+            raise _os_error(errno.ENOTDIR, path)
         return directory, name
 
     def _apply_name_change(self, change: _NameChange) -> None:
@@ -355,7 +355,7 @@ class SimulatedDisk:
                 change.apply_durably()
         self._changes = [change for change in self._changes if id(change) not in chosen]
 
-    def _cut_names(self, rng: random.Random) -> None:
+    def _cut_names(self, rng: Random) -> None:
         """Keep a random, dependency-closed subset of the pending directory changes, and discard the rest."""
         share = rng.choice((0.0, 0.5, 1.0))
         kept: list[_NameChange] = []
@@ -405,7 +405,7 @@ class SimulatedDisk:
                     free -= 1
                 if free < 0:
                     self._store(inode, offset, view[: max(0, number * PAGE_BYTES - offset)])
-                    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
+                    raise _os_error(errno.ENOSPC, path)
                 number += 1
         self._store(inode, offset, view)
 
@@ -460,7 +460,7 @@ class SimulatedDisk:
         number = self._injected_errno(operation, path)
         if number is not None:
             self._trace_event(operation, path, "fails", number)
-            raise OSError(number, os.strerror(number), path)
+            raise _os_error(number, path)
 
     def _mutate(
         self,
@@ -499,12 +499,13 @@ class SimulatedDisk:
             self._trace_event(operation, path, "fails", number)
             if partial_work is not None:
                 partial_work()
-            raise OSError(number, os.strerror(number), path)
+            raise _os_error(number, path)
         work()
 
 
-def _seeded(seed: int) -> random.Random:
-    return random.Random(seed)
+def _os_error(number: int, path: str) -> OSError:
+    """Return the error for an errno. `OSError` itself chooses the subclass, such as FileNotFoundError."""
+    return OSError(number, os.strerror(number), path)
 
 
 def _normalize(path: str) -> str:
@@ -529,7 +530,7 @@ class _SimulatedFile:
         if self._generation != self._disk.generation or not self._disk.powered:
             raise PowerCut
         if self._closed:
-            raise OSError(errno.EBADF, os.strerror(errno.EBADF), self.path)
+            raise _os_error(errno.EBADF, self.path)
 
     def read(self, offset: int, length: int) -> bytes:
         self._check_open()

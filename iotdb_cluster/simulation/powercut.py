@@ -227,10 +227,9 @@ def run_cuts(
     *,
     seed: int = 1,
     jobs: int = 1,
-    limit_s: float = TIME_LIMIT_S,
 ) -> None:
     """Run the cases by forking one simulation at each call, passing results to `on_result`. Stop after `timeout_s`."""
-    deadline = time.monotonic() + limit_s
+    deadline = time.monotonic() + TIME_LIMIT_S
     forks = ForkPool(jobs, CASE_LIMIT_S, lambda case, payload, status: on_result(_parse_result(case, payload, status)))
     pending = set(cases)
     with cheap_passwords(), small_groups(), Simulation(seed, debug=False) as simulation:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, tzinfo
 
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.zone_rules import offset_text
 
 DIGITS = {"ms": 3, "us": 6, "ns": 9}
 _ISO = ("default", "iso8601")
@@ -47,16 +48,10 @@ def _to_local_time(time: int, precision: str, zone: tzinfo) -> _LocalTime:
     return _LocalTime(day.year + 400 * era, day.month, day.day, second_of_day, fraction, offset, precision)
 
 
-def _offset_text(seconds: int, colon: str = ":") -> str:
-    minutes, rest = divmod(abs(seconds), 60)
-    text = f"{'-' if seconds < 0 else '+'}{minutes // 60:02}{colon}{minutes % 60:02}"
-    return f"{text}{colon}{rest:02}" if rest else text
-
-
 def _format_iso(local: _LocalTime) -> str:
     hour, rest = divmod(local.second, 3600)
     year = f"{local.year:04}" if 0 <= local.year <= 9999 else f"{local.year:+05}"
-    zone = _offset_text(local.offset_s) if local.offset_s else "Z"
+    zone = offset_text(local.offset_s) if local.offset_s else "Z"
     fraction = f"{local.fraction:0{DIGITS[local.precision]}}"
     return f"{year}-{local.month:02}-{local.day:02}T{hour:02}:{rest // 60:02}:{rest % 60:02}.{fraction}{zone}"
 
@@ -101,9 +96,9 @@ _LETTERS: dict[str, Callable[[_LocalTime, int], str]] = {
     "E": lambda at, width: _DAYS[_weekday(at)] if width > 3 else _DAYS[_weekday(at)][:3],
     "u": lambda at, width: f"{_weekday(at) + 1:0{width}}",
     "D": lambda at, width: f"{_day_of_year(at):0{width}}",
-    "Z": lambda at, _: _offset_text(at.offset_s, ""),
-    "X": lambda at, width: "Z" if not at.offset_s else _offset_text(at.offset_s, ":" if width == 3 else ""),
-    "z": lambda at, _: "UTC" if not at.offset_s else f"GMT{_offset_text(at.offset_s)}",
+    "Z": lambda at, _: offset_text(at.offset_s, ""),
+    "X": lambda at, width: "Z" if not at.offset_s else offset_text(at.offset_s, ":" if width == 3 else ""),
+    "z": lambda at, _: "UTC" if not at.offset_s else f"GMT{offset_text(at.offset_s)}",
     "G": lambda at, _: "AD" if at.year > 0 else "BC",
 }
 

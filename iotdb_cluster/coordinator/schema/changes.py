@@ -165,16 +165,13 @@ class SchemaChanges:
     # --- series -------------------------------------------------------------------------------------------------------
 
     async def create_series(
-        self, specs: Sequence[SeriesSpec | CallerError], deadline: Deadline, *, hidden: bool = False
+        self, specs: Sequence[SeriesSpec | CallerError], deadline: Deadline
     ) -> list[CallerError | None]:
-        """Create series, and return an error or None for each. Errors among `specs` are passed through.
-
-        With `hidden`, the series may belong to tables.
-        """
+        """Create series, and return an error or None for each. Errors among `specs` are passed through."""
         outcomes: list[CallerError | None] = [spec if isinstance(spec, CallerError) else None for spec in specs]
         pending = {index: spec for index, spec in enumerate(specs) if not isinstance(spec, CallerError)}
         while True:
-            await self._create_all(pending, outcomes, deadline, hidden)
+            await self._create_all(pending, outcomes, deadline)
             # Retry the series whose database was deleted meanwhile; it is then created again.
             failed = compress(count(), outcomes)
             pending = {
@@ -266,7 +263,7 @@ class SchemaChanges:
                 await self._catalog.ensure(database, [(measurements, members)], deadline)
 
     async def _create_all(
-        self, pending: Mapping[int, SeriesSpec], outcomes: list[CallerError | None], deadline: Deadline, hidden: bool
+        self, pending: Mapping[int, SeriesSpec], outcomes: list[CallerError | None], deadline: Deadline
     ) -> None:
         batches: dict[int, _Batch] = {}
         async for step in paced_batches(pending.items(), ITEMS_PER_STEP):
@@ -277,7 +274,7 @@ class SchemaChanges:
                     check_series_path(spec.path)
                     device = split_device(spec.path)[0]
                     if device not in databases:
-                        databases[device] = await self._catalog.ensure_database(device, deadline, hidden=hidden)
+                        databases[device] = await self._catalog.ensure_database(device, deadline)
                 except CallerError as error:
                     outcomes[index] = error
                     continue
