@@ -107,9 +107,6 @@ class CoordinatorHandler:
     async def login(self, user: str, password: str, address: str) -> UserAccount:
         return await self._logins.check(user, password, address)
 
-    def _deadline(self) -> Deadline:
-        return self._node.deadline(self._node.settings.write_timeout_ms)
-
     # --- statements ---------------------------------------------------------------------------------------------------
 
     async def execute(
@@ -162,7 +159,7 @@ class CoordinatorHandler:
     ) -> Redirect | None:
         session.require_open()
         batch = parse_blocks(blocks, modern=session.dialect.backquoted_names)
-        failures = await self._writes.write_blocks(session, batch, aligned, self._deadline())
+        failures = await self._writes.write_blocks(session, batch, aligned, self._node.write_deadline())
         if failures:
             raise request_error(failures, blocks, kind)
         return self._redirect(batch[0].block) if kind.one_device else None
@@ -187,7 +184,7 @@ class CoordinatorHandler:
         self, session: Session, rows: Sequence[TextRow], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:
         session.require_open()
-        errors = await self._writes.write_strings(session, rows, aligned, self._deadline())
+        errors = await self._writes.write_strings(session, rows, aligned, self._node.write_deadline())
         if any(errors):
             if len(rows) == 1 and kind is InsertKind.STRING_RECORD and errors[0] is not None:
                 raise errors[0]
@@ -196,7 +193,7 @@ class CoordinatorHandler:
 
     async def insert_published(self, session: Session, rows: Sequence[TextRow]) -> None:
         session.require_open()
-        errors = await self._writes.write_published(session, rows, self._deadline())
+        errors = await self._writes.write_published(session, rows, self._node.write_deadline())
         if any(errors):
             raise CallerError(Status.MULTIPLE_ERROR, "some rows were not completely written", errors)
 
@@ -227,7 +224,7 @@ class CoordinatorHandler:
     async def create_timeseries(
         self, session: Session, specs: Sequence[SeriesRequest], multi: bool
     ) -> Completion | None:
-        deadline = self._deadline()
+        deadline = self._node.write_deadline()
         specs = [parse_request(spec, session.dialect) async for spec in paced(specs)]
         operation = "CREATE_MULTI_TIMESERIES" if multi else "CREATE_TIMESERIES"
         paths = [spec.path for spec in specs]
@@ -300,7 +297,7 @@ class CoordinatorHandler:
         await self._refuse(session, "SET_SCHEMA_TEMPLATE", "setSchemaTemplate")
 
     async def _refuse(self, session: Session, operation: str, call: str) -> None:
-        await self._privileges.require(session, operation, deadline=self._deadline())
+        await self._privileges.require(session, operation, deadline=self._node.write_deadline())
         self._privileges.require_writable()
         raise CallerError(Status.UNSUPPORTED_OPERATION, f"{call} is not supported")
 

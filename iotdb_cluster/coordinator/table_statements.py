@@ -11,7 +11,6 @@ import msgspec
 
 from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT
@@ -82,9 +81,6 @@ class TableStatements:
         self._audit = audit
         self._next_query_id = next_query_id
 
-    def _deadline(self) -> Deadline:
-        return self._node.deadline(self._node.settings.write_timeout_ms)
-
     async def insert_tablet(self, session: Session, tablet: Tablet, codes: bytes) -> None:
         """Write a relational tablet, whose device is the name of its table."""
         if session.database is None:
@@ -93,7 +89,7 @@ class TableStatements:
             raise semantic_error(f"unknown column category {max(codes)}")
         table = GrantScope(session.database, tablet.device.lower())
         rows = TableRows(table, tablet.shape, tuple(map(Category, codes)), tablet.times, tablet.columns)
-        failures = await self._executors.writer.write(session, rows, AutoCreate.TABLE, self._deadline())
+        failures = await self._executors.writer.write(session, rows, AutoCreate.TABLE, self._node.write_deadline())
         if (error := most_severe(failure.error for failure in failures)) is not None:
             raise error
 
@@ -145,7 +141,7 @@ class TableStatements:
             case st.SetDialect(tables):
                 call.session.tables = tables
                 return Completion(EXECUTED, tables=tables)
-        await node.meta.barrier(self._deadline())
+        await node.meta.barrier(self._node.write_deadline())
         call.session.require_open()
         return await self._execute_with_catalog(call, statement, context)
 

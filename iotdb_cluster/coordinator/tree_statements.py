@@ -139,16 +139,16 @@ class TreeStatements:
         if isinstance(statement, Unsupported):
             raise CallerError(statement.code, statement.message)
         if isinstance(statement, ShowContinuousQueries | ShowTemplates):
-            await self._privileges.require(call.session, statement.operation, deadline=self._deadline())
+            await self._privileges.require(call.session, statement.operation, deadline=self._node.write_deadline())
         if isinstance(statement, ShowSystem) and statement.needs_maintain:
-            await self._privileges.require(call.session, "SHOW_NODES", deadline=self._deadline())
+            await self._privileges.require(call.session, "SHOW_NODES", deadline=self._node.write_deadline())
         if isinstance(statement, ShowContinuousQueries):
-            return await self._continuous.show(call.session.dialect, self._deadline())
+            return await self._continuous.show(call.session.dialect, self._node.write_deadline())
         if isinstance(statement, ShowTemplates):
-            return await self._templates.show(statement, call.session.dialect, self._deadline())
+            return await self._templates.show(statement, call.session.dialect, self._node.write_deadline())
         if is_planned(statement):
             return await self._queries.execute(call, statement)
-        await self._node.meta.barrier(self._deadline())
+        await self._node.meta.barrier(self._node.write_deadline())
         return list_result(self._node.meta.state.auth, call.session.user, statement, call.session.dialect)
 
     async def _select_into(self, call: StatementCall, statement: Query, kind: StatementKind) -> None:
@@ -201,7 +201,7 @@ class TreeStatements:
             try:
                 session.require_open()
                 errors = await self._writes.write_statements(
-                    session, [inserts[index] for index in chunk], self._deadline()
+                    session, [inserts[index] for index in chunk], self._node.write_deadline()
                 )
             except CallerError as error:
                 errors = [error] * len(chunk)
@@ -211,12 +211,9 @@ class TreeStatements:
 
     # --- updates ------------------------------------------------------------------------------------------------------
 
-    def _deadline(self) -> Deadline:
-        return self._node.deadline(self._node.settings.write_timeout_ms)
-
     async def update(self, session: Session, statement: Statement) -> Completion | None:
         """Authorize and execute a statement without a result set. All such statements pass through here."""
-        deadline = self._deadline()
+        deadline = self._node.write_deadline()
         if isinstance(statement, Insert):
             (error,) = await self._writes.write_statements(session, [statement], deadline)
             if error is not None:
@@ -318,11 +315,11 @@ class TreeStatements:
         notice = PendingTtlNotice(self._node)
         if isinstance(statement, SetTtl):
             change = self._changes.set_path_ttl if statement.any_path else self._changes.set_ttl
-            await change(statement.path, statement.ttl, self._deadline())
+            await change(statement.path, statement.ttl, self._node.write_deadline())
         elif statement.any_path:
-            await self._changes.unset_path_ttl(statement.path, self._deadline())
+            await self._changes.unset_path_ttl(statement.path, self._node.write_deadline())
         else:
-            await self._changes.set_ttl(statement.path, None, self._deadline())
+            await self._changes.set_ttl(statement.path, None, self._node.write_deadline())
         return notice.completion(warning)
 
     # --- utilities ----------------------------------------------------------------------------------------------------

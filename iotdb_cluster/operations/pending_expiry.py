@@ -109,7 +109,7 @@ class PendingExpiry:
 
     async def _erase(self, request: nodetool.EraseExpired) -> nodetool.GracePeriods:
         node = self._node
-        deadline = node.deadline(node.settings.write_timeout_ms)
+        deadline = node.write_deadline()
         await node.meta.barrier(deadline)
         await node.confirm_clock()
         state, names = node.meta.state, self._names()

@@ -150,6 +150,10 @@ class NodeContext:
     def deadline(self, timeout_ms: float, waits: Waits | None = None) -> Deadline:
         return Deadline(self.world, timeout_ms, waits)
 
+    def write_deadline(self) -> Deadline:
+        """Return the deadline of a write that starts now."""
+        return Deadline(self.world, self.settings.write_timeout_ms)
+
     def patient_deadline(self, timeout_ms: float) -> Deadline:
         """Return a deadline for a short wait on other nodes, which is later if the network is slow."""
         return Deadline(self.world, self.calls.patience_ms(timeout_ms))

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import TablePrivilege
-from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
@@ -92,9 +91,6 @@ class DeviceStatements:
             services.node, services.catalog, changes, self._queue, queries, privileges
         )
 
-    def _deadline(self) -> Deadline:
-        return self._node.deadline(self._node.settings.write_timeout_ms)
-
     async def _load_listing_module(self, table: Table) -> Any:
         if table.is_system:
             raise semantic_error(f"'{table.full_name}' has no devices: use SELECT")
@@ -109,7 +105,7 @@ class DeviceStatements:
             )
             if latest and table.attributes:
                 # An attribute that was dropped meanwhile reads as null, so a condition would select the wrong devices.
-                await self._node.meta.barrier(self._deadline())
+                await self._node.meta.barrier(self._node.write_deadline())
                 ids = {column.id for column in current_definition(self._node, table).columns}
                 if any(column.id not in ids for column in table.attributes):
                     table = structs.replace(
@@ -164,7 +160,9 @@ class DeviceStatements:
         except CallerError as error:
             if not outcome_of(error).is_final:
                 try:
-                    await self._node.meta.barrier(self._deadline().within(self._node.calls.patience_ms(DROP_CHECK_MS)))
+                    await self._node.meta.barrier(
+                        self._node.write_deadline().within(self._node.calls.patience_ms(DROP_CHECK_MS))
+                    )
                 except CallerError:
                     raise error from None
             current_definition(self._node, table)
@@ -253,7 +251,7 @@ class DeviceStatements:
 
         async with self._storage(table) as storage:
             if len(steps) == 1:  # the schema slot completes a single intent by itself
-                await self._changes.delete_in(storage, steps[0], self._deadline())
+                await self._changes.delete_in(storage, steps[0], self._node.write_deadline())
             elif steps:
                 await self._queue.execute(storage, plan)
         last = max((high for _, high in ranges), default=None)

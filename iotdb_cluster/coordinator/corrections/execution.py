@@ -99,7 +99,7 @@ class CorrectionStatements:
 
     async def forget(self, storage: DatabaseRef) -> None:
         """Remove the records of a table's unfinished corrections, and leave its rows as they are."""
-        deadline = self._node.deadline(self._node.settings.write_timeout_ms)
+        deadline = self._node.write_deadline()
         try:
             await self._catalog.propose_at_schema_slot(storage, ForgetCorrections(), deadline)
         except CallerError as error:
@@ -155,7 +155,7 @@ class CorrectionStatements:
         self._privileges.require_writable()
 
     async def _begin(self, storage: DatabaseRef, number: int, source: CorrectionSource) -> CorrectionStart:
-        deadline = self._node.deadline(self._node.settings.write_timeout_ms)
+        deadline = self._node.write_deadline()
         response = await self._catalog.propose_at_schema_slot(storage, BeginCorrection(number, source), deadline)
         start = convert_json(response, CorrectionStart)
         for intent in start.intents:

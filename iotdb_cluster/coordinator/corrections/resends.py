@@ -164,7 +164,7 @@ class ResendGuard:
             raise _already_applied(lost)
 
     async def _open(self, attempt: _Attempt, body: OpenReceipt) -> list[Receipt]:
-        deadline = self._node.deadline(self._node.settings.write_timeout_ms)
+        deadline = self._node.write_deadline()
         try:
             response = await self._catalog.propose_at_schema_slot(attempt.storage, body, deadline)
         except CallerError as error:
@@ -191,7 +191,7 @@ class ResendGuard:
 
     async def _settle(self, attempt: _Attempt) -> None:
         body = SettleReceipts((attempt.issued.token,), tuple(attempt.received))
-        deadline = self._node.deadline(self._node.settings.write_timeout_ms)
+        deadline = self._node.write_deadline()
         try:
             await self._catalog.propose_at_schema_slot(attempt.storage, body, deadline)
         except CallerError as error:  # while this node runs, other coordinators ask it instead

@@ -190,7 +190,7 @@ class ContinuousQueryRunner:
 
     async def _record_window(self, query: ContinuousQuery, due: int) -> bool:
         """Record in the meta group that a window is finished. Return whether the record was confirmed."""
-        deadline = self._node.deadline(self._node.settings.write_timeout_ms)
+        deadline = self._node.write_deadline()
         try:
             await self._node.meta.propose(commands.EndWindow(query.name, query.id, due), deadline)
         except CallerError as error:

@@ -36,7 +36,7 @@ class LineCheck:
     async def run(self, user: str, body: bytes, unit_ns: int) -> None:
         """Raise RejectedLines for the first line that a write would reject."""
         node, offset, line = self._node, 0, 1
-        await node.meta.barrier(node.deadline(node.settings.write_timeout_ms))
+        await node.meta.barrier(node.write_deadline())
         now_ns = node.world.clock.wall_ns()
         while offset < len(body) and not self._rejections:
             parse = partial(self._parse, body, unit_ns, now_ns, offset, line)

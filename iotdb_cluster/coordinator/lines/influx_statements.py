@@ -8,7 +8,6 @@ import msgspec
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import PER_MS
@@ -35,14 +34,11 @@ class InfluxStatements:
     def __init__(self, node: NodeContext, privileges: PrivilegeChecker, audit: AuditLog) -> None:
         self._node, self._privileges, self._audit = node, privileges, audit
 
-    def _deadline(self) -> Deadline:
-        return self._node.deadline(self._node.settings.write_timeout_ms)
-
     async def execute(self, session: Session, text: str, database: str) -> list[dict[str, Any]]:
         """Execute InfluxQL statements, and return one InfluxDB result object for each, up to the first error."""
         results: list[dict[str, Any]] = []
         for number, statement in enumerate(parse_influxql(text)):
-            await self._node.meta.barrier(self._deadline())
+            await self._node.meta.barrier(self._node.write_deadline())
             try:
                 results.append({"statement_id": number, **await self._execute(session, statement, database)})
             except CallerError as error:
@@ -116,8 +112,8 @@ class InfluxStatements:
     async def _change(self, session: Session, privilege: TablePrivilege, change: changes.AnyChange) -> None:
         async def apply() -> None:
             TableAccess(self._node, session).require(privilege, GrantScope(change.database))
-            await change_catalog(self._node, change, self._deadline())
-            await self._node.meta.settle(self._deadline())
+            await change_catalog(self._node, change, self._node.write_deadline())
+            await self._node.meta.settle(self._node.write_deadline())
 
         self._privileges.require_writable()
         details = {"statement": f"{privilege} DATABASE {quote_name(change.database)}"}
@@ -129,7 +125,7 @@ class InfluxStatements:
             request = msgspec.json.decode(text.removeprefix(requests.PREFIX), type=requests.Request)
         except msgspec.DecodeError as error:
             raise syntax_error(f"the request is malformed: {error}") from None
-        await self._node.meta.barrier(self._deadline())
+        await self._node.meta.barrier(self._node.write_deadline())
         try:
             response = requests.Response(await self._import_target(session, request))
         except CallerError as error:
@@ -147,6 +143,6 @@ class InfluxStatements:
         if isinstance(request, requests.Declare) and request.table_id == target.table_id:
             requests.check_columns(request.columns)
             check_lengths(request.imported_from)
-            await catalog.declare(target, request.columns, False, self._deadline(), request.imported_from)
+            await catalog.declare(target, request.columns, False, self._node.write_deadline(), request.imported_from)
             target, _ = catalog.find(database, request.source)
         return target

@@ -76,7 +76,7 @@ class LineRequest:
         self.unconfirmed: CallerError | None = None
 
     def deadline(self) -> Deadline:
-        return self._node.deadline(self._node.settings.write_timeout_ms)
+        return self._node.write_deadline()
 
     def count(self, reason: str, lines: int, message: str) -> None:
         example = f"user {self._session.user}, database {self._database}: {message}"

@@ -60,7 +60,7 @@ class MqttStatements:
             command = commands.CreateMqttRule(
                 rule=rule, replace=statement.replace, if_not_exists=statement.if_not_exists
             )
-        deadline = node.deadline(node.settings.write_timeout_ms)
+        deadline = node.write_deadline()
         try:
             await node.meta.propose(command, deadline)
         except CallerError as error:

@@ -76,7 +76,7 @@ class RuleWriter:
         return [next(errors[scope]) for scope in scopes]
 
     async def _write_table(self, access: TableAccess, scope: GrantScope, messages: Sequence[RuleMessage]) -> Errors:
-        deadline = self._node.deadline(self._node.settings.write_timeout_ms)
+        deadline = self._node.write_deadline()
         try:
             await self._tables.widenings.catch_up()
             for _ in range(ATTEMPTS_MAX):

@@ -9,7 +9,6 @@ import numpy as np
 
 from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
@@ -49,7 +48,7 @@ class TableInserts:
         await self._writer.widenings.catch_up()
         local_table = node.meta.state.tables.get(*statement.table)
         if local_table is None or not local_table.by_name.keys() >= set(statement.columns or ()):
-            await node.meta.barrier(self._deadline())
+            await node.meta.barrier(self._node.write_deadline())
         table = TableAccess(node, call.session).stored_table(statement.table, TablePrivilege.INSERT)
         columns = inserted_columns(table, statement.columns)
         if statement.query is not None:
@@ -58,15 +57,14 @@ class TableInserts:
         arguments = table, columns, statement.rows, await self._evaluate(call, statement.expressions), context
         cost = len(call.text) / INLINE_STATEMENT_CHARS_MAX
         rows, invalid = await run_by_cost(node.world.workers, cost, literal_rows, *arguments)
-        _raise_failure(await self._writer.write(call.session, rows, AutoCreate.NOTHING, self._deadline()), invalid)
+        _raise_failure(
+            await self._writer.write(call.session, rows, AutoCreate.NOTHING, self._node.write_deadline()), invalid
+        )
         if len(rows.times) == 1:
             return {"written": 1, "merged": 0}
         counter = MergedRowCounter(table)
         await run_by_cost(node.world.workers, cost, counter.add, rows)
         return await run_by_cost(node.world.workers, cost, counter.counts)
-
-    def _deadline(self) -> Deadline:
-        return self._node.deadline(self._node.settings.write_timeout_ms)
 
     async def _evaluate(self, call: StatementCall, expressions: Sequence[str]) -> dict[Cell, Cell]:
         """Return the literal that each expression evaluates to."""
@@ -101,7 +99,7 @@ class TableInserts:
                 raise semantic_error(f"the query returns {len(kinds)} columns for {len(columns)} columns of the table")
             while (batch := await result.fetch(query.fetch_rows)) is not None:
                 rows = _selected_rows(table, columns, kinds, batch)
-                failures = await self._writer.write_to(query.session, table, rows, self._deadline())
+                failures = await self._writer.write_to(query.session, table, rows, self._node.write_deadline())
                 has_begun = True
                 _raise_failure(failures)
                 await workers.run(counter.add, rows, pool=Pool.SHORT)

@@ -85,7 +85,7 @@ class DefinitionStatements:
         if isinstance(change, changes.SetColumnType) and before is not None:
             widened = with_column_type(before, change.column, change.new_type)
             change = structs.replace(change, view_fields=await self._view_field_types(widened))
-        deadline = node.deadline(node.settings.write_timeout_ms)
+        deadline = node.write_deadline()
         starts = []
         if isinstance(change, changes.SetColumnType) and before is not None:
             starts = await self._widenings.announce(change, deadline)
@@ -121,7 +121,7 @@ class DefinitionStatements:
         """Grant or revoke privileges. Global privileges are those of the tree model."""
         meta = self._node.meta
         session = call.session
-        deadline = self._node.deadline(self._node.settings.write_timeout_ms)
+        deadline = self._node.write_deadline()
         permits = partial(meta.state.auth.permits_table, session.user, scope=grant.scope, to_grant=True)
         if not all(map(permits, grant.privileges)):
             text = f"No permissions for this operation: you need these privileges ON {grant.scope} WITH GRANT OPTION"

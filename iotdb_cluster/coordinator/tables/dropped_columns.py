@@ -84,7 +84,7 @@ class DroppedColumnPurger:
                 try:
                     # A restore can reuse the id of a table that was dropped during this sweep.
                     if node.meta.state.tables.get(table.database, table.name) is table:
-                        await self._purge_if_leader(table, node.deadline(node.settings.write_timeout_ms))
+                        await self._purge_if_leader(table, node.write_deadline())
                 except CallerError as error:
                     logger.info("the dropped columns of %s will be deleted later: %s", table.full_name, error.message)
 

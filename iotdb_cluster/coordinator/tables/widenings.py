@@ -61,13 +61,13 @@ class AnnouncedWidenings:
             record = node.meta.state.node(node.id)
             self._is_registered = record is not None and record.start == node.requests.start
             if not self._is_registered:
-                await node.meta.barrier(node.deadline(node.settings.write_timeout_ms))
+                await node.meta.barrier(node.write_deadline())
         if not self._expiry_ms:
             return
         self._expiry_ms = {item: expiry for item, expiry in self._expiry_ms.items() if not self._is_applied(item)}
         if self._expiry_ms:
             began_ms = node.world.clock.monotonic_ms()
-            await node.meta.barrier(node.deadline(node.settings.write_timeout_ms))
+            await node.meta.barrier(node.write_deadline())
             self._expiry_ms = {item: expiry for item, expiry in self._expiry_ms.items() if expiry > began_ms}
 
     def _is_applied(self, widening: Widening) -> bool:

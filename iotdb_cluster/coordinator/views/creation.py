@@ -9,7 +9,6 @@ from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.maintenance import SourceTtls
-from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.coordinator.read.queries import StatementCall
@@ -50,9 +49,6 @@ class RollupStatements:
     def __init__(self, services: RefreshServices) -> None:
         self._services, self._node = services, services.node
 
-    def _deadline(self) -> Deadline:
-        return self._node.deadline(self._node.settings.write_timeout_ms)
-
     async def create(
         self, call: StatementCall, statement: st.CreateMaterializedView, context: ParseContext
     ) -> Completion | None:
@@ -90,7 +86,7 @@ class RollupStatements:
             latest = max(old.rollup.expired.latest, from_ms(trusted_ms, context.precision))  # despite a wrong clock
             rollup = structs.replace(rollup, expired_before=min(cutoff, latest))
         options = statement.ttl_ms, statement.comment, statement.if_not_exists, statement.replace
-        (database, name), deadline = statement.table, self._deadline()
+        (database, name), deadline = statement.table, self._node.write_deadline()
         change = changes.DefineRollup(database, name, plan.columns, rollup, *options, may_add_fields=True)
         await change_catalog(node, change, deadline)
         await node.meta.settle(deadline)

@@ -77,7 +77,7 @@ class MissedWindows:
         removed = intersect([recorded, unite([corrected, erased])])
         if added or removed:
             change = RecordMissed(view.database, view.id, added, removed)
-            await change_catalog(node, change, node.deadline(node.settings.write_timeout_ms))
+            await change_catalog(node, change, node.write_deadline())
 
     async def record_frozen_changes(self, trackers: Sequence[ChangeTracker], interruption: Interruption) -> None:
         """Record the changed windows that froze while the view was not refreshed, or before they had ended.

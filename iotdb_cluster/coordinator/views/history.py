@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
-from iotdb_cluster.cluster.transport import ROLLUP_STATUS, Deadline, RefreshFailure
+from iotdb_cluster.cluster.transport import ROLLUP_STATUS, RefreshFailure
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
@@ -50,9 +50,6 @@ class HistoryStatements:
         self._node = services.node
         self._precision = services.node.settings.timestamp_precision
 
-    def _deadline(self) -> Deadline:
-        return self._node.deadline(self._node.settings.write_timeout_ms)
-
     def _view(self, call: StatementCall, scope: GrantScope, privilege: TablePrivilege | None) -> Table:
         view = TableAccess(self._node, call.session).table(scope, privilege)
         st.check_kind(view, st.RelationKind.MATERIALIZED_VIEW)
@@ -71,7 +68,7 @@ class HistoryStatements:
 
     async def _defect_warning(self, view: Table) -> str:
         """Return a sentence about a view that is stuck or has gaps, or an empty string."""
-        for status in await self._node.send_to_leader(META_GROUP, ROLLUP_STATUS, None, self._deadline()):
+        for status in await self._node.send_to_leader(META_GROUP, ROLLUP_STATUS, None, self._node.write_deadline()):
             if status.table == view.id and status.failure and status.state in (health.STUCK, health.INCOMPLETE):
                 return f"'{view.full_name}' is {status.state}: {status.failure.message}."
         return ""
@@ -88,7 +85,7 @@ class HistoryStatements:
 
     async def _recomputer(self, view: Table) -> RangeRecomputer:
         await self._services.queries.load()
-        await self._node.meta.barrier(self._deadline())
+        await self._node.meta.barrier(self._node.write_deadline())
         binding = bind_rollup(self._node.meta.state, view)
 
         def create() -> RangeRecomputer:
@@ -111,7 +108,7 @@ class HistoryStatements:
         unlimited = replace(call, timeout_ms=call.timeout_ms or REFRESH_TIMEOUT_MS)
         outcome = await self._services.executor.compute(unlimited, lambda _: self._recompute(call, view, starts))
         await wait_until_current(node, self._services.executor, call, view)
-        await node.meta.barrier(self._deadline())
+        await node.meta.barrier(self._node.write_deadline())
         sentences = *self._describe(view, outcome), await self._defect_warning(view)
         return Completion(" ".join(filter(None, sentences)))
 
@@ -156,7 +153,9 @@ class HistoryStatements:
             return await self._freeze(call, view, statement.before)
         await wait_until_current(self._node, self._services.executor, call, view)  # it may find more gaps
         # Windows that still fail and are not frozen are recorded again by the next refresh.
-        await change_catalog(self._node, changes.RecordMissed(view.database, view.id, (), ALL_TIME), self._deadline())
+        await change_catalog(
+            self._node, changes.RecordMissed(view.database, view.id, (), ALL_TIME), self._node.write_deadline()
+        )
         return None
 
     async def _freeze(self, call: StatementCall, view: Table, before: int) -> Completion | None:
@@ -174,7 +173,7 @@ class HistoryStatements:
             )
         if not warning:
             await self._wait(call, refresh_order(node, view))
-        deadline = self._deadline()
+        deadline = self._node.write_deadline()
         await change_catalog(node, changes.RecordExpiry(view.database, view.id, (((), before),)), deadline)
         await node.meta.settle(deadline)
         return Completion(" ".join(filter(None, [self._frozen_text(view), warning])))

@@ -160,11 +160,8 @@ class RollupJobs:
         """Return the progress of a view's source, if that is a materialized view too."""
         return self.progress.get(progress.view.rollup.source_id) if progress.view.rollup else None
 
-    def _deadline(self) -> Deadline:
-        return self._node.deadline(self._node.settings.write_timeout_ms)
-
     async def _refresher(self, progress: ViewProgress) -> ViewRefresher:
-        await self._node.meta.barrier(self._deadline())
+        await self._node.meta.barrier(self._node.write_deadline())
         binding = bind_rollup(self._node.meta.state, progress.view)
 
         def create() -> ViewRefresher:
@@ -194,7 +191,7 @@ class RollupJobs:
                 stale_since_ms = progress.current_ms if progress.failure else None
             if stale_since_ms != rollup.stale_since_ms and self._services.scheduler.is_active:
                 change = RecordRefresh(view.database, view.id, stale_since_ms)
-                await change_catalog(self._node, change, self._deadline())
+                await change_catalog(self._node, change, self._node.write_deadline())
         except CallerError as error:
             logger.info("cannot record the state of materialized view %s: %s", progress.view.full_name, error.message)
 

@@ -47,7 +47,7 @@ class RangeRecomputer(ViewRefresher):
 
     async def _confirm_binding(self) -> None:
         """Raise unless the cluster accepts writes, and the view's definition and privileges are unchanged."""
-        await self._node.meta.barrier(self._deadline())
+        await self._node.meta.barrier(self._node.write_deadline())
         state = self._node.meta.state
         binding = bind_rollup(state, self.binding.view)
         if state.read_only or state.restoring or binding != self.binding:
@@ -143,5 +143,5 @@ class RangeRecomputer(ViewRefresher):
         view = self.binding.view
         cutoffs = tuple(self._stored.by_path.items()), tuple(targets.by_path.items())
         change = UnfreezeWindows(view.database, view.id, self.binding.rollup.revision, *cutoffs)
-        await change_catalog(self._node, change, self._deadline())
+        await change_catalog(self._node, change, self._node.write_deadline())
         return intersect([computed, ((targets.earliest, self.windows.bounds(self._stored.latest)[1]),)])

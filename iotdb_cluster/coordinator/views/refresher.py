@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from iotdb_cluster.cluster.replicas import NodeContext, confirm_databases
-from iotdb_cluster.cluster.transport import READ_TRACKER, Deadline, ProposedEntry, ReadTracker, TrackerResponse
+from iotdb_cluster.cluster.transport import READ_TRACKER, ProposedEntry, ReadTracker, TrackerResponse
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
@@ -111,9 +111,6 @@ class ViewRefresher:
         self._missed = MissedWindows(node, binding, self.windows, self._reads)
         self._expired = binding.rollup.expired
 
-    def _deadline(self) -> Deadline:
-        return self._node.deadline(self._node.settings.write_timeout_ms)
-
     async def refresh(self, interruption: Interruption) -> RefreshResult:
         """Recompute changed windows for a limited time. Raises CallerError or `RefreshSuperseded`."""
         self._reads.latest_ms = 0  # the clock may have been corrected since the last refresh
@@ -142,7 +139,7 @@ class ViewRefresher:
 
     async def _confirm_binding(self) -> None:
         """Raise unless this node still leads the meta group, and the view's definition and privileges are unchanged."""
-        await self._node.meta.barrier(self._deadline())
+        await self._node.meta.barrier(self._node.write_deadline())
         if not self._services.scheduler.is_active:
             raise RefreshSuperseded
         if (binding := bind_rollup(self._node.meta.state, self.binding.view)) != self.binding:
@@ -288,7 +285,7 @@ class ViewRefresher:
         stored_from = INT64_MIN
         for tablet in differences.tablets:
             failures = await services.writes.write_table_rows(
-                [tablet], self._deadline(), compared=False, ignores_ttl=self.binding.has_pending_ttl
+                [tablet], self._node.write_deadline(), compared=False, ignores_ttl=self.binding.has_pending_ttl
             )
             # A row can pass the view's own TTL between its computation and this write.
             if error := most_severe(item.error for item in failures if item.error.code is not Status.OUT_OF_TTL):
@@ -300,5 +297,7 @@ class ViewRefresher:
         intents = range_steps(differences.deletes, self._node.partition_interval)
         while batch := list(islice(intents, DELETES_RUNNING_MAX)):
             storage = services.catalog.table_storage(self.binding.view.storage_path)
-            await gather_all(services.schema.delete_in(storage, intent, self._deadline()) for intent in batch)
+            await gather_all(
+                services.schema.delete_in(storage, intent, self._node.write_deadline()) for intent in batch
+            )
         return stored_from

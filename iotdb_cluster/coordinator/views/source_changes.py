@@ -113,7 +113,7 @@ class SourceChangeGuard:
         ttl_ms = statement.ttl if isinstance(statement, SetTtl) else None
         if isinstance(statement, SetTtl) and ttl_ms is None:
             return ""
-        await node.meta.barrier(node.deadline(node.settings.write_timeout_ms))
+        await node.meta.barrier(node.write_deadline())
         state, paths = node.meta.state, [statement.path]
         for view in state.tables.materialized_views():
             if view.rollup is None or (source := state.tables.source_of(view)) is None or source.view is None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from iotdb_cluster.cluster.replicas import DISK_FULL_ADVICE, NodeContext
-from iotdb_cluster.cluster.transport import AWAIT_REFRESH, AwaitRefresh, Deadline, RefreshFailure
+from iotdb_cluster.cluster.transport import AWAIT_REFRESH, AwaitRefresh, RefreshFailure
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.tables.catalog import Table
@@ -30,19 +30,16 @@ async def wait_until_current(
 ) -> RefreshFailure | None:
     """Wait for a complete refresh, as a query that can be killed. Return the failure that prevents it, if any."""
 
-    def deadline() -> Deadline:
-        return node.deadline(node.settings.write_timeout_ms)
-
     async def wait(_runner: object) -> RefreshFailure | None:
-        ticket, retry_deadline = None, deadline()
+        ticket, retry_deadline = None, node.write_deadline()
         while True:
             request = AwaitRefresh(view.database, view.id, ticket)
-            outcome = await node.send_to_leader(META_GROUP, AWAIT_REFRESH, request, deadline())
+            outcome = await node.send_to_leader(META_GROUP, AWAIT_REFRESH, request, node.write_deadline())
             ticket = outcome.ticket
             if outcome.is_current:
                 return None
             if outcome.failure is None:
-                retry_deadline = deadline()
+                retry_deadline = node.write_deadline()
             elif outcome.failure.is_lasting or lacks_disk_space(outcome.failure) or retry_deadline.passed:
                 return outcome.failure
 
