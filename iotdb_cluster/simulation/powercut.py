@@ -228,7 +228,7 @@ def run_cuts(
     seed: int = 1,
     jobs: int = 1,
 ) -> None:
-    """Run the cases by forking one simulation at each call, passing results to `on_result`. Stop after `timeout_s`."""
+    """Run the cases by forking one simulation at each call, passing results to `on_result`, within a time limit."""
     deadline = time.monotonic() + TIME_LIMIT_S
     forks = ForkPool(jobs, CASE_LIMIT_S, lambda case, payload, status: on_result(_parse_result(case, payload, status)))
     pending = set(cases)
