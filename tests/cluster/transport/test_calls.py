@@ -19,7 +19,7 @@ from iotdb_cluster.cluster.transport import (
     ProposedEntry,
     RequestIds,
     failure_of,
-    request_ids,
+    proposals,
 )
 from iotdb_cluster.cluster.transport.failures import error_response, success_response, unwrap_response
 from iotdb_cluster.cluster.transport.messages import CONTENT, PROPOSE, PROPOSE_TOGETHER, GroupRequest, RemoteFailure
@@ -241,7 +241,7 @@ def test_request_low_water_mark_never_passes_an_open_request(steps: list[tuple[b
 
 
 def test_new_requests_are_rejected_too_far_ahead_of_a_stuck_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(request_ids, "REQUESTS_AHEAD_MAX", 10)
+    monkeypatch.setattr(proposals, "REQUESTS_AHEAD_MAX", 10)
     ids = RequestIds(1, 1)
     hanging = ids.take()
     for _ in range(9):
