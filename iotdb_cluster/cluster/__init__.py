@@ -1,1 +1,1 @@
-"""The parts of a node: the Raft group drivers, the shared write-ahead log, request routing and calls between nodes."""
+"""Hosts the Raft groups of a node: their drivers, shared log, replicas, membership and calls between nodes."""

@@ -143,7 +143,8 @@ def test_multi_device_plans_match_series_by_series_plans(
     rows, requested = kinds_requested(database, text)
     assert_same(rows, expected, text)
     assert requested[requests.MatchSets] + requested[requests.MatchSeries] == 1
-    assert requested.keys() & {requests.ReadPages, requests.Aggregate, requests.Latest} or "time < 20" in text
+    point_requests = {requests.ReadPages, requests.OpenScan, requests.Aggregate, requests.Latest}
+    assert requested.keys() & point_requests or "time < 20" in text
     # Small responses and chunks: pages are cut, and one device has more rows than fit.
     monkeypatch.setattr(device_chunks, "SCAN_BATCH_BYTES", 1_000)
     monkeypatch.setattr(device_chunks, "CHUNK_DEVICES_MAX", 7)
