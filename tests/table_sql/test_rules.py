@@ -426,6 +426,28 @@ def test_inlining_keeps_the_result(db, query):
         assert check_same_result(run, text, ())
 
 
+@pytest.mark.parametrize(
+    ("test", "plain"),
+    [
+        ("a < @20 OR b < @50", "time < @20 OR time < @50"),
+        ("(a > @10 AND b < @30) OR (b > @40 AND a < @60)", "time > @10 AND time < @30 OR time > @40 AND time < @60"),
+        ("a = @5 OR (kw > 0 AND (a = @20 OR b = @30))", "time = @5 OR (kw > 0 AND (time = @20 OR time = @30))"),
+        ("a < @20 OR b > @50", "time < @20 OR time > @50"),
+    ],
+)
+def test_two_names_of_the_time_narrow_a_scan_like_one(db, test, plain):
+    query = f"SELECT a, kw FROM (SELECT time AS a, time AS b, kw FROM readings) s WHERE {test}"
+    plain_texts = dict(in_dialects(db, f"SELECT time, kw FROM readings WHERE {plain}"))
+    for run, text in in_dialects(db, query):
+        ranges = [
+            [line for (line,) in run(f"EXPLAIN {each}")[1] if "Pushed time range" in line]
+            for each in (text, plain_texts[run])
+        ]
+        assert ranges[0] == ranges[1]
+        assert bool(ranges[0]) == ("b > @50" not in test)
+        assert check_same_result(run, text, ())
+
+
 def test_a_cached_plan_merges_inlined_keys_only_if_their_literals_are_equal(db):
     text = "SELECT x, y FROM (SELECT code + 1 AS x, code + {} AS y FROM alarms) s GROUP BY x, y ORDER BY 1 LIMIT 1"
     assert [db.query(text.format(number))[1] for number in (1, 2, 1)] == [[(2, 2)], [(2, 3)], [(2, 2)]]

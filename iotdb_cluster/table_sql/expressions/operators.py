@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 import struct
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Protocol, TypeVar
 
@@ -250,24 +250,42 @@ def _in_list(value: SqlValue, candidates: Sequence[SqlValue]) -> SqlValue:
 
 
 def all_of(conditions: Sequence[SqlValue]) -> SqlValue:
+    sql = And([condition(value, "AND").sql for value in conditions])
+    return SqlValue(sql, BOOLEAN, facts=_facts_of_all([value.facts for value in conditions]))
+
+
+def any_of(conditions: Sequence[SqlValue]) -> SqlValue:
+    sql = Or([condition(value, "OR").sql for value in conditions])
+    return SqlValue(sql, BOOLEAN, facts=_facts_of_any([value.facts for value in conditions]))
+
+
+def merged_facts(facts: ConditionFacts, columns: Mapping[str, str]) -> ConditionFacts:
+    """Return the facts under new names of their columns, combining those of the columns that get the same name."""
+    if len(set(columns.values())) == len(columns):
+        return facts.renamed(columns)
+    parts = [facts.renamed({name: columns[name]}) for name in sorted(facts.columns & columns.keys())]
+    parts += [_facts_of_any([merged_facts(each, columns) for each in branches]) for branches in facts.disjunctions]
+    return replace(_facts_of_all(parts), exact=facts.exact and facts.columns <= columns.keys())
+
+
+def _facts_of_all(parts: Sequence[ConditionFacts]) -> ConditionFacts:
     ranges: dict[str, Late[tuple[int, int]]] = {}
     choices: dict[str, Late[frozenset[str]]] = {}
     bounds: dict[str, Late[tuple[float, float]]] = {}
-    for facts in (value.facts for value in conditions):
+    for facts in parts:
         for name, pair in facts.bounds.items():
             narrow_bounds(bounds, name, pair)
         for name, span in facts.ranges.items():
             narrow_bounds(ranges, name, span)
         for name, strings in facts.choices.items():
             choices[name] = derive(frozenset.intersection, choices[name], strings) if name in choices else strings
-    sql = And([condition(value, "AND").sql for value in conditions])
-    exact = all(value.facts.exact for value in conditions)
-    comparisons = tuple(each._replace(is_whole=False) for value in conditions for each in value.facts.comparisons)
-    return SqlValue(sql, BOOLEAN, facts=ConditionFacts(ranges, choices, exact, comparisons, bounds))
+    exact = all(facts.exact for facts in parts)
+    comparisons = tuple(each._replace(is_whole=False) for facts in parts for each in facts.comparisons)
+    disjunctions = tuple(branches for facts in parts for branches in facts.disjunctions)
+    return ConditionFacts(ranges, choices, exact, comparisons, bounds, disjunctions=disjunctions)
 
 
-def any_of(conditions: Sequence[SqlValue]) -> SqlValue:
-    branches = [value.facts for value in conditions]
+def _facts_of_any(branches: Sequence[ConditionFacts]) -> ConditionFacts:
     ranges = {
         name: derive(_enclosing_range, *(facts.ranges[name] for facts in branches))
         for name in branches[0].ranges
@@ -283,8 +301,7 @@ def any_of(conditions: Sequence[SqlValue]) -> SqlValue:
         for name in branches[0].bounds
         if all(name in facts.bounds for facts in branches)
     }
-    sql = Or([condition(value, "OR").sql for value in conditions])
-    return SqlValue(sql, BOOLEAN, facts=ConditionFacts(ranges, choices, bounds=bounds))
+    return ConditionFacts(ranges, choices, bounds=bounds, disjunctions=(branches,))
 
 
 def negation(value: SqlValue) -> SqlValue:

@@ -74,7 +74,7 @@ class ConditionFacts:
 
     `ranges` are inclusive. If `exact`, the ranges and choices are equivalent to the condition. `bounds` are inclusive
     limits of numeric columns, which may be wider than the condition's. If the condition is a BETWEEN, `between` is the
-    column that it tests.
+    column that it tests. `disjunctions` has the facts of the branches of each OR that must be true.
     """
 
     ranges: Mapping[str, Late[tuple[int, int]]] = field(default_factory=dict)
@@ -83,6 +83,7 @@ class ConditionFacts:
     comparisons: tuple[ColumnComparison, ...] = ()
     bounds: Mapping[str, Late[tuple[float, float]]] = field(default_factory=dict)
     between: str = ""
+    disjunctions: tuple[Sequence[ConditionFacts], ...] = ()
 
     def equivalent_comparisons(self, column: str) -> list[ColumnComparison]:
         """Return the comparisons of a column that together are the whole condition, or an empty list."""

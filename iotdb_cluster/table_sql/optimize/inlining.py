@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.neighbor_rows import NeighborForm, NeighborRows, ReadingStep
+from iotdb_cluster.table_sql.expressions.operators import merged_facts
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm
 from iotdb_cluster.table_sql.expressions.tree import SUBQUERY, ColumnRef, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import NUMERIC
@@ -182,7 +183,8 @@ class _Substitution:
 
     def _condition(self, condition: Condition) -> Condition:
         facts = condition.facts
-        columns = {name: new_name for name in facts.columns if (new_name := self.sql(ColumnRef(name)).name)}
+        mentioned = {*facts.columns, *condition.sql.columns}
+        columns = {name: new_name for name in mentioned if (new_name := self.sql(ColumnRef(name)).name)}
         comparisons = tuple(
             each._replace(
                 column=columns[each.column],
@@ -193,8 +195,8 @@ class _Substitution:
             for each in facts.comparisons
             if each.column in columns
         )
-        facts = replace(facts.renamed(columns), comparisons=comparisons, between=columns.get(facts.between, ""))
-        computes = not all(self.sql(ColumnRef(name)).name for name in condition.sql.columns)
+        facts = replace(merged_facts(facts, columns), comparisons=comparisons, between=columns.get(facts.between, ""))
+        computes = not all(name in columns for name in condition.sql.columns)
         return replace(condition, sql=self.sql(condition.sql), facts=facts, can_fail=condition.can_fail or computes)
 
     def _window_column(self, column: WindowColumn) -> WindowColumn:
