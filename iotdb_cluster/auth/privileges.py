@@ -84,16 +84,7 @@ OPERATION_PRIVILEGES: dict[str, Privilege] = {
 
 # Operations that need no privilege: SHOW, whose results are filtered by grants, and statements that always fail.
 OPEN_OPERATIONS = frozenset(
-    (
-        "SHOW",
-        "SHOW_MERGE_STATUS",
-        "UPDATE",
-        "DESCRIBE",
-        "SHOW_METADATA",
-        "CREATE_INDEX",
-        "DROP_INDEX",
-        "QUERY_INDEX",
-    )
+    ("SHOW", "SHOW_MERGE_STATUS", "UPDATE", "DESCRIBE", "SHOW_METADATA", "CREATE_INDEX", "DROP_INDEX", "QUERY_INDEX")
 )
 
 # The value is accepted instead of the key: Apache IoTDB checks GRANT_ROLE_PRIVILEGE when a user is granted a role.

@@ -67,8 +67,7 @@ def syntax_error(text: str, position: int, message: str) -> CallerError:
     line = text.count("\n", 0, position) + 1
     column = position - (text.rfind("\n", 0, position) + 1)
     return CallerError(
-        Status.SQL_PARSE_ERROR,
-        f"Error occurred while parsing SQL to physical plan: line {line}:{column} {message}",
+        Status.SQL_PARSE_ERROR, f"Error occurred while parsing SQL to physical plan: line {line}:{column} {message}"
     )
 
 

@@ -12,12 +12,7 @@ from iotdb_cluster.common.columns import BoolArray, RowBatch, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, intersect
 from iotdb_cluster.query.budget import Reservation, batch_bytes
-from iotdb_cluster.query.expressions.values import (
-    CompiledValue,
-    ExpressionSource,
-    InputFrame,
-    Leaf,
-)
+from iotdb_cluster.query.expressions.values import CompiledValue, ExpressionSource, InputFrame, Leaf
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.intervals import times_within
 from iotdb_cluster.query.operators.basic import (

@@ -66,15 +66,7 @@ from iotdb_cluster.query.planner.select_list import (
 from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import join_path, split_path
-from iotdb_cluster.sql.ast.expressions import (
-    Call,
-    Expression,
-    Path,
-    TimeOperand,
-    children_of,
-    has_paths,
-    paths_of,
-)
+from iotdb_cluster.sql.ast.expressions import Call, Expression, Path, TimeOperand, children_of, has_paths, paths_of
 from iotdb_cluster.sql.ast.queries import ByCondition, ByCount, ByVariation, OrderKey, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime, is_full_path
 from iotdb_cluster.sql.names import display_node, display_path

@@ -11,14 +11,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import CONTINUOUS_CHARS_MAX, CONTINUOUS_EVERY_MS_MIN, INT64_MIN
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.sql.ast.expressions import (
-    Binary,
-    Constant,
-    ConstantKind,
-    Expression,
-    TimeOperand,
-    reads_time,
-)
+from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Expression, TimeOperand, reads_time
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import (
     CreateContinuousQuery,

@@ -8,13 +8,7 @@ from lark.lexer import Token
 from msgspec import structs
 
 from iotdb_cluster.common.errors import Status
-from iotdb_cluster.sql.ast.expressions import (
-    Call,
-    Constant,
-    ConstantKind,
-    Path,
-    TimeOperand,
-)
+from iotdb_cluster.sql.ast.expressions import Call, Constant, ConstantKind, Path, TimeOperand
 from iotdb_cluster.sql.ast.nesting import check_nesting
 from iotdb_cluster.sql.ast.queries import Fill, OrderKey, Query, SelectItem
 from iotdb_cluster.sql.ast.statements import Duration, GroupByTime, Statement, Unsupported

@@ -295,10 +295,7 @@ class _Binder:
         prefix = self._workspace.dialect.clauses.values_prefix
         columns = [compiler.rules.unify(column, "VALUES") for column in zip(*rows, strict=True)]
         fields = [
-            RelationField(
-                f"{prefix}{number}" if prefix else None,
-                self._workspace.new_column(column[0].type),
-            )
+            RelationField(f"{prefix}{number}" if prefix else None, self._workspace.new_column(column[0].type))
             for number, column in enumerate(columns, 1)
         ]
         cells = [[cell.sql for cell in row] for row in zip(*columns, strict=True)]

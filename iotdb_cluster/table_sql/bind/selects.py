@@ -46,14 +46,7 @@ from iotdb_cluster.table_sql.expressions.values import (
 from iotdb_cluster.table_sql.functions.registry import WINDOWS
 from iotdb_cluster.table_sql.parse.parser import Fill, allow_only, operands
 from iotdb_cluster.table_sql.plan.conditions import Condition
-from iotdb_cluster.table_sql.plan.nodes import (
-    Compute,
-    Filter,
-    PlanNode,
-    Select,
-    Window,
-    WindowColumn,
-)
+from iotdb_cluster.table_sql.plan.nodes import Compute, Filter, PlanNode, Select, Window, WindowColumn
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
 from iotdb_cluster.table_sql.plan.table_rows import table_rows
 from iotdb_cluster.tables.errors import semantic_error, syntax_error

@@ -76,13 +76,8 @@ _OWN = (
 _SCALAR_DIALECT = SqlDialect(
     lexer=split_statement,
     rules=TableRules,
-    nodes={
-        **COMMON_NODES,
-        **TIME_NODES,
-    },
-    operators={
-        **{symbol: partial(_search, symbol) for symbol in ("~", "~*", "!~", "!~*")},
-    },
+    nodes={**COMMON_NODES, **TIME_NODES},
+    operators={symbol: partial(_search, symbol) for symbol in ("~", "~*", "!~", "!~*")},
     functions=functions_by_name(Dialects.TABLE, (*COMMON_FUNCTIONS, *with_traits(_OWN, dialects=Dialects.TABLE))),
     relations=(),
     label=_label,

@@ -53,12 +53,7 @@ _SETTINGS: dict[str, Any] = {
     "nested_loop_join_threshold": 0,
     "merge_join_threshold": 0,
 }
-_ADJUSTABLE = [
-    "max_memory",
-    "max_temp_directory_size",
-    "disabled_optimizers",
-    "max_streaming_buffer_size",
-]
+_ADJUSTABLE = ["max_memory", "max_temp_directory_size", "disabled_optimizers", "max_streaming_buffer_size"]
 VECTOR_ROWS = 2_048
 LONG_STRING_BYTES = 4 * KIB  # a result row with more is reserved before DuckDB copies it
 WIDE_COLUMNS = 64

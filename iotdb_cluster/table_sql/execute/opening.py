@@ -15,13 +15,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.query.requests import Concurrent, Steps
 from iotdb_cluster.table_sql.execute.engine import EngineConnection
 from iotdb_cluster.table_sql.execute.footprint import Footprint
-from iotdb_cluster.table_sql.execute.inputs import (
-    ClusterRead,
-    DeclinedScansError,
-    OpenInput,
-    Reads,
-    SparseWindowsError,
-)
+from iotdb_cluster.table_sql.execute.inputs import ClusterRead, DeclinedScansError, OpenInput, Reads, SparseWindowsError
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.types import INSTANTS, TIMESTAMP
 from iotdb_cluster.table_sql.plan.query import PROBED_VALUES_MAX, Probe

@@ -29,14 +29,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     Type,
     type_name,
 )
-from iotdb_cluster.table_sql.expressions.values import (
-    NULL,
-    SqlValue,
-    bind,
-    computed_value,
-    constant,
-    widen,
-)
+from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue, bind, computed_value, constant, widen
 from iotdb_cluster.table_sql.expressions.variables import derive, late_elements, late_tuple
 from iotdb_cluster.tables.errors import semantic_error
 

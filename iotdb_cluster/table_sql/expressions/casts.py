@@ -29,15 +29,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     fits,
     type_name,
 )
-from iotdb_cluster.table_sql.expressions.values import (
-    NULL,
-    SqlValue,
-    bind,
-    computed_value,
-    constant,
-    failure,
-    widen,
-)
+from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue, bind, computed_value, constant, failure, widen
 from iotdb_cluster.table_sql.expressions.variables import derive
 from iotdb_cluster.tables.ambiguous_dates import COMPACT_DATE, COMPACT_PERIOD, ambiguous_date
 from iotdb_cluster.tables.errors import semantic_error

@@ -11,11 +11,7 @@ from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.ordering import order_by
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Leaf, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import INSTANTS, NUMERIC
-from iotdb_cluster.table_sql.expressions.values import (
-    SQL_CHARS_MAX,
-    SqlValue,
-    comparison_key,
-)
+from iotdb_cluster.table_sql.expressions.values import SQL_CHARS_MAX, SqlValue, comparison_key
 from iotdb_cluster.table_sql.expressions.variables import Late, derive, late_dict
 from iotdb_cluster.table_sql.generate.expressions import ExpressionWriter
 from iotdb_cluster.table_sql.plan.nodes import (

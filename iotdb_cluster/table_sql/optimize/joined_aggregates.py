@@ -8,12 +8,7 @@ from iotdb_cluster.table_sql.expressions.values import SqlValue
 from iotdb_cluster.table_sql.expressions.variables import assume
 from iotdb_cluster.table_sql.optimize.reductions import push_reduction
 from iotdb_cluster.table_sql.optimize.states import ignores_repeats, push_states
-from iotdb_cluster.table_sql.plan.nodes import (
-    Aggregate,
-    AggregateStep,
-    TableRead,
-    defined_columns,
-)
+from iotdb_cluster.table_sql.plan.nodes import Aggregate, AggregateStep, TableRead, defined_columns
 from iotdb_cluster.table_sql.plan.passages import source_column
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.table_sql.plan.table_rows import TableRows, joined_parts, table_rows

@@ -8,15 +8,7 @@ from dataclasses import dataclass
 from iotdb_cluster.table_sql.expressions.neighbor_rows import NeedsSortError, ReadingStep
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
-from iotdb_cluster.table_sql.expressions.types import (
-    DOUBLE,
-    FLOATS,
-    INT32,
-    INT64,
-    SQL_TYPES,
-    TIMESTAMP,
-    client_type,
-)
+from iotdb_cluster.table_sql.expressions.types import DOUBLE, FLOATS, INT32, INT64, SQL_TYPES, TIMESTAMP, client_type
 from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue, column_value
 from iotdb_cluster.table_sql.plan.scans import FRAGMENT_CHARS_MAX, RowsWithNeighbors, ScanPlan
 from iotdb_cluster.tables.catalog import Category, TableColumn

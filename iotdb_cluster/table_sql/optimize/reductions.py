@@ -9,15 +9,7 @@ from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlCall
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.picks import Ranking, RowPick
 from iotdb_cluster.table_sql.expressions.tree import EMPTY, ColumnRef, Sql
-from iotdb_cluster.table_sql.expressions.types import (
-    BOOLEAN,
-    INT64,
-    SQL_TYPES,
-    STRING,
-    TIMESTAMP,
-    Type,
-    client_type,
-)
+from iotdb_cluster.table_sql.expressions.types import BOOLEAN, INT64, SQL_TYPES, STRING, TIMESTAMP, Type, client_type
 from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue, column_value
 from iotdb_cluster.table_sql.optimize.states import ignores_repeats
 from iotdb_cluster.table_sql.plan.nodes import Aggregate, AggregateStep, TableRead

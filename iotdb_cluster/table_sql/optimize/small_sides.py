@@ -10,13 +10,7 @@ from iotdb_cluster.table_sql.expressions.nodes import Exists
 from iotdb_cluster.table_sql.expressions.operators import MIRRORED
 from iotdb_cluster.table_sql.expressions.types import INSTANTS, STRING_TYPES, TIMESTAMP
 from iotdb_cluster.table_sql.expressions.values import SqlValue, column_value
-from iotdb_cluster.table_sql.optimize.probe_sources import (
-    is_repeatable,
-    queries_for,
-    row_source,
-    scans_of,
-    standalone,
-)
+from iotdb_cluster.table_sql.optimize.probe_sources import is_repeatable, queries_for, row_source, scans_of, standalone
 from iotdb_cluster.table_sql.optimize.states import required_field
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import Aggregate, AsofJoin, Filter, Join, PlanNode, Select, TableRead

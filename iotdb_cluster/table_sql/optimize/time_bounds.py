@@ -9,16 +9,7 @@ from iotdb_cluster.table_sql.expressions.values import SqlValue
 from iotdb_cluster.table_sql.optimize.conditions import push_together
 from iotdb_cluster.table_sql.optimize.probe_sources import is_repeatable, scans_of, standalone
 from iotdb_cluster.table_sql.plan.conditions import Condition
-from iotdb_cluster.table_sql.plan.nodes import (
-    Aggregate,
-    Filter,
-    Join,
-    JoinKind,
-    PlanNode,
-    Select,
-    SingleRow,
-    With,
-)
+from iotdb_cluster.table_sql.plan.nodes import Aggregate, Filter, Join, JoinKind, PlanNode, Select, SingleRow, With
 from iotdb_cluster.table_sql.plan.passages import passages, source_column
 from iotdb_cluster.table_sql.plan.query import PROBED, Probe, QueryPlan
 from iotdb_cluster.table_sql.plan.subqueries import subqueries_in

@@ -147,9 +147,7 @@ class QueryParser(Parser):
         "EXTRACT": lambda self: self.closed(self._parse_extract()),
         "POSITION": lambda self: self.closed(self._parse_position()),
     }
-    QUERY_MODIFIER_PARSERS: ClassVar = {
-        **{clause: _ordered_clause_parser(clause) for clause in (*_CLAUSES, *_LIMITS)},
-    }
+    QUERY_MODIFIER_PARSERS: ClassVar = {clause: _ordered_clause_parser(clause) for clause in (*_CLAUSES, *_LIMITS)}
     QUERY_MODIFIER_TOKENS: ClassVar = set(QUERY_MODIFIER_PARSERS)
     SET_OP_MODIFIERS: ClassVar = {"fill", "order", "limit", "offset"}
 

@@ -82,17 +82,8 @@ _CLAUSES = ClauseRules(
 _SCALAR_DIALECT = SqlDialect(
     lexer=_split,
     rules=CatalogRules,
-    nodes={
-        **COMMON_NODES,
-        **TIME_NODES,
-        **POSTGRES_NODES,
-        exp.Overlaps: overlaps,
-        exp.Dot: qualified_value,
-    },
-    operators={
-        **PATTERN_OPERATORS,
-        **MATH_OPERATORS,
-    },
+    nodes={**COMMON_NODES, **TIME_NODES, **POSTGRES_NODES, exp.Overlaps: overlaps, exp.Dot: qualified_value},
+    operators={**PATTERN_OPERATORS, **MATH_OPERATORS},
     functions=functions_by_name(Dialects.POSTGRES, _FUNCTIONS),
     relations=(system_relation,),
     label=column_label,

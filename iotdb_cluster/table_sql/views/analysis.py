@@ -22,11 +22,7 @@ from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColu
 from iotdb_cluster.tables.errors import semantic_error
 
 _OPERATIONS_WITHIN_WINDOWS = ("aggregate", "sort", "counter_diff")
-_OPERATION_NAMES = {
-    "window": "a window function",
-    "gap fill": "gap filling",
-    "diff": "diff",
-}
+_OPERATION_NAMES = {"window": "a window function", "gap fill": "gap filling", "diff": "diff"}
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,14 +29,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     fits,
     is_numeric,
 )
-from iotdb_cluster.table_sql.expressions.values import (
-    SqlValue,
-    bind,
-    column_value,
-    computed_value,
-    constant,
-    failure,
-)
+from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, column_value, computed_value, constant, failure
 from iotdb_cluster.tables.errors import semantic_error
 
 CALENDAR_STEPS_MAX = 20_000  # rows of a series of local days or months, which are computed one at a time

@@ -25,10 +25,7 @@ from iotdb_cluster.table_sql.expressions.temporal.conversions import (
     to_instant,
     to_local,
 )
-from iotdb_cluster.table_sql.expressions.temporal.row_zones import (
-    is_row_zone,
-    row_zone_label,
-)
+from iotdb_cluster.table_sql.expressions.temporal.row_zones import is_row_zone, row_zone_label
 from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US, SECOND_US, UNITS
 from iotdb_cluster.table_sql.expressions.temporal.zones import fixed_offset
 from iotdb_cluster.table_sql.expressions.times import Calendar

@@ -32,14 +32,7 @@ from iotdb_cluster.table_sql.expressions.temporal.intervals import (
     interval_sql,
     parse_interval,
 )
-from iotdb_cluster.table_sql.expressions.temporal.units import (
-    DAY_US,
-    HOUR_US,
-    MINUTE_US,
-    MONTH_DAYS,
-    SECOND_US,
-    UNITS,
-)
+from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US, HOUR_US, MINUTE_US, MONTH_DAYS, SECOND_US, UNITS
 from iotdb_cluster.table_sql.expressions.temporal.zones import zone_named
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import Sql

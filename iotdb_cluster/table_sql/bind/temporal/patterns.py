@@ -9,12 +9,7 @@ from zoneinfo import ZoneInfo
 from sqlglot import exp
 
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
-from iotdb_cluster.table_sql.bind.temporal.constructors import (
-    clock_from_fields,
-    date_from_fields,
-    from_epoch,
-    within,
-)
+from iotdb_cluster.table_sql.bind.temporal.constructors import clock_from_fields, date_from_fields, from_epoch, within
 from iotdb_cluster.table_sql.bind.temporal.fields import utc_offset
 from iotdb_cluster.table_sql.errors import shorten, unsupported
 from iotdb_cluster.table_sql.expressions.number_patterns import format_number
@@ -54,15 +49,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     is_numeric,
     type_name,
 )
-from iotdb_cluster.table_sql.expressions.values import (
-    NULL,
-    SqlValue,
-    bind,
-    computed_value,
-    constant,
-    failure,
-    widen,
-)
+from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue, bind, computed_value, constant, failure, widen
 from iotdb_cluster.tables.errors import semantic_error
 
 PATTERN_CHARS_MAX = 200

@@ -12,18 +12,13 @@ from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.table_sql.bind.constants import literal_of
 from iotdb_cluster.table_sql.bind.expressions import COMMON_NODES, SqlCompiler
 from iotdb_cluster.table_sql.bind.temporal.binning import window_label
-from iotdb_cluster.table_sql.bind.temporal.constructors import (
-    interval_literal,
-)
+from iotdb_cluster.table_sql.bind.temporal.constructors import interval_literal
 from iotdb_cluster.table_sql.bind.temporal.fields import extract
 from iotdb_cluster.table_sql.expressions.quoted_literals import is_wall_clock_time, typed_beside
 from iotdb_cluster.table_sql.expressions.temporal.arguments import time_argument, zone_argument
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.temporal.conversions import combine, scaled_decimal, to_instant, to_local
-from iotdb_cluster.table_sql.expressions.temporal.row_zones import (
-    at_row_zone,
-    is_row_zone,
-)
+from iotdb_cluster.table_sql.expressions.temporal.row_zones import at_row_zone, is_row_zone
 from iotdb_cluster.table_sql.expressions.temporal.units import UNIT_MICROS, UNITS
 from iotdb_cluster.table_sql.expressions.types import (
     DATE,

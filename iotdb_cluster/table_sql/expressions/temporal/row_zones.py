@@ -5,11 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
-from iotdb_cluster.table_sql.expressions.temporal.conversions import (
-    instant_from,
-    micros_of,
-    with_repeatable,
-)
+from iotdb_cluster.table_sql.expressions.temporal.conversions import instant_from, micros_of, with_repeatable
 from iotdb_cluster.table_sql.expressions.temporal.zone_calls import in_row_zone
 from iotdb_cluster.table_sql.expressions.temporal.zones import Conversion
 from iotdb_cluster.table_sql.expressions.times import Calendar, floor_mod
