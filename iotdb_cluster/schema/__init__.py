@@ -29,7 +29,7 @@ from iotdb_cluster.schema.paths import (
     split_path,
 )
 from iotdb_cluster.schema.selection import SchemaSelection
-from iotdb_cluster.schema.series import HIDDEN_ALIGNED, Series, SeriesChange, SeriesSpec, check_spec, check_tags
+from iotdb_cluster.schema.series import Series, SeriesChange, SeriesSpec, check_spec, check_tags
 from iotdb_cluster.schema.series_declaration import SeriesDeclaration, declaration_of, interned_declaration
 from iotdb_cluster.schema.series_filter import NO_FILTER, AliasMatching, SeriesFilter
 from iotdb_cluster.schema.tree import SchemaTree
@@ -37,7 +37,6 @@ from iotdb_cluster.schema.view import SchemaView, TreeSnapshot
 
 __all__ = [
     "CURRENT_LITERALS",
-    "HIDDEN_ALIGNED",
     "LEGACY_LITERALS",
     "LENIENT_LITERALS",
     "NO_FILTER",

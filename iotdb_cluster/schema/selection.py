@@ -85,10 +85,8 @@ class SchemaSelection:
                 batch.__getitem__, self._series_filter.visible_indexes([path for path, _ in batch])
             ):
                 if self._series_filter.named in path:
-                    yield (
-                        path,
-                        "TIMESERIES" if not is_inner else "DEVICE" if self._index.get(path)[0].items else "INTERNAL",
-                    )
+                    kind = "TIMESERIES" if not is_inner else "DEVICE" if self._index.get(path)[0].items else "INTERNAL"
+                    yield path, kind
 
     def _inner_nodes(self) -> list[str]:
         """Return the matching nodes below the database that have children."""

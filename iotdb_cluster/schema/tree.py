@@ -69,11 +69,9 @@ class SchemaTree(SchemaView):
         if self._snapshot is None:
             view = self._snapshot = TreeSnapshot(self._path)
             view._index, view._tag_keys = self._index.snapshot(), self._tag_keys.copy()
-            view._series_count, view._selection_cache, view.version = (
-                self._series_count,
-                self._selection_cache,
-                self.version,
-            )
+            view._series_count = self._series_count
+            view._selection_cache = self._selection_cache
+            view.version = self.version
             self._sets.freeze()
             self._labels.freeze()
         return self._snapshot

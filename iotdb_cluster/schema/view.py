@@ -224,11 +224,7 @@ class SchemaView:
             if budget < 0:
                 return False
             for page in self._index.scan(devices):
-                budget -= (
-                    len(page.sets)
-                    if names.literal
-                    else sum([len(measurement_set.items) for measurement_set in page.sets])
-                )
+                budget -= len(page.sets) if names.literal else sum([len(each.items) for each in page.sets])
         return budget >= 0
 
     def step_end(self, patterns: Sequence[PathPattern], low: str) -> str | None:

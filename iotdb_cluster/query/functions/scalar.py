@@ -100,11 +100,8 @@ def _parse_constant(text: str, kind: ValueKind) -> Any:
 
 def _constant(columns: Sequence[Column], text: str, kind: ValueKind) -> Column:
     present = np.logical_or.reduce([column.mask() for column in columns])
-    return Column(
-        kind.type,
-        constant_column(kind, _parse_constant(text, kind), len(present)).values,
-        None if present.all() else present,
-    )
+    values = constant_column(kind, _parse_constant(text, kind), len(present)).values
+    return Column(kind.type, values, None if present.all() else present)
 
 
 def _constant_type(_: ValueKind, text: str, kind: ValueKind) -> ValueKind:

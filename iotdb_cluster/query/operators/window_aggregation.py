@@ -125,11 +125,10 @@ class WindowRows(Operator):
             by_call |= zip(self._statistics_calls, columns, strict=True)
         if self._row_calls:
             calls = [self._calls[index] for index in self._row_calls]
-            columns = yield from (
-                self._aggregate_remotely(calls, panes, self._pushed)
-                if self._pushed
-                else self._aggregate_locally(calls, panes)
-            )
+            if self._pushed:
+                columns = yield from self._aggregate_remotely(calls, panes, self._pushed)
+            else:
+                columns = yield from self._aggregate_locally(calls, panes)
             by_call |= zip(self._row_calls, columns, strict=True)
         rows = RowBatch(times, [by_call[index] for index in range(len(self._calls))])
         self.ends = ends

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from itertools import product
 from typing import Any, TypeAlias
 
@@ -125,10 +125,7 @@ def _can_fail(node: Expression) -> bool:
     return isinstance(node, Cast) or any(map(_can_fail, children_of(node)))
 
 
-def kind_of_series(series: SeriesInfo) -> ValueKind:
-    return ValueKind(series.type, series.declared_type)
-
-
+@dataclass(eq=False)
 class ExpressionCompiler:
     """Compiles the expressions of one query.
 
@@ -141,30 +138,17 @@ class ExpressionCompiler:
     * `pushdown`: arguments of aggregations get a `source`, so that data groups can evaluate them.
     """
 
-    def __init__(
-        self,
-        find: SeriesFinder,
-        *,
-        nested: bool = False,
-        filtering: bool = False,
-        merge: NameMerger | None = None,
-        bound: Mapping[str, CompiledValue] | None = None,
-        precision: str = "ms",
-        cast_error_code: int = SEMANTIC_ERROR,
-        functions: Mapping[str, SqlFunction] = FUNCTIONS,
-        stored: bool = False,
-        pushdown: bool = False,
-    ) -> None:
-        self._find = find
-        self._precision = precision
-        self._nested = nested
-        self._filtering = filtering
-        self._merge = merge
-        self._bound = bound or {}
-        self._cast_error_code = cast_error_code
-        self._functions = functions
-        self._stored = stored
-        self._pushdown = pushdown
+    find: SeriesFinder
+    _: KW_ONLY
+    nested: bool = False
+    filtering: bool = False
+    merge: NameMerger | None = None
+    bound: Mapping[str, CompiledValue] = field(default_factory=dict)
+    precision: str = "ms"
+    cast_error_code: int = SEMANTIC_ERROR
+    functions: Mapping[str, SqlFunction] = field(default_factory=lambda: FUNCTIONS)
+    stored: bool = False
+    pushdown: bool = False
 
     def values(self, node: Expression) -> list[CompiledValue]:
         """Compile an expression once for each combination of series that its paths match (possibly none).
@@ -188,11 +172,12 @@ class ExpressionCompiler:
                 yield constant_value(node)
             case TimeOperand():
                 yield CompiledValue("Time", INT64, lambda frame: Column(DataType.INT64, frame.times), reads_time=True)
-            case Path(text) if text in self._bound:
-                yield self._bound[text]
+            case Path(text) if text in self.bound:
+                yield self.bound[text]
             case Path(text):
-                for series, name in self._find(text):
-                    yield CompiledValue(name, kind_of_series(series), _leaf_reader(series), (series,), series=series)
+                for series, name in self.find(text):
+                    kind = ValueKind(series.type, series.declared_type)
+                    yield CompiledValue(name, kind, _leaf_reader(series), (series,), series=series)
             case Call():
                 yield from self._calls(node)
             case _:
@@ -226,16 +211,16 @@ class ExpressionCompiler:
                     raise invalid_query(f"{type_name} is not a type: use one of {', '.join(KINDS)}")
                 for value in self.values(child):
                     name = f"{word or 'CAST'}({value.name} AS {type_name})"
-                    if self._nested:
+                    if self.nested:
                         name = f'{word}({value.name}, "type"="{type_name}")'
-                    convert = cast_truncating if self._nested else cast_with_overflow if self._stored else cast
-                    yield _cast(value, name, target, self._precision, convert)
+                    convert = cast_truncating if self.nested else cast_with_overflow if self.stored else cast
+                    yield _cast(value, name, target, self.precision, convert)
 
     # --- operators ----------------------------------------------------------------------------------------------------
 
     def _operand_name(self, value: CompiledValue, precedence: int) -> str:
         """Return the name of an operand, in parentheses if its operator has a lower precedence."""
-        needs_parentheses = value.precedence < 100 if self._nested else value.precedence < precedence
+        needs_parentheses = value.precedence < 100 if self.nested else value.precedence < precedence
         return f"({value.name})" if needs_parentheses else value.name
 
     def _unary(self, op: str, value: CompiledValue) -> CompiledValue:
@@ -286,7 +271,7 @@ class ExpressionCompiler:
             raise wrong_type(other, "TEXT", "STRING")
         elif not _are_comparable(left.kind, right.kind):
             raise wrong_type(right, left.kind.name)
-        elif self._filtering and left.kind.name == "FLOAT" and right.constant is not None:
+        elif self.filtering and left.kind.name == "FLOAT" and right.constant is not None:
             right = round_to_float32(right)
         return left, right
 
@@ -296,27 +281,18 @@ class ExpressionCompiler:
         _, upper = self._make_comparable("=", value, high)
 
         def compute(columns: Sequence[Column]) -> Column:
-            above, below = (
-                arithmetic.compare(">=", columns[0], columns[1]),
-                arithmetic.compare("<=", columns[0], columns[2]),
-            )
-            result = arithmetic.conjunction(above, below)
-            return arithmetic.logical_not(result) if negated else result
+            above = arithmetic.compare(">=", columns[0], columns[1])
+            below = arithmetic.compare("<=", columns[0], columns[2])
+            return arithmetic.conjunction(above, below)
 
-        return _derive(name, BOOLEAN, (value, lower, upper), compute, _PREDICATE_PRECEDENCE)
+        return _predicate(name, (value, lower, upper), compute, negated)
 
     def _member(self, value: CompiledValue, constants: Sequence[Constant], negated: bool) -> CompiledValue:
         constant_list = ",".join(constant.text for constant in constants)
-        name = (
-            f"{self._operand_name(value, _PREDICATE_PRECEDENCE + 50)} {'NOT ' if negated else ''}IN ({constant_list})"
-        )
-        candidates = [convert_constant(constant, value.kind, self._cast_error_code) for constant in constants]
-
-        def compute(columns: Sequence[Column]) -> Column:
-            result = arithmetic.is_in(columns[0], candidates)
-            return arithmetic.logical_not(result) if negated else result
-
-        return _derive(name, BOOLEAN, (value,), compute, _PREDICATE_PRECEDENCE)
+        operand = self._operand_name(value, _PREDICATE_PRECEDENCE + 50)
+        name = f"{operand} {'NOT ' if negated else ''}IN ({constant_list})"
+        candidates = [convert_constant(constant, value.kind, self.cast_error_code) for constant in constants]
+        return _predicate(name, (value,), lambda columns: arithmetic.is_in(columns[0], candidates), negated)
 
     def _cases(
         self, branches: Sequence[tuple[Expression, Expression]], otherwise: Expression | None
@@ -329,7 +305,7 @@ class ExpressionCompiler:
     # --- calls --------------------------------------------------------------------------------------------------------
 
     def _calls(self, node: Call) -> Iterator[CompiledValue]:
-        function = self._functions.get(node.name.upper())
+        function = self.functions.get(node.name.upper())
         if node.name.upper() in UNSUPPORTED:
             raise invalid_query(
                 f"{node.name.upper()} is not supported by this server; SHOW FUNCTIONS lists the functions"
@@ -343,26 +319,25 @@ class ExpressionCompiler:
     def _call(self, function: SqlFunction | None, node: Call, arguments: Sequence[CompiledValue]) -> CompiledValue:
         if not isinstance(function, ScalarFunction | SeriesFunction | LambdaFunction):
             raise unknown_function(node.name)
-        node = function.drop_invalid_options(node) if self._stored else node
+        node = function.drop_invalid_options(node) if self.stored else node
         kind, options = function.bind(node, arguments)
         names = [argument.name for argument in arguments]
-        name = default_label(node, names) if self._nested else function.column_name(node, names)
+        name = default_label(node, names) if self.nested else function.column_name(node, names)
         if not function.constants and not any(argument.leaves or argument.reads_time for argument in arguments):
             raise invalid_query(f"Invalid function expression, all the arguments are constant operands: {name}")
-        if function.conflict is not None and not self._stored and (reason := function.conflict(*options)):
+        if function.conflict is not None and not self.stored and (reason := function.conflict(*options)):
             raise invalid_query(f"{function.name}: {reason}")
         if isinstance(function, ScalarFunction):
             return _derive(name, kind, arguments, function.evaluator(options))
         if isinstance(function, LambdaFunction):
             return self._lambda(name, arguments, *options[0])
-        if not arguments[0].leaves or not all(
-            isinstance(leaf, SeriesInfo | SeriesCall) for leaf in arguments[0].leaves
-        ):
+        leaves = arguments[0].leaves
+        if not leaves or not all(isinstance(leaf, SeriesInfo | SeriesCall) for leaf in leaves):
             raise invalid_query(
                 f"the argument of {function.name} must contain a series, and no aggregation (DIFF can take one)"
             )
         function.start(*options)  # checks the combination of options
-        call = SeriesCall(name, arguments[0].leaves, arguments[0], function, kind, options)
+        call = SeriesCall(name, leaves, arguments[0], function, kind, options)
         return CompiledValue(name, kind, _leaf_reader(call), (call,))
 
     def _lambda(
@@ -374,9 +349,8 @@ class ExpressionCompiler:
         if contains_aggregate(body) or not set(input_paths(body)) <= set(parameters):
             raise invalid_query(f"{name}: the expression can only use its parameters, and no aggregation")
         bound = dict(zip(parameters, arguments, strict=True))
-        (value,) = ExpressionCompiler(lambda _: (), bound=bound, precision=self._precision, stored=self._stored).values(
-            body
-        )
+        compiler = ExpressionCompiler(lambda _: (), bound=bound, precision=self.precision, stored=self.stored)
+        (value,) = compiler.values(body)
         leaves = value.leaves or tuple(dict.fromkeys(leaf for argument in arguments for leaf in argument.leaves))
         return replace(value, name=name, leaves=leaves, precedence=100, series=None, constant=None)
 
@@ -389,8 +363,8 @@ class ExpressionCompiler:
             if all_series := self.values(node.arguments[0]):
                 call = AggregateCall.of(function, all_series, *function.bind(node, all_series[:1]))
                 yield _aggregate(f"{function.name.lower()}(*)", call)
-        elif self._merge is not None:
-            yield from self._merged_aggregates(function, node, self._merge)
+        elif self.merge is not None:
+            yield from self._merged_aggregates(function, node, self.merge)
         else:
             for arguments in product(*map(self._arguments, function.operands(node))):
                 call = AggregateCall.of(function, arguments, *function.bind(node, arguments))
@@ -399,9 +373,9 @@ class ExpressionCompiler:
     def _arguments(self, node: Expression) -> list[CompiledValue]:
         """Compile an argument of an aggregation."""
         values = self.values(node)
-        if isinstance(node, Path) or not self._pushdown or not self._is_portable(node):
+        if isinstance(node, Path) or not self.pushdown or not self._is_portable(node):
             return values
-        matches = {path: {series for series, _ in self._find(path)} for path in input_paths(node)}
+        matches = {path: {series for series, _ in self.find(path)} for path in input_paths(node)}
         for index, value in enumerate(interruptible(values)):
             bound = {path: tuple(series.intersection(value.leaves)) for path, series in matches.items()}
             if bound and all(len(series) == 1 for series in bound.values()):  # else its wildcards are ambiguous
@@ -410,23 +384,23 @@ class ExpressionCompiler:
 
     def _is_portable(self, node: Expression) -> bool:
         """Return whether an expression is row-wise, and means the same to a compiler with the default settings."""
-        if isinstance(node, Cast) and (self._stored or self._nested or self._precision != "ms"):
+        if isinstance(node, Cast) and (self.stored or self.nested or self.precision != "ms"):
             return False
         if isinstance(node, Call):
-            function = self._functions.get(node.name.upper())
+            function = self.functions.get(node.name.upper())
             is_row_wise = isinstance(function, ScalarFunction) and not function.stateful
-            if self._stored or not is_row_wise or function is not function_of(node):
+            if self.stored or not is_row_wise or function is not function_of(node):
                 return False
         return all(map(self._is_portable, children_of(node)))
 
     def _merged_aggregates(self, function: AggregateFunction, node: Call, merge: NameMerger) -> Iterator[CompiledValue]:
         """Compile an aggregation, combining the calls that have the same name after `merge` renames their series."""
         renamed = ExpressionCompiler(
-            lambda path: [(series, merge(series, path)) for series, _ in self._find(path)],
-            nested=self._nested,
-            precision=self._precision,
-            stored=self._stored,
-            pushdown=self._pushdown,
+            lambda path: [(series, merge(series, path)) for series, _ in self.find(path)],
+            nested=self.nested,
+            precision=self.precision,
+            stored=self.stored,
+            pushdown=self.pushdown,
         )
         groups: dict[str, dict[tuple[Leaf, ...], tuple[CompiledValue, ...]]] = {}  # by leaves: a series may match twice
         types: dict[str, tuple[ValueKind, Options]] = {}
@@ -477,6 +451,13 @@ def _derive(
     )
 
 
+def _predicate(
+    name: str, inputs: Sequence[CompiledValue], test: Callable[[Sequence[Column]], Column], negated: bool
+) -> CompiledValue:
+    compute = (lambda columns: arithmetic.logical_not(test(columns))) if negated else test
+    return _derive(name, BOOLEAN, inputs, compute, _PREDICATE_PRECEDENCE)
+
+
 def _null_test(value: CompiledValue, negated: bool) -> CompiledValue:
     name = f"{value.name} IS {'NOT ' if negated else ''}NULL"
     return _derive(
@@ -505,23 +486,14 @@ def _match(value: CompiledValue, node: Match) -> CompiledValue:
     if node.escape is not None:
         name, pattern = f"{name} escape = '{node.escape}'", _with_backslashes(pattern, node.escape)
     compiled = compile_regex(like_pattern(pattern) if node.like else pattern)
-
-    def compute(columns: Sequence[Column]) -> Column:
-        result = arithmetic.match_pattern(columns[0], compiled)
-        return arithmetic.logical_not(result) if negated else result
-
-    return _derive(name, BOOLEAN, (value,), compute, _PREDICATE_PRECEDENCE)
+    return _predicate(name, (value,), lambda columns: arithmetic.match_pattern(columns[0], compiled), negated)
 
 
 def _cast(
     value: CompiledValue, name: str, target: ValueKind, precision: str, convert: Callable[..., Column]
 ) -> CompiledValue:
     source = value.kind
-
-    def compute(columns: Sequence[Column]) -> Column:
-        return convert(columns[0], source, target, precision)
-
-    return _derive(name, target, (value,), compute)
+    return _derive(name, target, (value,), lambda columns: convert(columns[0], source, target, precision))
 
 
 def _case_type(results: Sequence[CompiledValue]) -> ValueKind:

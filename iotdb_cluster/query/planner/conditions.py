@@ -64,7 +64,7 @@ class UntypedCompiler(ExpressionCompiler):
 
     def _for_all(self, path: str, test_of: Callable[[SeriesInfo], Callable[[InputFrame], Column]]) -> CompiledValue:
         """Compile the conjunction of a test over all series that the path matches."""
-        series = list(dict.fromkeys(series for series, _ in self._find(path)))
+        series = list(dict.fromkeys(series for series, _ in self.find(path)))
         tests = list(map(test_of, interruptible(series)))
 
         def compute(frame: InputFrame) -> Column:
@@ -134,12 +134,8 @@ def compile_condition(clause: Expression | None, find: SeriesFinder, *, stored: 
         intervals, exact = time_intervals_of(where)
         if exact:
             return CompiledCondition(intervals)
-    values = ExpressionCompiler(
-        find,
-        filtering=True,
-        stored=stored,
-        cast_error_code=SEMANTIC_ERROR if _has_computation(where) else EXECUTE_ERROR,
-    ).values(where)
+    cast_error_code = SEMANTIC_ERROR if _has_computation(where) else EXECUTE_ERROR
+    values = ExpressionCompiler(find, filtering=True, stored=stored, cast_error_code=cast_error_code).values(where)
     if not values:
         return CompiledCondition(())
     check_boolean(values, "WHERE")
@@ -161,11 +157,9 @@ def is_pushable_condition(where: Expression, *, stored: bool) -> bool:
 
 def condition_source(clause: Expression | None, find: SeriesFinder) -> ExpressionSource | None:
     """Return a WHERE clause in the form sent to data groups, or None if it tests only the time or never holds."""
-    if (
-        clause is None
-        or time_intervals_of(clause)[1]
-        or (where := simplify_condition(clause, lambda path: bool(find(path)))) is None
-    ):
+    if clause is None or time_intervals_of(clause)[1]:
+        return None
+    if (where := simplify_condition(clause, lambda path: bool(find(path)))) is None:
         return None
     # An aggregation also scans the gaps between several intervals, and the condition may fail on the rows there.
     has_gaps = len(time_intervals_of(where)[0]) > 1
@@ -198,11 +192,8 @@ def check_boolean(tests: Sequence[CompiledValue], clause: str) -> None:
 
 def _has_computation(node: Expression) -> bool:
     """Return whether a condition contains a function call or arithmetic."""
-    return (
-        isinstance(node, Call)
-        or (isinstance(node, Binary) and node.op in "+-*/%")
-        or any(map(_has_computation, children_of(node)))
-    )
+    is_arithmetic = isinstance(node, Binary) and node.op in "+-*/%"
+    return is_arithmetic or isinstance(node, Call) or any(map(_has_computation, children_of(node)))
 
 
 def all_of(values: Sequence[CompiledValue]) -> CompiledValue:
@@ -211,10 +202,7 @@ def all_of(values: Sequence[CompiledValue]) -> CompiledValue:
         return values[0]
 
     def compute(frame: InputFrame) -> Column:
-        result = values[0].compute(frame)
-        for value in values[1:]:
-            result = arithmetic.conjunction(result, value.compute(frame))
-        return result
+        return reduce(arithmetic.conjunction, (value.compute(frame) for value in values))
 
     leaves = tuple(dict.fromkeys(leaf for value in values for leaf in value.leaves))
     return CompiledValue(" & ".join(value.name for value in values), BOOLEAN, compute, leaves)

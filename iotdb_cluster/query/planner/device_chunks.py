@@ -142,9 +142,8 @@ class DeviceChunks(Operator):
             self._position = len(self._selection)
             return
         width = max((len(plan.calls) for plan in self._plans.values()), default=1)
-        self._chunk_size_max = max(
-            1, min(self._chunk_size_max, scale_to_budget(STATES_MAX) // ((high - low) * states * max(width, 1)))
-        )
+        fitting = scale_to_budget(STATES_MAX) // ((high - low) * states * max(width, 1))
+        self._chunk_size_max = max(1, min(self._chunk_size_max, fitting))
         if self._chunk_size_max > 1 and len(self._selection) > 1:
             if self._demand.descending:
                 low, high = len(windows) - high, len(windows) - low
@@ -175,10 +174,8 @@ class DeviceChunks(Operator):
 
     def _stream_device(self) -> Operator:
         """Return operators that stream the rows of the next device on its own."""
-        measurement_set, device = (
-            self._selection.sets[self._selection.set_of[self._position]],
-            self._selection.devices[self._position],
-        )
+        measurement_set = self._selection.sets[self._selection.set_of[self._position]]
+        device = self._selection.devices[self._position]
         self._position, self._chunk_size = self._position + 1, GROWTH
         part = compile_device(self._query, self._context, self._paths, measurement_set, device)
         demand = self._demand
@@ -220,11 +217,8 @@ class DeviceChunks(Operator):
         pages = [ScanPage(len(positions)) for _, positions in sets]
         if self._intervals:
             parts = tuple(plan.request(self._selection.names(positions), method) for plan, positions in sets)
-            per_device = (
-                min(demand.per_device or 0, INT64_MAX)
-                if method is ExecutionMethod.ROWS and self._window_bounds is None
-                else 0
-            )
+            limits_rows = method is ExecutionMethod.ROWS and self._window_bounds is None
+            per_device = min(demand.per_device or 0, INT64_MAX) if limits_rows else 0
             bytes_max = min(self._bytes_max, scale_to_budget(SCAN_BATCH_BYTES))
             pages = yield ReadPages(parts, self._intervals, bytes_max, -per_device if demand.descending else per_device)
         stop = self._advance(count, [positions for _, positions in sets], pages)
@@ -233,9 +227,8 @@ class DeviceChunks(Operator):
             if done := int(np.searchsorted(positions, stop)):
                 scanned.append((plan, positions[:done], page.rows and first_devices(page.rows, done)))
         if method is ExecutionMethod.PER_DEVICE:
-            return _Held(
-                Chained(self.types, self._device_operators(scanned)), [batch_of(rows) for _, _, rows in scanned if rows]
-            )
+            batches = [batch_of(rows) for _, _, rows in scanned if rows]
+            return _Held(Chained(self.types, self._device_operators(scanned)), batches)
         if self._window_bounds is None:
             results = [_renumber_devices(plan.raw_rows(rows), positions) for plan, positions, rows in scanned if rows]
         else:
@@ -258,9 +251,8 @@ class DeviceChunks(Operator):
         self._bytes_max = min(GROWTH * self._bytes_max, SCAN_BATCH_BYTES)
         size = sum(batch_of(page.rows).nbytes for page in pages if page.rows)
         fitting = scale_to_budget(self._bytes_max) * 3 // 4 * sum(page.done for page in pages) // (size + 1)
-        self._chunk_size = (
-            max(1, min(fitting, count // 2 if unread else GROWTH * count)) if stop > self._position else 1
-        )
+        wanted = count // 2 if unread else GROWTH * count
+        self._chunk_size = max(1, min(fitting, wanted)) if stop > self._position else 1
         self._position = stop
         return stop
 
@@ -279,11 +271,9 @@ class DeviceChunks(Operator):
             part = replace(plan.part, labels=(display_path(device) if self._layout.quoted else device,))
             if stateful:
                 part = compile_device(query, self._context, self._paths, measurement_set, device)
-            empty = RowBatch(
-                np.zeros(0, np.int64), [Column.nulls(item.type, 0) for item in measurement_set.measurements if not rows]
-            )
+            nulls = [Column.nulls(item.type, 0) for item in measurement_set.measurements if not rows]
             names = [measurement.name for measurement in measurement_set.measurements]
-            page = batch_of(rows)[low:high] if rows else empty
+            page = batch_of(rows)[low:high] if rows else RowBatch(np.zeros(0, np.int64), nulls)
             context = replace(self._context, state_reader=partial(_page_states, names, page))
             source = rows_of_part(query, context, part, self._layout, descending=self._demand.descending)
             yield _FromPage(source, names, page)

@@ -144,13 +144,8 @@ class SetPlan:
         measurement_set = self.measurement_set
         if method is ExecutionMethod.PER_DEVICE:
             count = len(measurement_set.measurements)
-            return DevicePart(
-                measurement_set.database_id,
-                measurement_set.visible_from,
-                devices,
-                measurement_set.measurements,
-                returned=count,
-            )
+            database = measurement_set.database_id, measurement_set.visible_from
+            return DevicePart(*database, devices, measurement_set.measurements, returned=count)
         if method is ExecutionMethod.ROWS:
             return structs.replace(self.template, devices=devices, returned=len(self.series), outputs=(), computed=())
         outputs = (
@@ -172,9 +167,8 @@ class SetPlan:
             kind = state_kind(value.kind.type, needs)
             pane_states = dense(response.get(kind), kind, first_output_index * len(panes) + index * size, size)
             states[key] = tiled.combine(pane_states, partials.reduce_pieces)
-        return self._window_rows(
-            [call.function.finish(states[input_key(call.arguments[0])]) for call in self.calls], count, run
-        )
+        results = [call.function.finish(states[input_key(call.arguments[0])]) for call in self.calls]
+        return self._window_rows(results, count, run)
 
     def rows_of_folds(self, rows: DeviceRows | None, count: int, run: WindowBounds, panes: Panes) -> SetRows:
         """Compute the result rows of `count` devices by aggregating their scanned rows."""

@@ -104,20 +104,16 @@ def prepare_by_device(query: Query, context: QueryContext, matched: DeviceMatch)
     header = header_of_kinds(
         named, query.operation, ignore_time=timeless, positions=(0, *(position + 1 for position in positions))
     )
-    source = _device_rows(query, context, matched, parts, physical, others)
+    device_rows = partial(_device_rows, query, context, matched, parts, physical, others)
+    source = device_rows()
     if options.drops_empty_rows and not is_aggregation(query) and isinstance(query.where, Untyped):
         source = WithoutNull(source, "all", first=1)
     for column, (item, name) in enumerate(physical, 1):
         if item >= 0 and isinstance(query.items[item].expression, Constant):
             source = FillValue(source, {column: TEXT}, Constant(ConstantKind.STRING, name))
-    reread = (
-        reread_all(lambda: _device_rows(query, context, matched, parts, physical, others))
-        if _is_in_device_order(query)
-        else None
-    )
-    return QueryPlan(
-        header, apply_limit(query, apply_fill(source, query.fill, [TEXT, *physical.values()], reread), labels=1)
-    )
+    reread = reread_all(device_rows) if _is_in_device_order(query) else None
+    source = apply_fill(source, query.fill, [TEXT, *physical.values()], reread)
+    return QueryPlan(header, apply_limit(query, source, labels=1))
 
 
 def _first_device(query: Query, context: QueryContext, matched: DeviceMatch) -> Steps[str | None]:
@@ -180,9 +176,8 @@ def _deduplicate_columns(
     first: dict[tuple[Expression | None, str], int] = {}
     positions = []
     for (item, name), kind in columns.items():
-        position = first.setdefault(
-            (query.items[item].expression if item >= 0 and not by_name else None, name), len(physical)
-        )
+        expression = query.items[item].expression if item >= 0 and not by_name else None
+        position = first.setdefault((expression, name), len(physical))
         if position == len(physical):
             physical[item, name] = kind
         positions.append(position)
@@ -212,10 +207,8 @@ def _device_rows(
     if len(parts) < len(selection.sets):
         selection = selection.take(np.flatnonzero(np.isin(selection.set_of, list(parts))))
     if others or query.type_fills:
-        return Chained(
-            layout.row_types,
-            _per_device_operators(query, context, DeviceMatch(matched.paths, selection), layout, others),
-        )
+        operators = _per_device_operators(query, context, DeviceMatch(matched.paths, selection), layout, others)
+        return Chained(layout.row_types, operators)
     plans = {
         set_index: SetPlan(query, selection.sets[set_index], part, layout)
         for set_index, part in interruptible(parts.items())
@@ -253,9 +246,8 @@ def _sorted_rows(
                 return RowsInTimeOrder(read, selection, keys, row_limit, plans, intervals)
             return read(selection, RowDemand(keys[0].descending, per_device=row_limit))
         if isinstance(grouping, GroupByTime) and has_distinct_times(grouping):
-            return WindowsInTimeOrder(
-                read, selection, keys, row_limit, len(windows_of(grouping, context.zone, context.precision))
-            )
+            windows = windows_of(grouping, context.zone, context.precision)
+            return WindowsInTimeOrder(read, selection, keys, row_limit, len(windows))
     # Windows with equal times must come in the same order, whether their device is streamed or in a chunk.
     descending = grouping is not None and descending_by_time(query) and is_divisible_by_time(plans)
     return Sort(read(selection, RowDemand(descending)), keys, row_limit)

@@ -104,15 +104,10 @@ def _split_by_item(matched: DeviceMatch, unsorted: bool) -> Iterator[DeviceMatch
         sets = []
         for measurement_set, earlier in interruptible(zip(selection.sets, shown, strict=True)):
             positions = dict(measurement_set.matches).get(group, ())
-            names = [
-                (position, measurement_set.measurements[position].alias == split_path(path)[-1])
-                for position in positions
-            ]
-            sets.append(
-                structs.replace(
-                    measurement_set, matches=((0, tuple(name[0] for name in names if name not in earlier)),)
-                )
-            )
+            measurements = measurement_set.measurements
+            names = [(position, measurements[position].alias == split_path(path)[-1]) for position in positions]
+            unshown = tuple(name[0] for name in names if name not in earlier)
+            sets.append(structs.replace(measurement_set, matches=((0, unshown),)))
             earlier.update(names)
         selected = np.array([bool(measurement_set.matches[0][1]) for measurement_set in sets], np.bool_)[
             selection.set_of

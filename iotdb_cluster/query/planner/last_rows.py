@@ -171,14 +171,10 @@ class SelectionSeries:
         measurement_set = self._selection.sets[set_index]
         measurements = tuple(measurement_set.measurements[position] for position in self._positions[set_index])
         shifts = [self._items[set_index][position] * self.count for position in self._positions[set_index]]
-        return DevicePart(
-            measurement_set.database_id,
-            measurement_set.visible_from,
-            self._selection.names(devices),
-            measurements,
-            outputs=tuple(AggregateOutput(index, Needs.ENDS, shift + index) for index, shift in enumerate(shifts)),
-            groups=self._first_indexes[devices].tolist(),
-        )
+        outputs = tuple(AggregateOutput(index, Needs.ENDS, shift + index) for index, shift in enumerate(shifts))
+        groups = self._first_indexes[devices].tolist()
+        database = measurement_set.database_id, measurement_set.visible_from
+        return DevicePart(*database, self._selection.names(devices), measurements, outputs=outputs, groups=groups)
 
 
 class LastRows(Operator):

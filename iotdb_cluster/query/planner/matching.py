@@ -93,11 +93,9 @@ def list_series(query: Query, context: QueryContext, matched: DeviceMatch, limit
     series: SeriesByPattern | None = None if plain is None else plain.get_compiled(key, inputs)
     if series is not None:
         return series
-    series, is_sorted, suffixes = (
-        {},
-        not interleaves(selection),
-        ("",) if context.dialect.exact_patterns else ("", ".**"),
-    )
+    series = {}
+    is_sorted = not interleaves(selection)
+    suffixes = ("",) if context.dialect.exact_patterns else ("", ".**")
     for group, path in enumerate(matched.paths):
         positions = [dict(measurement_set.matches).get(group, ()) for measurement_set in selection.sets]
         patterns = patterns_of(path, query.from_)

@@ -121,14 +121,8 @@ class StateMerger:
                     devices += [positions] if separate else []
                     count += len(member_targets)
             measurements = tuple(measurement_set.measurements[position] for position in scanned)
-            names, database_id, visible_from = (
-                self.selection.names(positions),
-                measurement_set.database_id,
-                measurement_set.visible_from,
-            )
-            parts.append(
-                DevicePart(
-                    database_id, visible_from, names, measurements, outputs=tuple(outputs), groups=groups, stride=stride
-                )
-            )
+            database = measurement_set.database_id, measurement_set.visible_from
+            names = self.selection.names(positions)
+            part = DevicePart(*database, names, measurements, outputs=tuple(outputs), groups=groups, stride=stride)
+            parts.append(part)
         return parts, np.concatenate(targets), np.concatenate(devices)

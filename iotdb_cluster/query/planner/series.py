@@ -275,9 +275,8 @@ def finish_plan(
         source = Sort(source, ordering.keys, rows_needed(query))
     if len(source.types) > len(columns):
         source = Pick(source, range(len(columns)))
-    source = apply_fill(
-        source, query.fill, [column.value.kind for column in columns], None if ordering.keys else reread
-    )
+    kinds = [column.value.kind for column in columns]
+    source = apply_fill(source, query.fill, kinds, None if ordering.keys else reread)
     return QueryPlan(header, apply_limit(query, source))
 
 
@@ -331,9 +330,8 @@ def plan_by_time(query: Query, context: QueryContext, series_by_pattern: dict[st
     find = series_finder(series_by_pattern, query.from_, context)
 
     def find_condition(path: str) -> Sequence[NamedSeries]:
-        missing = next(
-            (pattern for pattern in patterns_of(path, query.from_) if not series_by_pattern.get(pattern)), None
-        )
+        patterns = patterns_of(path, query.from_)
+        missing = next((pattern for pattern in patterns if not series_by_pattern.get(pattern)), None)
         if missing is not None and context.dialect.query.where_series_must_exist:
             raise unknown_in_where(missing)
         return find(path) if missing is None or context.dialect.query.where_under_any_prefix else ()
@@ -375,19 +373,16 @@ def plan_series(
         if all(value.series is not None for value in values) and not has_call(query.where):
             condition = compile_condition(query.where, find_condition, stored=query.stored)
             after = ((INT64_MIN, time - 1) if ordering.descending else (time + 1, INT64_MAX),)
-            return raw_rows(
-                query, values, replace(condition, intervals=intersect([condition.intervals, after])), ordering
-            )
+            intervals = intersect([condition.intervals, after])
+            return raw_rows(query, values, replace(condition, intervals=intervals), ordering)
         # Compiled again, because functions such as DIFF keep state between batches.
-        return reread_all(lambda: rows(_compile_select(query, context, compiler, find, series_by_pattern)[1]))(
-            count, time, columns
-        )
+        again = reread_all(lambda: rows(_compile_select(query, context, compiler, find, series_by_pattern)[1]))
+        return again(count, time, columns)
 
     source = rows(row_columns)
     if aggregation and not isinstance(query.grouping, GroupByTime) and ordering.descending:
-        return finish_plan(
-            query, header, source, CompiledOrdering(keys=(SortKey(None, descending=True),)), row_columns, reread
-        )
+        newest_first = CompiledOrdering(keys=(SortKey(None, descending=True),))
+        return finish_plan(query, header, source, newest_first, row_columns, reread)
     return finish_plan(query, header, source, ordering, row_columns, reread)
 
 
@@ -417,12 +412,8 @@ def _compile_select(
     if query.levels and not by_series:  # `series_columns` merges its own columns
         columns = merge_level_columns(query, context, columns, merge_by_level(query.levels))
     aggregation = is_aggregation(query)
-    if (
-        aggregation
-        and columns
-        and query.grouping is not None
-        and any(item.expression == _END_TIME_PATH for item in query.items)
-    ):
+    has_groups = aggregation and query.grouping is not None
+    if has_groups and columns and any(item.expression == _END_TIME_PATH for item in query.items):
         columns.insert(0, end_column())
     header = result_header(query, columns, ignore_time=aggregation and query.grouping is None)
     result = header, physical_columns(columns)
@@ -437,9 +428,8 @@ def raw_rows(
 ) -> Operator:
     """Build the operators that evaluate `values` for a query without aggregation."""
     if query.type_fills:
-        return FillPoint(
-            [value.series for value in values if value.series], condition.intervals[0][0], query.type_fills
-        )
+        series = [value.series for value in values if value.series]
+        return FillPoint(series, condition.intervals[0][0], query.type_fills)
     leaves = tuple(dict.fromkeys(leaf for value in values for leaf in value.leaves))
     rows = rows_needed(query) if condition.value is None and not ordering.keys and query.fill is None else None
     order, source = leaf_rows(leaves, condition, descending=ordering.descending, rows=rows)

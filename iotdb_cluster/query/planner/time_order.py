@@ -137,10 +137,8 @@ class RowsInTimeOrder(_SortedRanges):
 
     def _estimate_width(self) -> Steps[int]:
         """Estimate how long a time range must be read to reach the LIMIT, from the first device's sampling interval."""
-        first_device, first = (
-            self._selection.take(self._lowest_ranks.argmin(axis=0, keepdims=True)),
-            int(self._lowest_ranks.min()),
-        )
+        first_device = self._selection.take(self._lowest_ranks.argmin(axis=0, keepdims=True))
+        first = int(self._lowest_ranks.min())
         _, following = yield from self._first_ranks(first_device, first + 1)
         second = following[0] if len(following) else np.sort(self._lowest_ranks)[len(self._lowest_ranks) // 2]
         return max(1, int(second) - first) * (2 + 3 * self._missing // (2 * len(self._selection)))
@@ -156,19 +154,16 @@ class RowsInTimeOrder(_SortedRanges):
         has_text = any(item.type is DataType.TEXT for measurements in sets for item in measurements)
         first, size = 0, min(TEXT_DEVICES_FIRST, size_max) if has_text else size_max
         while first < len(selection):
-            parts = without_rounding(
-                [self._part(selection, *members) for members in selection.by_set(first, first + size)]
-            )
-            response: StatesByKind = yield Latest(
-                parts, *self._convert(low, self._last_rank), earliest=not self._descending
-            )
+            chunk = selection.by_set(first, first + size)
+            parts = without_rounding([self._part(selection, *members) for members in chunk])
+            times = self._convert(low, self._last_rank)
+            response: StatesByKind = yield Latest(parts, *times, earliest=not self._descending)
             for states in response.values():
                 devices, state = states.keys % len(selection), states.partials
                 np.minimum.at(ranks, devices, ~state.last_time if self._descending else state.first_time)
                 present[devices] = True
-            fitting = (
-                size * scale_to_budget(CHUNK_TEXT_BYTES) // (1 + sum(map(states_bytes, response, response.values())))
-            )
+            response_bytes = sum(map(states_bytes, response, response.values()))
+            fitting = size * scale_to_budget(CHUNK_TEXT_BYTES) // (1 + response_bytes)
             first, size = first + size, max(1, min(size_max, GROWTH * size, fitting))
         return np.flatnonzero(present), ranks[present]
 
@@ -178,11 +173,5 @@ class RowsInTimeOrder(_SortedRanges):
             AggregateOutput(index, Needs.ENDS, index * len(selection)) for index in range(len(measurements))
         )
         names, groups = selection.names(positions), positions.tolist()
-        return DevicePart(
-            measurement_set.database_id,
-            measurement_set.visible_from,
-            names,
-            measurements,
-            outputs=outputs,
-            groups=groups,
-        )
+        database = measurement_set.database_id, measurement_set.visible_from
+        return DevicePart(*database, names, measurements, outputs=outputs, groups=groups)

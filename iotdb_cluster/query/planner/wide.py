@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import numpy as np
 
@@ -13,7 +14,6 @@ from iotdb_cluster.query.aggregation.panes import Panes
 from iotdb_cluster.query.aggregation.windows import WholeWindow, WindowRuns, Windows, windows_of
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.devices.sets import DeviceSelection
-from iotdb_cluster.query.expressions.values import ValueKind
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.functions.definitions import AggregateFunction
 from iotdb_cluster.query.intervals import describe_intervals
@@ -54,14 +54,14 @@ def is_plain_aggregation(query: Query) -> bool:
     return ordered and is_reducible(query) and not any(call.attributes for call in aggregate_calls(query))
 
 
-class _ColumnSource:
+class _ColumnSource(NamedTuple):
     """Describes the result columns that aggregate the same measurement, one for each device at `positions`."""
 
-    def __init__(
-        self, item: int, function: AggregateFunction, set_number: int, position: int, positions: Int64Array
-    ) -> None:
-        self.item, self.function, self.set_number, self.position = item, function, set_number, position
-        self.positions = positions
+    item: int
+    function: AggregateFunction
+    set_number: int
+    position: int
+    positions: Int64Array
 
 
 def plan_wide(query: Query, context: QueryContext, matched: DeviceMatch) -> QueryPlan:
@@ -91,18 +91,14 @@ def plan_wide(query: Query, context: QueryContext, matched: DeviceMatch) -> Quer
     source_of = np.repeat(np.arange(len(sources)), sizes)
     devices = np.concatenate([source.positions for source in sources])
     items = np.array([source.item for source in sources])[source_of]
-    chosen = np.lexsort((_path_ranks(selection, sources, devices), selection.origins[devices], items))[
-        query.soffset : stop
-    ]
+    order = np.lexsort((_path_ranks(selection, sources, devices), selection.origins[devices], items))
+    chosen = order[query.soffset : stop]
     device_names = (
         [name.decode() for name in format_devices(selection.devices).tolist()] if backquoted else selection.devices
     )
-    named: list[tuple[str, ValueKind]] = [
-        (
-            f"{calls[sources[source_index].item].name}({device_names[device]}{name_suffixes[source_index]}",
-            kinds[source_index],
-        )
-        for source_index, device in zip(source_of[chosen].tolist(), devices[chosen].tolist(), strict=True)
+    named = [
+        (f"{calls[sources[index].item].name}({device_names[device]}{name_suffixes[index]}", kinds[index])
+        for index, device in zip(source_of[chosen].tolist(), devices[chosen].tolist(), strict=True)
     ]
     header = header_of_kinds(named, query.operation, ignore_time=query.grouping is None)
     chosen = chosen[np.unique(header.physical, return_index=True)[1]]  # a name that appears twice is sent once
@@ -152,9 +148,7 @@ class WideRows(Operator):
         targets[chosen[order]] = np.arange(len(chosen))  # the targets of one source are adjacent
         groups, first = np.zeros(len(selection), np.int64), 0
         members: dict[int, list[MergeMember]] = {}
-        self._ranges: list[
-            tuple[AggregateFunction, StateKind, int]
-        ] = []  # function, kind and number of adjacent targets
+        self._ranges: list[tuple[AggregateFunction, StateKind, int]] = []  # with the number of adjacent targets
         for source in sources:
             source_targets, first = targets[first : first + len(source.positions)], first + len(source.positions)
             if count := int(np.count_nonzero(source_targets >= 0)):

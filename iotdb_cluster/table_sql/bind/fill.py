@@ -162,11 +162,8 @@ def _linear(column: SqlValue, time: Sql, window: Sql) -> Sql:
 
 
 def _with_constant(column: SqlValue, value: SqlValue, calendar: Calendar) -> Sql:
-    converted = (
-        None
-        if not {column.type, value.type} <= {*ClientType, DURATION}
-        else _convert_constant(value, client_type(column.type), calendar)
-    )
+    is_convertible = {column.type, value.type} <= {*ClientType, DURATION}
+    converted = _convert_constant(value, client_type(column.type), calendar) if is_convertible else None
     return column.sql if converted is None else Sql("coalesce({}, {})", column, converted)
 
 

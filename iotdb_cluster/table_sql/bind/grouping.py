@@ -105,11 +105,8 @@ class GroupByBinder:
 
     def resolve_value(self, value: SqlValue) -> SqlValue:
         sql = self.resolve(value.sql)
-        return (
-            column_value(sql.name, value.type)
-            if sql.name and (value.is_column or value.sql in self._variable_keys)
-            else SqlValue(sql, value.type)
-        )
+        is_column = sql.name and (value.is_column or value.sql in self._variable_keys)
+        return column_value(sql.name, value.type) if is_column else SqlValue(sql, value.type)
 
     def resolve_window(self, call: WindowColumn) -> WindowColumn:
         return WindowColumn(

@@ -69,11 +69,8 @@ def _using(
         equalities.append(compiler.rules.compare("=", left_field.value, right_field.value))
         first, second = compiler.rules.unify((left_field.value, right_field.value), "USING")
         either = computed_value(Sql("coalesce({}, {})", first, second), first.type)
-        merged.append(
-            RelationField(
-                left_field.label, {"RIGHT": second, "FULL": either}.get(side, first), is_time=left_field.is_time
-            )
-        )
+        value = {"RIGHT": second, "FULL": either}.get(side, first)
+        merged.append(RelationField(left_field.label, value, is_time=left_field.is_time))
     rest = [
         replace(field, hidden=True) if field.label and field.label.lower() in names else field
         for field in (*left.fields, *right.fields)

@@ -301,12 +301,8 @@ class SelectBinder:
     def _field(self, item: _Item, compiler: SqlCompiler) -> RelationField:
         """Translate an entry of the select list. A subquery that ORDER BY might repeat is computed beforehand."""
         value, order = item.value(compiler), self._node.args.get("order")
-        if (
-            order is None
-            or value.is_repeatable
-            or isinstance(item.source, RelationField)
-            or self._select_state.window_calls
-        ):
+        has_windows = self._select_state.window_calls
+        if order is None or value.is_repeatable or isinstance(item.source, RelationField) or has_windows:
             return RelationField(item.label, value)
         has_expression = any(not isinstance(key.this, exp.Column | exp.Literal) for key in order.expressions)
         return RelationField(
@@ -361,11 +357,8 @@ class SelectBinder:
             None,
             (node.args.get("order"), node.args.get("qualify"), self._distinct_on, *(node.args.get("windows") or ())),
         )
-        if (
-            group is None
-            and not node.args.get("having")
-            and not any(has_aggregate(other, self._workspace.dialect) for other in others)
-        ):
+        is_grouped = group is not None or node.args.get("having")
+        if not is_grouped and not any(has_aggregate(other, self._workspace.dialect) for other in others):
             return None
         if not isinstance(node, exp.Select):
             raise semantic_error("an aggregate function is not allowed in ORDER BY here")
@@ -475,12 +468,8 @@ class SelectBinder:
         row_order = list(source.order if grouping is None else grouping.order)
         if fill is not None:
             rows, values, order, row_order = self._apply_fill(fill, rows, values, order, row_order)
-        if (
-            not order
-            and not self._derived
-            and not self._distinct
-            and (fill is not None or self._select_state.gap_filled)
-        ):
+        is_filled = fill is not None or self._select_state.gap_filled
+        if is_filled and not (order or self._derived or self._distinct):
             order = row_order  # not required, but what a reader of filled rows expects
         new_name = workspace.names.new_result if self._node.parent is None else workspace.names.new
         columns = [column_value(new_name(), value.type) for value in values]

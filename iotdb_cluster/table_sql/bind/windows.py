@@ -156,15 +156,8 @@ def _interval_offset(offset: SqlValue, key: OrderTerm, side: str, calendar: Cale
 
 
 def _frame(frame: exp.Expr, keys: list[OrderTerm], value: Callable[[exp.Expr], SqlValue], rules: TypeRules) -> Sql:
-    allow_only(
-        frame,
-        "kind",
-        "start",
-        "start_side",
-        "end",
-        "end_side",
-        *(("exclude",) if rules.conventions.has_standard_frames else ()),
-    )
+    exclusion = ("exclude",) if rules.conventions.has_standard_frames else ()
+    allow_only(frame, "kind", "start", "start_side", "end", "end_side", *exclusion)
     unit = _UNITS[_UNITS.index(frame.text("kind").upper())]
 
     def bound(name: str) -> Sql:

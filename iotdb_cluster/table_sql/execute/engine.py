@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import duckdb
@@ -112,40 +113,7 @@ class Engine:
         self._applied = self._settings()
         config = _SETTINGS | self._applied | {"temp_directory": limits.spill_path}
         self._database = duckdb.connect(":memory:", config=config)
-        self._database.create_function(
-            "reserve_strings", _reserve_strings, [BIGINT], BOOLEAN, type=PythonUDFType.ARROW, side_effects=True
-        )
-        self._database.create_function(
-            "exact_numeric", _exact_numeric, [VARCHAR] * 3, VARCHAR, type=PythonUDFType.ARROW
-        )
-        self._database.create_function(
-            "convert_bytes", _convert_bytes, [VARCHAR, BLOB, BLOB], BLOB, type=PythonUDFType.ARROW
-        )
-        self._database.create_function(
-            "variation_index",
-            _variation_index,
-            [BIGINT, BIGINT, DOUBLE, DOUBLE],
-            BIGINT,
-            type=PythonUDFType.ARROW,
-            side_effects=True,
-        )
-        self._database.create_function(
-            "reserve_arrays", _reserve_arrays, [BIGINT], BOOLEAN, type=PythonUDFType.ARROW, side_effects=True
-        )
-        self._database.create_function(
-            "call_python",
-            _call_python,
-            [VARCHAR, self._database.list_type(VARCHAR)],
-            VARCHAR,
-            type=PythonUDFType.ARROW,
-            null_handling=FunctionNullHandling.SPECIAL,
-            side_effects=True,
-        )
-        self._database.create_function(
-            CONVERT_TIME, _convert_time, [BIGINT, VARCHAR, BIGINT], BIGINT, type=PythonUDFType.ARROW
-        )
-        doubles = self._database.list_type(DOUBLE)
-        self._database.create_function("sort_doubles", _sort_doubles, [doubles], doubles, type=PythonUDFType.ARROW)
+        _define_functions(self._database)
         # These cannot be given together with the spill directory.
         self._database.execute(
             f"SET allowed_configs = {_ADJUSTABLE}; SET enable_external_access = false; SET lock_configuration = true"
@@ -210,6 +178,22 @@ class Engine:
         with self._lock:
             self.is_broken = True
             self._database.close()
+
+
+def _define_functions(database: duckdb.DuckDBPyConnection) -> None:
+    """Define the SQL functions that DuckDB evaluates by calling Python with a vector of each argument."""
+    pure = partial(database.create_function, type=PythonUDFType.ARROW)
+    volatile = partial(pure, side_effects=True)
+    doubles = database.list_type(DOUBLE)
+    strings = database.list_type(VARCHAR)
+    pure("exact_numeric", _exact_numeric, [VARCHAR] * 3, VARCHAR)
+    pure("convert_bytes", _convert_bytes, [VARCHAR, BLOB, BLOB], BLOB)
+    pure(CONVERT_TIME, _convert_time, [BIGINT, VARCHAR, BIGINT], BIGINT)
+    pure("sort_doubles", _sort_doubles, [doubles], doubles)
+    volatile("reserve_strings", _reserve_strings, [BIGINT], BOOLEAN)
+    volatile("reserve_arrays", _reserve_arrays, [BIGINT], BOOLEAN)
+    volatile("variation_index", _variation_index, [BIGINT, BIGINT, DOUBLE, DOUBLE], BIGINT)
+    volatile("call_python", _call_python, [VARCHAR, strings], VARCHAR, null_handling=FunctionNullHandling.SPECIAL)
 
 
 def out_of_disk() -> CallerError:
@@ -319,9 +303,8 @@ class _Stream:
         return self._source.schema.__arrow_c_schema__()
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        return pa.RecordBatchReader.from_batches(self._source.schema, self._batches()).__arrow_c_stream__(
-            requested_schema
-        )
+        reader = pa.RecordBatchReader.from_batches(self._source.schema, self._batches())
+        return reader.__arrow_c_stream__(requested_schema)
 
     def _batches(self) -> Iterator[pa.RecordBatch]:
         try:
@@ -486,9 +469,8 @@ class EngineConnection:
             if source.is_large and has_small:
                 # A join should keep its small side in memory. An empty cross product raises the other's estimate.
                 self._cursor.register(f"all_{name}", _Stream(source, self._failures))
-                self._cursor.register(
-                    f"no_{name}", _Stream(EngineInput(source.schema, lambda: iter(())), self._failures)
-                )
+                empty = EngineInput(source.schema, lambda: iter(()))
+                self._cursor.register(f"no_{name}", _Stream(empty, self._failures))
                 padding = f"SELECT no_{name}.* FROM range({LARGE_INPUT_ROWS}), no_{name}"
                 self._cursor.execute(f"CREATE OR REPLACE TEMP VIEW {name} AS FROM all_{name} UNION ALL {padding}")
             else:

@@ -184,10 +184,8 @@ class Execution:
         self._connection.close()
         counters = yield ClusterRead(self._reader.counters())
         precision = self._options.times.precision
-        lines = Column.of(
-            DataType.TEXT,
-            list(map(self._options.dialect.message, explanation(query, inputs, precision, rows, counters))),
-        )
+        plan_lines = explanation(query, inputs, precision, rows, counters)
+        lines = Column.of(DataType.TEXT, list(map(self._options.dialect.message, plan_lines)))
         title = self._options.dialect.clauses.plan_titles[rows is not None]
         self.columns, self.types = [(title, TEXT)], [TEXT]
         self._pending, self._is_drained = pa.Table.from_arrays([to_arrow(lines, TEXT)], names=["line"]), True

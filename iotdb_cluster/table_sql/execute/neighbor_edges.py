@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 import numpy as np
@@ -59,31 +59,26 @@ def plan_edge_batches(reader: TableReader, scan: FragmentScan, neighbors: Neighb
     return EdgeBatches([batch.positions for batch in batches], keys, is_shared)
 
 
+@dataclass(eq=False)
 class NeighborCursor:
     """Returns the results of a fragment with neighbor columns, for one batch of devices after another."""
 
-    def __init__(
-        self,
-        reader: TableReader,
-        neighbors: Neighbors,
-        batches: EdgeBatches,
-        connection: EngineConnection,
-        scan: FragmentScan,
-    ) -> None:
-        self.schema = scan.fragment.schema
-        self._reader = reader
-        self._scan = scan
-        self._neighbors = neighbors
-        self._batches = batches
-        self._connection = connection
+    reader: TableReader
+    neighbors: Neighbors
+    batches: EdgeBatches
+    connection: EngineConnection
+    scan: FragmentScan
+
+    def __post_init__(self) -> None:
+        self.schema = self.scan.fragment.schema
         self._done = 0  # batches of devices
         self._current: tuple[BatchCursor, EdgeRows] | None = None
 
     def next(self) -> Steps[pa.RecordBatch | None]:
         results: list[pa.RecordBatch] = []
         size = 0
-        while size < SORTED_BYTES_MAX and self._done < len(self._batches.positions):
-            positions = self._batches.positions[self._done]
+        while size < SORTED_BYTES_MAX and self._done < len(self.batches.positions):
+            positions = self.batches.positions[self._done]
             cursor, edges = self._current = self._current or self._open(positions)
             if (batch := (yield from cursor.next())) is None:
                 parts = self._finish(edges, positions)
@@ -96,42 +91,37 @@ class NeighborCursor:
         if not results:
             return None
         rows = pa.concat_batches(results)
-        return rows if self._scan.fragment.is_grouped or size >= SORTED_BYTES_MAX else by_device_and_time(rows)
+        return rows if self.scan.fragment.is_grouped or size >= SORTED_BYTES_MAX else by_device_and_time(rows)
 
     def _open(self, positions: Int64Array) -> tuple[BatchCursor, EdgeRows]:
-        scan = self._scan
-        edges = EdgeRows(self._batches.is_shared[positions])
+        scan = self.scan
+        edges = EdgeRows(self.batches.is_shared[positions])
         leaders, groups = np.unique(scan.groups[positions], return_inverse=True)
-        part = replace(
-            scan,
-            devices=scan.devices.take(positions),
-            groups=groups,
-            conditions=UNCONDITIONAL if self._done else scan.conditions,
-            edges=edges,
-        )
-        return RenumberedCursor(self._reader.scan(part), leaders), edges
+        conditions = UNCONDITIONAL if self._done else scan.conditions
+        part = replace(scan, devices=scan.devices.take(positions), groups=groups, conditions=conditions, edges=edges)
+        return RenumberedCursor(self.reader.scan(part), leaders), edges
 
     def _finish(self, edges: EdgeRows, positions: Int64Array) -> list[pa.RecordBatch]:
         """Return the fragment's results for the rows that the data groups left pending."""
-        fragment = self._scan.fragment
+        fragment = self.scan.fragment
         count = sum(map(len, edges.batches))
         with edges.held as held:
-            held.resize(EDGE_COPIES * (held.size + 8 * count * len(self._neighbors.columns)))
+            held.resize(EDGE_COPIES * (held.size + 8 * count * len(self.neighbors.columns)))
             if not count or not len(rows := self._pending_rows(pa.concat_batches(edges.batches), positions)):
                 return []
             held.add(built_string_bytes(fragment, rows))
-            with self._connection.nested() as nested:
+            with self.connection.nested() as nested:
                 result = nested.table(fragment.sql, {INPUT: EngineInput(rows.schema, lambda: iter([rows]))})
         return list(result.rename_columns(self.schema.names).cast(self.schema).to_batches())
 
     def _pending_rows(self, edges: pa.RecordBatch, positions: Int64Array) -> pa.RecordBatch:
         """Return the pending rows among the edges of some devices, with all columns of the fragment's input."""
-        scan = self._scan
+        scan = self.scan
         devices = positions[to_int64(edges[DEVICE])]
-        keys = self._batches.keys[devices]
-        order = np.lexsort((devices, to_int64(edges[self._neighbors.time]), keys))
+        keys = self.batches.keys[devices]
+        order = np.lexsort((devices, to_int64(edges[self.neighbors.time]), keys))
         starts = np.append(run_starts(keys[order]), len(order))
-        rows = with_neighbors(edges.take(integer_array(order)), self._neighbors, starts)
+        rows = with_neighbors(edges.take(integer_array(order)), self.neighbors, starts)
         rows = rows.filter(rows[PENDING])
         devices = positions[to_int64(rows[DEVICE])]
         firsts = run_starts(devices)

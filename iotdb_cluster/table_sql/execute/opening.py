@@ -6,7 +6,7 @@ Scans that can be opened together advance side by side, so that their requests s
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
 import pyarrow as pa
@@ -35,6 +35,7 @@ class UnknownBoundError(Exception):
     """An exact probe has failed, or its input is too large, so the query itself must compare the times."""
 
 
+@dataclass(eq=False)
 class InputOpener:
     """Opens the inputs of one attempt to run a query. `open_scan` opens a scan, and `bytes_max` limits its read-ahead.
 
@@ -42,21 +43,16 @@ class InputOpener:
     arrive in between cannot make the two disagree.
     """
 
-    def __init__(
-        self,
-        query: Translation,
-        scans: Sequence[ScanPlan],
-        connection: EngineConnection,
-        open_scan: Callable[[ScanPlan], Reads[OpenInput]],
-        bytes_max: float,
-    ) -> None:
-        self._query = query
-        self._plans = {scan.name: scan for scan in scans}
-        self._connection = connection
-        self._open_scan = open_scan
-        self._bytes_max = bytes_max
+    query: Translation
+    scans: Sequence[ScanPlan]
+    connection: EngineConnection
+    open_scan: Callable[[ScanPlan], Reads[OpenInput]]
+    bytes_max: float
+
+    def __post_init__(self) -> None:
+        self._plans = {scan.name: scan for scan in self.scans}
         self._inputs: dict[str, OpenInput] = {}
-        self._probes = list(query.probes)  # those that have not run
+        self._probes = list(self.query.probes)  # those that have not run
 
     def open(self) -> Reads[dict[str, OpenInput]]:
         """Return the input of each scan. Raises CallerError, or an error that asks for a plan with less pushdown."""
@@ -92,20 +88,20 @@ class InputOpener:
         if probe.finds_nearest and isinstance(form, NearestRows):
             return False
         inputs = {name: self._inputs[name] for name in sorted(probe.inputs)}
-        footprint = Footprint(self._query, inputs)
+        footprint = Footprint(self.query, inputs)
         sources = {name: opened.as_input(None) for name, opened in inputs.items()}
-        result = self._connection.try_table(self._query.probes[probe], sources)
+        result = self.connection.try_table(self.query.probes[probe], sources)
         footprint.release()
         if result is None and probe.is_exact:
             raise UnknownBoundError
         if result is None or len(result) > PROBED_VALUES_MAX or result.nbytes > PROBED_LABEL_BYTES_MAX:
             return False
         if probe.is_exact:
-            plan = _within_bound(plan, probe, result, self._query.calendar)
+            plan = _within_bound(plan, probe, result, self.query.calendar)
         elif probe.finds_nearest and isinstance(form, AllRows):
-            plan = _with_lookups(plan, form, probe, result, self._query.calendar)
+            plan = _with_lookups(plan, form, probe, result, self.query.calendar)
         elif probe.type in INSTANTS:
-            plan = _within_times(plan, probe, result, self._query.calendar)
+            plan = _within_times(plan, probe, result, self.query.calendar)
         else:
             plan = replace(plan, choices=dict(plan.choices))  # the original belongs to a cached translation
             plan.choose(probe.column, frozenset(result[0].to_pylist()))
@@ -116,10 +112,10 @@ class InputOpener:
         """Open scans and read ahead. An earlier input of a scan stays if the new one would read the same rows."""
         unread = []
         stored = [name for name in names if self._plans[name].is_stored]
-        inputs = yield from _interleave([self._open_scan(self._plans[name]) for name in stored], _combine_reads)
+        inputs = yield from _interleave([self.open_scan(self._plans[name]) for name in stored], _combine_reads)
         by_name = dict(zip(stored, inputs, strict=True))
         for name in names:
-            opened = by_name.get(name) or (yield from self._open_scan(self._plans[name]))
+            opened = by_name.get(name) or (yield from self.open_scan(self._plans[name]))
             if (earlier := self._inputs.get(name)) is not None:
                 if _extent(opened) == _extent(earlier):
                     continue
@@ -136,7 +132,7 @@ class InputOpener:
     def _bytes_of(self, plan: ScanPlan) -> float:
         """Return how much of a scan to read ahead."""
         is_probed = any(plan.name in probe.inputs for probe in self._probes)
-        return self._bytes_max * (LATEST_READ_AHEAD_FACTOR if is_probed and isinstance(plan.form, LatestValues) else 1)
+        return self.bytes_max * (LATEST_READ_AHEAD_FACTOR if is_probed and isinstance(plan.form, LatestValues) else 1)
 
 
 def _combine_reads(reads: Sequence[ClusterRead]) -> ClusterRead:

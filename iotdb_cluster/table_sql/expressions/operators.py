@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Protocol, TypeVar
 
@@ -48,6 +48,7 @@ from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive
 from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
 from iotdb_cluster.tables.errors import semantic_error
 
+T = TypeVar("T")
 Bound = TypeVar("Bound", int, float)
 MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 BOUND_MAX = 1e30  # larger constants give no bounds, which must be finite as FLOAT
@@ -117,11 +118,8 @@ def between(value: SqlValue, low: SqlValue, high: SqlValue, rules: ComparisonRul
 
     if value.is_repeatable:
         test = both(value, low, high)
-        return (
-            SqlValue(test.sql, BOOLEAN, facts=replace(test.facts, between=value.name))
-            if test.facts.comparisons
-            else test
-        )
+        facts = replace(test.facts, between=value.name)
+        return SqlValue(test.sql, BOOLEAN, facts=facts) if facts.comparisons else test
     if all(side.type is TIMESTAMP for side in (value, low, high)):  # DuckDB can use this form for a range join
         return computed_value(Sql("{} BETWEEN {} AND {}", value, low, high), BOOLEAN)
     return computed_value(evaluate_once((value, low, high), lambda *sides: both(*sides).sql), BOOLEAN)
@@ -286,22 +284,16 @@ def _facts_of_all(parts: Sequence[ConditionFacts]) -> ConditionFacts:
 
 
 def _facts_of_any(branches: Sequence[ConditionFacts]) -> ConditionFacts:
-    ranges = {
-        name: derive(_enclosing_range, *(facts.ranges[name] for facts in branches))
-        for name in branches[0].ranges
-        if all(name in facts.ranges for facts in branches)
-    }
-    choices = {
-        name: derive(frozenset[str]().union, *(facts.choices[name] for facts in branches))
-        for name in branches[0].choices
-        if all(name in facts.choices for facts in branches)
-    }
-    bounds = {
-        name: derive(_enclosing_range, *(facts.bounds[name] for facts in branches))
-        for name in branches[0].bounds
-        if all(name in facts.bounds for facts in branches)
-    }
+    ranges = _united([facts.ranges for facts in branches], _enclosing_range)
+    choices = _united([facts.choices for facts in branches], frozenset[str]().union)
+    bounds = _united([facts.bounds for facts in branches], _enclosing_range)
     return ConditionFacts(ranges, choices, bounds=bounds, disjunctions=(branches,))
+
+
+def _united(branches: Sequence[Mapping[str, Late[T]]], union: Callable[..., T]) -> dict[str, Late[T]]:
+    """Return the union of the constraints on each column that all branches constrain."""
+    shared = [name for name in branches[0] if all(name in branch for branch in branches)]
+    return {name: derive(union, *(branch[name] for branch in branches)) for name in shared}
 
 
 def negation(value: SqlValue) -> SqlValue:

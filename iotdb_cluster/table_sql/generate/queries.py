@@ -220,9 +220,8 @@ class _Writer(ExpressionWriter):
         keys = {name: sql for name, sql in node.key_sql.items() if name in grouped}
         numerics = {name: comparison_key(sql, NUMERIC) for name, sql in keys.items() if node.keys[name].type is NUMERIC}
         columns = {**node.columns, **_in_memory_aggregates(node)} if self._in_memory else node.columns
-        if not {name for sql in expressions_of(columns.values()) for name in sql.columns}.isdisjoint(
-            node.windows.values()
-        ):
+        read = {name for sql in expressions_of(columns.values()) for name in sql.columns}
+        if not read.isdisjoint(node.windows.values()):
             clauses = self._with_group_windows(clauses, node.windows, list((keys | numerics).values()))
         if keys and node.step is not AggregateStep.NONE:
             terms = joined(numerics.get(name, number) for number, name in enumerate(keys, 1))

@@ -49,17 +49,11 @@ def unroll_calendar_windows(plan: QueryPlan) -> None:
         if (rows := table_rows(source)) is not None:
             scan = rows.scan
             parts = {part for sql in node.key_sql.values() for part in sql.walk()}
-            faster = {
-                label: Sql(
-                    "({})",
-                    bins.unrolled_sql(
-                        *assume(_rounded, bins, scan.late("low"), scan.late("high"), plan.now),
-                        scan.is_time(bins.source.name),
-                    ),
-                )
-                for label, bins in windows.items()
-                if label in parts and bins.source.size <= SOURCE_CHARS_MAX and bins.source.is_portable
-            }
+            faster = {}
+            for label, bins in windows.items():
+                if label in parts and bins.source.size <= SOURCE_CHARS_MAX and bins.source.is_portable:
+                    times = assume(_rounded, bins, scan.late("low"), scan.late("high"), plan.now)
+                    faster[label] = Sql("({})", bins.unrolled_sql(*times, scan.is_time(bins.source.name)))
             node.key_sql = {name: sql.replaced(faster) for name, sql in node.key_sql.items()}
 
 

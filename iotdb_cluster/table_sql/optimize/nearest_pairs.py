@@ -48,9 +48,8 @@ def read_nearest_pairs(plan: QueryPlan) -> None:
         if not isinstance(node, Aggregate | Select | Window) or not isinstance(node.input, Filter | Join):
             continue
         parts = list(joined_parts(node.input))
-        for scan in (
-            part.scan for part in parts if isinstance(part, TableRead) and isinstance(part.scan.form, AllRows)
-        ):
+        scans = (part.scan for part in parts if isinstance(part, TableRead) and isinstance(part.scan.form, AllRows))
+        for scan in scans:
             rows = TableRows(scan, ())
             choice = None
             if isinstance(node, Aggregate):

@@ -118,14 +118,11 @@ class _Splitter:
 
     def _over_keys(self, call: SqlCall, *, keeps_nulls: bool) -> SqlCall:
         """Group the rows by the arguments of a DISTINCT aggregate, and return the call over those keys."""
-        columns = [
-            value
-            if index and value.sql.is_fixed
-            else column_value(
-                self.key(SqlValue(Sql("({})", call.apply_filter(value.sql)), value.type)).name, value.type
-            )
-            for index, value in enumerate(call.values)
-        ]
+        columns = list(call.values)
+        for index, value in enumerate(call.values):
+            if index == 0 or not value.sql.is_fixed:
+                key = self.key(SqlValue(Sql("({})", call.apply_filter(value.sql)), value.type))
+                columns[index] = column_value(key.name, value.type)
         # The key of an excluded row is null, which all other aggregates skip.
         test = self.key(SqlValue(Sql("({})", call.filter), BOOLEAN)) if call.filter and keeps_nulls else EMPTY
         return replace(call, values=columns, filter=test, order=call.order.replaced({call.sql[0]: columns[0].sql}))

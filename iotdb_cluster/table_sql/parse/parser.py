@@ -202,11 +202,8 @@ class QueryParser(Parser):
             self._advance()
             inner = self._required(self._parse_paren())
             return _QUANTIFIERS[token.token_type](this=inner.this if isinstance(inner, exp.Paren) else inner)
-        if (
-            token.token_type is TokenType.VAR
-            and token.text.lower() == "array"
-            and following in (TokenType.L_PAREN, TokenType.L_BRACKET)
-        ):
+        is_array = token.token_type is TokenType.VAR and token.text.lower() == "array"
+        if is_array and following in (TokenType.L_PAREN, TokenType.L_BRACKET):
             return self._array()
         if self._next.token_type in (TokenType.STRING, TokenType.NUMBER) and self._is_word("INTERVAL"):
             self._advance(2)
@@ -252,11 +249,9 @@ class QueryParser(Parser):
         """Parse one key, or several in parentheses, if the keyword comes next."""
         if not self._match(keyword):
             return []
-        return (
-            self._parse_wrapped_csv(parse_key)
-            if self._curr.token_type is TokenType.L_PAREN
-            else [self._required(parse_key())]
-        )
+        if self._curr.token_type is TokenType.L_PAREN:
+            return self._parse_wrapped_csv(parse_key)
+        return [self._required(parse_key())]
 
     def postfix(self, value: exp.Expr) -> exp.Expr | None:
         """Parse one operator that follows an operand, if there is one."""

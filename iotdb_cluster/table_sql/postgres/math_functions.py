@@ -146,11 +146,8 @@ def _scale(rules: TypeRules, value: SqlValue) -> SqlValue:
 
 def _threshold_bucket(rules: PostgresRules, value: SqlValue, thresholds: SqlValue) -> SqlValue:
     """Translate width_bucket with an array of the buckets' lower bounds."""
-    thresholds = (
-        rules.cast(thresholds, ArrayType(NUMERIC if is_numeric(value.type) else value.type))
-        if is_unknown(thresholds)
-        else thresholds
-    )
+    if is_unknown(thresholds):
+        thresholds = rules.cast(thresholds, ArrayType(NUMERIC if is_numeric(value.type) else value.type))
     bounds = thresholds.constant
     if (
         not isinstance(thresholds.type, ArrayType)

@@ -250,11 +250,9 @@ def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
     if node.args.get("symmetric"):
         return computed_value(evaluate_once((value, low, high), either), BOOLEAN)
     tests = [compiler.rules.compare(">=", value, low), compiler.rules.compare("<=", value, high)]
-    return (
-        _guarded(compiler, tests, is_or=False)
-        if _may_repeat(compiler, tests[0])
-        else between(value, low, high, compiler.rules)
-    )
+    if _may_repeat(compiler, tests[0]):
+        return _guarded(compiler, tests, is_or=False)
+    return between(value, low, high, compiler.rules)
 
 
 def _connective(compiler: SqlCompiler, node: exp.And | exp.Or) -> SqlValue:

@@ -223,11 +223,8 @@ class DefinitionRules:
         self, kind: RelationKind | None, if_exists: bool, table: GrantScope, alteration: Alteration
     ) -> Define:
         change, columns = alteration
-        return Define(
-            change(table.database, table=table.table, if_exists=if_exists, only_view=kind is RelationKind.VIEW),
-            columns,
-            kind=kind,
-        )
+        target = change(table.database, table=table.table, if_exists=if_exists, only_view=kind is RelationKind.VIEW)
+        return Define(target, columns, kind=kind)
 
     def drop_table(self, kind: RelationKind | None, if_exists: bool, table: GrantScope) -> Define:
         change = changes.DropTable(

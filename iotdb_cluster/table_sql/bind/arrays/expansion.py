@@ -52,14 +52,8 @@ def expand_rows(
     counts = [add_column(each.size(*values)).sql for each, values in zip(sets, operands, strict=True)]
     longest = Sql("greatest(0, {})", joined(counts))
     too_many = failure(f"a function may return at most {SET_ROWS_MAX:,} rows: use a shorter range or a larger step")
-    total = add_column(
-        Sql(
-            "CASE WHEN {longest} > {} THEN {too_many} ELSE CAST({longest} AS BIGINT) END",
-            longest,
-            SET_ROWS_MAX,
-            too_many,
-        )
-    ).sql
+    template = "CASE WHEN {longest} > {} THEN {too_many} ELSE CAST({longest} AS BIGINT) END"
+    total = add_column(Sql(template, longest, SET_ROWS_MAX, too_many)).sql
     position, end = Sql("0"), total
     for stride in _STRIDES:
         position = add_column(Sql("unnest(range({}, {}, {}))", position, end, stride)).sql

@@ -154,11 +154,8 @@ def _add_months(local: SqlValue, months: SqlValue) -> SqlValue:
     if months.constant == 0:
         return local
     is_constant = local.is_constant and months.is_constant
-    if (
-        is_constant
-        and abs(months.constant) <= FOLDED_MONTHS_MAX
-        and assume(lambda time: abs(time) < INT64_MAX // 2, local.known)
-    ):
+    is_short = is_constant and abs(months.constant) <= FOLDED_MONTHS_MAX
+    if is_short and assume(lambda time: abs(time) < INT64_MAX // 2, local.known):
         counts = np.array([months.constant])
         return constant(derive(lambda time: int(shift_months(time, counts)[0]), local.known), LOCAL_TIMESTAMP)
     sql = Sql("epoch_us(make_timestamp({}) + to_months(CAST({} AS INTEGER)))", local, months)

@@ -90,13 +90,10 @@ def interval_parts(value: SqlValue) -> tuple[SqlValue, SqlValue, SqlValue]:
         months, days, micros = (constant(part, INT64) for part in value.constant)
         return months, days, micros
     sql = value.sql
-    return (
-        computed_value(Sql("year({sql}) * 12 + month({sql})", sql), INT64),
-        computed_value(Sql("day({})", sql), INT64),
-        computed_value(
-            Sql("hour({sql}) * {} + minute({sql}) * {} + microsecond({sql})", sql, HOUR_US, MINUTE_US), INT64
-        ),
-    )
+    month_sql = Sql("year({sql}) * 12 + month({sql})", sql)
+    day_sql = Sql("day({})", sql)
+    micro_sql = Sql("hour({sql}) * {} + minute({sql}) * {} + microsecond({sql})", sql, HOUR_US, MINUTE_US)
+    return computed_value(month_sql, INT64), computed_value(day_sql, INT64), computed_value(micro_sql, INT64)
 
 
 def interval_sql(months: SqlText, days: SqlText, micros: SqlText) -> Sql:

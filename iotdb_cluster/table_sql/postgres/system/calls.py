@@ -85,13 +85,8 @@ def _argument(rules: CatalogRules, value: SqlValue, parameter: str) -> SqlValue 
     if value.is_untyped and parameter == "regclass":  # so that a parameter is described as text
         value = rules.cast(value, STRING)
     is_name = value.type in STRING_TYPES
-    target = (
-        STRING
-        if parameter == "any"
-        else (STRING if is_name else OID)
-        if parameter == "key"
-        else type_of_name(parameter)
-    )
+    is_text = parameter == "any" or (parameter == "key" and is_name)
+    target = STRING if is_text else OID if parameter == "key" else type_of_name(parameter)
     is_accepted = (
         parameter == "any"
         or converts_implicitly(value, target)
