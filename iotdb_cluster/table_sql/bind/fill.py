@@ -79,14 +79,8 @@ def translate_fill(
         limit = workspace.rules.arithmetic("-" if is_backwards else "+", previous_time, bound).sql
         low, high = (limit, previous_time.sql) if is_backwards else (previous_time.sql, limit)
         previous = _previous(Sql("CASE WHEN {} IS NOT NULL THEN {} END", time, column), before)
-        return Sql(
-            "coalesce({column}, CASE WHEN {time} BETWEEN {low} AND {high} THEN {previous} END)",
-            column,
-            time,
-            low,
-            high,
-            previous,
-        )
+        template = "coalesce({column}, CASE WHEN {time} BETWEEN {low} AND {high} THEN {previous} END)"
+        return Sql(template, column, time, low, high, previous)
 
     return [fill(column) for column in columns], [*map(ascending, groups), *keys]
 
@@ -139,26 +133,14 @@ def _linear(column: SqlValue, time: Sql, window: Sql) -> Sql:
     start, start_time = (_previous(part, Sql("{} ROWS UNBOUNDED PRECEDING", window)) for part in value_and_time)
     after = Sql("{} ROWS BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING", window)
     end, end_time = (Sql("first_value({} IGNORE NULLS) OVER ({})", part, after) for part in value_and_time)
-    value = Sql(
-        "{start} + ({end} - {start}) * (({time} - {start_time}) / greatest({end_time} - {start_time}, 1))",
-        start,
-        end,
-        time,
-        start_time,
-        end_time,
-    )
+    template = "{start} + ({end} - {start}) * (({time} - {start_time}) / greatest({end_time} - {start_time}, 1))"
+    value = Sql(template, start, end, time, start_time, end_time)
     if kind is DATE:
         value = Sql("DATE '1970-01-01' + CAST(floor({}) AS INTEGER)", value)
     else:
         value = Sql("CAST({} AS {})", value if kind in FLOATS else Sql("trunc({})", value), SQL_TYPES[kind])
-    return Sql(
-        "coalesce({sql}, CASE WHEN {time} BETWEEN {start_time} AND {end_time} THEN {value} END)",
-        sql,
-        time,
-        start_time,
-        end_time,
-        value,
-    )
+    template = "coalesce({sql}, CASE WHEN {time} BETWEEN {start_time} AND {end_time} THEN {value} END)"
+    return Sql(template, sql, time, start_time, end_time, value)
 
 
 def _with_constant(column: SqlValue, value: SqlValue, calendar: Calendar) -> Sql:

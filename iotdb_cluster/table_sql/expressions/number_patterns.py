@@ -40,14 +40,8 @@ def format_number(value: SqlValue, pattern: str, rules: TypeRules) -> SqlValue:
         decimals = Sql("left(f, greatest(length(rtrim(f, '0')), {}))", fraction.count("0"))
         integer = Sql("if(w || {} = '' AND {} = 0, '0', {})", decimals, required, integer)
     overflow = re.sub("[09]", "#", whole + "." * bool(scale) + fraction)
-    text = Sql(
-        "if(length(w) > {}, '{overflow}', {integer} || '{}' || {decimals})",
-        len(digits),
-        overflow,
-        integer,
-        "." * bool(scale),
-        decimals,
-    )
+    template = "if(length(w) > {}, '{overflow}', {integer} || '{}' || {decimals})"
+    text = Sql(template, len(digits), overflow, integer, "." * bool(scale), decimals)
     text = Sql("if(s[1] = '-', '-', '{}') || {}", "+" * bool(match["sign"]), text)
     text = text if match["compact"] else Sql("lpad({}, {}, ' ')", text, len(overflow) + 1)
     if value.type in FLOATS:  # PostgreSQL would shorten the pattern

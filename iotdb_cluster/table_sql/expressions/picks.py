@@ -24,14 +24,8 @@ class Ranking(NamedTuple):
         conditions = joined(filter(None, (self.filter, *(Sql("{} IS NOT NULL", key) for key in self.keys))), " AND ")
         order = joined(dict.fromkeys((*self.keys, *values)))
         value = values[0] if len(values) == 1 else Sql("row({})", joined(values))
-        return Sql(
-            "arg_{side}_null({value}, CASE WHEN {conditions} THEN row({order}) END){over}",
-            self.side,
-            value,
-            conditions,
-            order,
-            self.over,
-        )
+        template = "arg_{side}_null({value}, CASE WHEN {conditions} THEN row({order}) END){over}"
+        return Sql(template, self.side, value, conditions, order, self.over)
 
 
 class RowPick(NamedTuple):

@@ -97,14 +97,12 @@ def _shift(symbol: str, call: SqlCall, *, keeps_sign: bool = False) -> Sql:
 def _bit_count(call: SqlCall) -> Sql:
     value, bits = (*call.sql, Sql("64"))[:2]
     refusal = failure("bit_count needs 2 to 64 bits, and a number that fits into them with its sign")
-    return Sql(
+    template = (
         "CASE WHEN {bits} NOT BETWEEN 2 AND 64 THEN {refusal} "
         "WHEN {value} >> ({bits} - 1) NOT IN (0, -1) THEN {refusal} "
-        "ELSE bit_count({value}) - CAST({value} < 0 AS BIGINT) * (64 - {bits}) END",
-        bits,
-        refusal,
-        value,
+        "ELSE bit_count({value}) - CAST({value} < 0 AS BIGINT) * (64 - {bits}) END"
     )
+    return Sql(template, bits, refusal, value)
 
 
 # fmt: off

@@ -156,17 +156,12 @@ def _substring(call: SqlCall) -> Sql:
         "the length of a substring must not be negative", sqlstate=call.calendar.conventions.sqlstate("22011")
     )
     end = clamped(Sql("CAST({} AS HUGEINT) + {}", start, length[0]))
-    return Sql(
+    template = (
         "CASE WHEN {text} IS NULL OR {start} IS NULL OR {length} IS NULL THEN NULL "
         "WHEN {length} < 0 THEN {negative} "
-        "ELSE substring({text}, {clamped}, CAST({end} AS BIGINT) - {clamped}) END",
-        text,
-        start,
-        length[0],
-        negative,
-        clamped(start),
-        end,
+        "ELSE substring({text}, {clamped}, CAST({end} AS BIGINT) - {clamped}) END"
     )
+    return Sql(template, text, start, length[0], negative, clamped(start), end)
 
 
 def _length(call: SqlCall) -> Sql:

@@ -50,15 +50,12 @@ def _split_part(call: SqlCall) -> Sql:
     zero = failure(
         "the part number of split_part must not be zero", sqlstate=call.calendar.conventions.sqlstate("22023")
     )
-    return Sql(
+    template = (
         "CASE WHEN {text} IS NULL OR {delimiter} IS NULL OR {number} IS NULL THEN NULL WHEN {number} = 0 THEN {zero} "
         "WHEN {delimiter} = '' THEN if({number} IN (1, -1), {text}, '') "
-        "ELSE split_part({text}, {delimiter}, {number}) END",
-        text,
-        delimiter,
-        number,
-        zero,
+        "ELSE split_part({text}, {delimiter}, {number}) END"
     )
+    return Sql(template, text, delimiter, number, zero)
 
 
 def _concat_ws(call: SqlCall) -> Sql:
@@ -86,13 +83,8 @@ def replace_matches(text: SqlText, pattern: Sql, replacement: str, *, replaces_a
         return replaced(replacement)
     kept, copies = Sql("strlen({})", replaced("")), len(re.findall(r"\\[0-9]", replacement))
     matches, matched_bytes = Sql("(strlen({}) - {})", replaced("."), kept), Sql("(strlen({}) - {})", text, kept)
-    growth = Sql(
-        "{matches} * {} + {matched_bytes} * ({})",
-        matches,
-        len(replacement.encode(errors="replace")),
-        matched_bytes,
-        copies - 1,
-    )
+    template = "{matches} * {} + {matched_bytes} * ({})"
+    growth = Sql(template, matches, len(replacement.encode(errors="replace")), matched_bytes, copies - 1)
     return limit_growth("regexp_replace", growth, replaced(replacement)) if replacement else replaced("")
 
 

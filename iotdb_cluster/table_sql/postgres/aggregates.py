@@ -106,14 +106,8 @@ def _varying_sum(apply: _Apply, value: SqlValue) -> SqlValue:
 
     scale, whole_digits = scale_sql("t"), "coalesce(nullif(strpos(t, '.'), 0) - 1, strlen(t))"
     too_long = failure("this numeric has too many digits to be added up: round it, or cast it to double precision")
-    checked_scale = Sql(
-        "if({whole_digits} > {} OR {scale} > {}, {too_long}, {scale})",
-        whole_digits,
-        PART_DIGITS,
-        scale,
-        2 * PART_DIGITS,
-        too_long,
-    )
+    template = "if({whole_digits} > {} OR {scale} > {}, {too_long}, {scale})"
+    checked_scale = Sql(template, whole_digits, PART_DIGITS, scale, 2 * PART_DIGITS, too_long)
     largest_scale = apply(AGGREGATES["max"], argument(Sql("if(t IS NULL, NULL, {})", checked_scale), INT64))
     special = argument("if(ends_with(t, 'N') OR ends_with(t, 'y'), CAST(t AS DOUBLE), NULL)", DOUBLE)
     is_long = f"({whole_digits} > {_SHORT_WHOLE_DIGITS} OR {scale} > {_SHORT.scale})"

@@ -162,12 +162,8 @@ def _number(value: SqlValue, target: Type) -> SqlValue:
         return computed_value(bind(body, v=numeric_text(value) if source is NUMERIC else value.sql), target)
     if source is NUMERIC:
         special = failure("cannot convert NaN or infinity to an integer", sqlstate="0A000")
-        body = Sql(
-            "coalesce({}, CASE WHEN regexp_matches(v, '[NI]') THEN {} WHEN v <> '' THEN {} END)",
-            attempt,
-            special,
-            overflow,
-        )
+        template = "coalesce({}, CASE WHEN regexp_matches(v, '[NI]') THEN {} WHEN v <> '' THEN {} END)"
+        body = Sql(template, attempt, special, overflow)
         return computed_value(bind(body, v=numeric_text(value)), target)
     # DuckDB rounds twice when it converts a long DECIMAL directly.
     sql = numeric_text(value) if is_numeric(source) and target in FLOATS else value.sql

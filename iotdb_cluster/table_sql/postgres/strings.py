@@ -168,25 +168,16 @@ def _convert(call: SqlCall) -> Sql:
     if data.type is not BLOB:
         return Sql("encode({})", data)
     text, invalid = Sql("try(decode({}))", data), failure("invalid byte sequence for encoding UTF8", sqlstate="22021")
-    return Sql(
-        "CASE WHEN NOT contains({text}, chr(0)) THEN {text} WHEN {data} IS NOT NULL THEN {invalid} END",
-        text,
-        data,
-        invalid,
-    )
+    template = "CASE WHEN NOT contains({text}, chr(0)) THEN {text} WHEN {data} IS NOT NULL THEN {invalid} END"
+    return Sql(template, text, data, invalid)
 
 
 def _get_byte(call: SqlCall) -> Sql:
     data, index = call.sql
     outside = failure("the index of get_byte is out of range", sqlstate="2202E")
     byte = Sql("CAST('0x' || substr(hex({}), 2 * {} + 1, 2) AS INTEGER)", data, index)
-    return Sql(
-        "if({data} IS NOT NULL AND {index} NOT BETWEEN 0 AND octet_length({data}) - 1, {outside}, {byte})",
-        data,
-        index,
-        outside,
-        byte,
-    )
+    template = "if({data} IS NOT NULL AND {index} NOT BETWEEN 0 AND octet_length({data}) - 1, {outside}, {byte})"
+    return Sql(template, data, index, outside, byte)
 
 
 _fallible = partial(SqlScalarFunction, fallible=True)

@@ -117,14 +117,8 @@ def _calendar_series(workspace: Workspace, start: SqlValue, stop: SqlValue, step
     is_within = Sql("{} {} stop", time, "<=" if ascends else ">=")
     too_many = failure(f"a series of days or months may have at most {CALENDAR_STEPS_MAX:,} rows: use a shorter range")
     number = Sql("CASE WHEN n > {} THEN {} ELSE n + 1 END", CALENDAR_STEPS_MAX, too_many)
-    steps = Sql(
-        "SELECT {start}, {stop}, 1 UNION ALL SELECT {following}, stop, {number} FROM steps WHERE {is_within}",
-        start,
-        stop,
-        following,
-        number,
-        is_within,
-    )
+    template = "SELECT {start}, {stop}, 1 UNION ALL SELECT {following}, stop, {number} FROM steps WHERE {is_within}"
+    steps = Sql(template, start, stop, following, number, is_within)
     times = Sql("SELECT list({} ORDER BY n) FROM steps WHERE {}", time, is_within)
     sql = Sql("WITH RECURSIVE steps({}, stop, n) AS ({}) {}", time, steps, times)
     return array_rows(workspace, computed_value(sql, ArrayType(start.type)))

@@ -199,13 +199,8 @@ def scale_interval(interval: SqlValue, symbol: str, factor: SqlValue, calendar: 
             sql = bind(interval_sql("trunc(m)", whole, f"u + {seconds} % 86400 * 1e6"), m=months, d=days, u=micros)
         if symbol == "/" and not number.constant:
             refusal = time_failure("division by zero", calendar, "22012")
-            sql = Sql(
-                "CASE WHEN {number} = 0 AND {length} IS NOT NULL THEN {refusal} ELSE {sql} END",
-                number,
-                length,
-                refusal,
-                sql,
-            )
+            template = "CASE WHEN {number} = 0 AND {length} IS NOT NULL THEN {refusal} ELSE {sql} END"
+            sql = Sql(template, number, length, refusal, sql)
         return computed_value(sql, INTERVAL)
 
     return with_repeatable([interval, factor], build)

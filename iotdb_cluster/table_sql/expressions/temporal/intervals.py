@@ -97,12 +97,8 @@ def interval_parts(value: SqlValue) -> tuple[SqlValue, SqlValue, SqlValue]:
 
 
 def interval_sql(months: SqlText, days: SqlText, micros: SqlText) -> Sql:
-    return Sql(
-        "to_months(CAST({} AS INTEGER)) + to_days(CAST({} AS INTEGER)) + to_microseconds(CAST({} AS BIGINT))",
-        months,
-        days,
-        micros,
-    )
+    template = "to_months(CAST({} AS INTEGER)) + to_days(CAST({} AS INTEGER)) + to_microseconds(CAST({} AS BIGINT))"
+    return Sql(template, months, days, micros)
 
 
 def interval_of(months: SqlValue, days: SqlValue, micros: SqlValue) -> SqlValue:

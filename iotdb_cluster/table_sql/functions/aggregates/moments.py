@@ -41,13 +41,8 @@ class _Moments:
         within = call.apply("var_pop", first) if len(call.values) == 1 else call.apply("covar_pop", first, second)
         within = self._partials.aggregate(within, DOUBLE)
         a, b = self._deviation(first), self._deviation(second)
-        total = Sql(
-            "sum({count} * ({within} + {a} * {b})) - sum({count} * {a}) * (sum({count} * {b}) / sum({count}))",
-            count,
-            within,
-            a,
-            b,
-        )
+        template = "sum({count} * ({within} + {a} * {b})) - sum({count} * {a}) * (sum({count} * {b}) / sum({count}))"
+        total = Sql(template, count, within, a, b)
         return Sql("CASE WHEN count({within}) = 1 THEN sum({count} * {within}) ELSE {total} END", within, count, total)
 
     def _deviation(self, sql: Sql) -> Sql:

@@ -57,12 +57,8 @@ def _ranked(call: SqlCall) -> tuple[Sql, Sql, Sql]:
             call.window(GroupWindow(Sql("count({})", value), order + WHOLE_PARTITION)),
         )
     weight, refusal = call.sql[1], failure("the weight of a percentile must not be negative")
-    total = Sql(
-        "sum(CASE WHEN {value} IS NULL THEN NULL WHEN {weight} < 0 THEN {refusal} ELSE {weight} END)",
-        value,
-        weight,
-        refusal,
-    )
+    template = "sum(CASE WHEN {value} IS NULL THEN NULL WHEN {weight} < 0 THEN {refusal} ELSE {weight} END)"
+    total = Sql(template, value, weight, refusal)
     rank, count = (
         call.window(GroupWindow(total, order + frame)) for frame in (" ROWS UNBOUNDED PRECEDING", WHOLE_PARTITION)
     )
@@ -72,14 +68,8 @@ def _ranked(call: SqlCall) -> tuple[Sql, Sql, Sql]:
 def _moving(function: str, fraction: Sql, call: SqlCall) -> Sql:
     if call.descending or len(call.values) > 1:
         raise unsupported("a descending or weighted percentile with OVER")
-    return Sql(
-        "{function}({}{}, {fraction}){over}",
-        function,
-        "DISTINCT " * call.distinct,
-        call.apply_filter(call.sql[0]),
-        fraction,
-        call.over,
-    )
+    template = "{function}({}{}, {fraction}){over}"
+    return Sql(template, function, "DISTINCT " * call.distinct, call.apply_filter(call.sql[0]), fraction, call.over)
 
 
 def _value_at(rank: Sql, call: SqlCall) -> Sql:

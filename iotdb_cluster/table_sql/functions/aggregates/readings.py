@@ -40,14 +40,8 @@ def _step(call: SqlCall) -> ReadingStep:
         call.window(GroupWindow(Sql("lag({} IGNORE NULLS)", sql), Sql(" ORDER BY {}", time), call.device))
         for sql in (value, Sql("CASE WHEN {} IS NOT NULL THEN {} END", value, time))
     )
-    checked = Sql(
-        "CASE WHEN {time} = {previous_time} AND {value} <> {previous} THEN {refusal} ELSE {previous} END",
-        time,
-        previous_time,
-        value,
-        previous,
-        failure(_TIED_READINGS),
-    )
+    template = "CASE WHEN {time} = {previous_time} AND {value} <> {previous} THEN {refusal} ELSE {previous} END"
+    checked = Sql(template, time, previous_time, value, previous, failure(_TIED_READINGS))
     return ReadingStep(value, checked, Sql("CASE WHEN {} IS NOT NULL THEN {} - {} END", value, time, previous_time))
 
 
@@ -69,13 +63,8 @@ def _counter_diff(call: SqlCall) -> Sql:
     latest = GroupWindow(Sql("last_value({} IGNORE NULLS)", value), Sql(" ORDER BY {}", call.sql[-1]), call.device)
     earlier = latest._replace(order=latest.order + _EARLIER_TIMES)
     # The default frame ends with the last row that has the current time.
-    previous = Sql(
-        "CASE WHEN {} <> {} THEN {} ELSE {} END",
-        value,
-        call.window(latest),
-        failure(_TIED_READINGS),
-        call.window(earlier),
-    )
+    template = "CASE WHEN {} <> {} THEN {} ELSE {} END"
+    previous = Sql(template, value, call.window(latest), failure(_TIED_READINGS), call.window(earlier))
     return _growth(call, value, previous)
 
 
