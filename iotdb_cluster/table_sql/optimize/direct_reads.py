@@ -2,17 +2,32 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
+from itertools import chain, product
+from typing import Any, TypeAlias
+
+import numpy as np
 
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.table_sql.expressions.calls import Ranks
-from iotdb_cluster.table_sql.expressions.nodes import MeanOfState, ValueIfFound, ValueInRow
+from iotdb_cluster.table_sql.expressions.nodes import (
+    And,
+    Cast,
+    Compare,
+    Integer,
+    MeanOfState,
+    Or,
+    ValueIfFound,
+    ValueInRow,
+    null_test,
+)
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
 from iotdb_cluster.table_sql.expressions.picks import RowPick
-from iotdb_cluster.table_sql.expressions.tree import LITERAL_SIZE, ColumnRef, Sql
+from iotdb_cluster.table_sql.expressions.tree import LITERAL_SIZE, ColumnRef, Literal, Sql
 from iotdb_cluster.table_sql.expressions.types import BOOLEAN, DOUBLE, INT32, INT64, STRING, TEXT, DecimalType, Type
 from iotdb_cluster.table_sql.expressions.values import SqlValue
-from iotdb_cluster.table_sql.expressions.variables import Late, derive, late_dict, late_record, late_tuple
+from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive, late_dict, late_record, late_tuple
 from iotdb_cluster.table_sql.optimize.states import unmerged_aggregates
 from iotdb_cluster.table_sql.plan.nodes import (
     Aggregate,
@@ -44,7 +59,6 @@ from iotdb_cluster.table_sql.plan.operators import (
     WindowStart,
 )
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.table_sql.plan.row_filters import plain_constant, row_filter
 from iotdb_cluster.table_sql.plan.scans import (
     AllRows,
     AnyRows,
@@ -56,12 +70,19 @@ from iotdb_cluster.table_sql.plan.scans import (
     StateColumns,
     SystemRows,
 )
-from iotdb_cluster.tables.scans.value_tests import ALL_ROWS, ValueTest
+from iotdb_cluster.tables.scans.value_tests import ALL_ROWS, IS_NOT_NULL, IS_NULL, RowFilter, ValueTest
 
 NODES_MAX = 12
 SORT_KEYS_MAX = 8
 _SECONDS = DecimalType(0)  # the only decimals that the operators produce are windows in seconds, as integers
 _CONSTANT_TYPES = (BOOLEAN, INT32, INT64, DOUBLE, STRING, TEXT)
+ALTERNATIVES_MAX = 8
+CONDITION_SIZE_MAX = 1_000  # the engine is faster for many tests
+EXACT_FLOAT_MAX = 1 << 24  # integers up to this are the same in every numeric type
+
+_WIDENED_TYPES = ("BIGINT", "FLOAT", "DOUBLE")
+
+_Alternatives: TypeAlias = tuple[tuple[Late[ValueTest], ...], ...]
 
 
 class _NoOperatorError(Exception):
@@ -235,3 +256,77 @@ class _Builder:
 
 def _is_sortable(kind: Type) -> bool:
     return isinstance(kind, ClientType) or kind == _SECONDS
+
+
+# --- conditions that only compare columns with constants --------------------------------------------------------------
+# These match the generated expression, whose meaning is the engine's, so the rules of a dialect are not repeated.
+
+
+def row_filter(conditions: Sequence[Sql]) -> Late[RowFilter] | None:
+    """Return a filter that keeps the rows that satisfy all conditions, or None if that needs the engine."""
+    alternatives = _conjunction(conditions)
+    return None if alternatives is None else late_tuple(late_tuple(tests) for tests in alternatives)
+
+
+def _conjunction(conditions: Sequence[Sql]) -> _Alternatives | None:
+    if not 0 < sum(sql.size for sql in conditions) <= CONDITION_SIZE_MAX:
+        return None
+    filters = [each for sql in conditions if (each := _alternatives(sql))]
+    if len(filters) < len(conditions) or math.prod(map(len, filters)) > ALTERNATIVES_MAX:
+        return None
+    return tuple(tuple(chain(*tests)) for tests in product(*filters))
+
+
+def _alternatives(condition: Sql) -> _Alternatives | None:
+    match condition.unwrapped():
+        case ColumnRef(name=column):
+            return ((ValueTest(column, "=", 1),),)
+        case And(operands=operands):
+            return _conjunction(operands)
+        case Or(operands=operands):
+            branches = [each for operand in operands if (each := _alternatives(operand))]
+            return tuple(chain(*branches)) if len(branches) == len(operands) else None
+        case Compare() as comparison:
+            test = _value_test(comparison)
+            return None if test is None else ((test,),)
+        case other:
+            tested = null_test(other)
+            return None if tested is None else ((ValueTest(tested[0], IS_NULL if tested[1] else IS_NOT_NULL),),)
+
+
+def _value_test(comparison: Compare) -> Late[ValueTest] | None:
+    column = comparison.left.name
+    symbol = comparison.symbol
+    if not column or (comparison.excludes_nan and symbol[0] != ">"):  # that guard is for the right side
+        return None
+    constant = plain_constant(comparison.right)
+    if constant is None or (assume(isinstance, constant, str) and symbol not in ("=", "<>")):
+        return None
+    return derive(ValueTest, column, symbol, constant, symbol[0] == ">" and not comparison.excludes_nan)
+
+
+def plain_constant(expression: Sql) -> Late[Any] | None:
+    """Return the value of a string, boolean or finite number, or None for any other expression."""
+    sql = expression.unwrapped()
+    if isinstance(sql, Integer):
+        return sql.value
+    if isinstance(sql, Cast) and sql.sql_type in _WIDENED_TYPES:
+        number = plain_constant(sql.operand)
+        return (
+            number if assume(lambda value: isinstance(value, int) and abs(value) <= EXACT_FLOAT_MAX, number) else None
+        )
+    if not isinstance(sql, Literal):
+        return None
+    constant = derive(_plain_value, sql.source, sql.sql_type)
+    return None if assume(lambda value: value is None, constant) else constant
+
+
+def _plain_value(value: object, kind: str) -> int | float | str | None:
+    if isinstance(value, str):
+        return value.encode(errors="replace").decode() if kind == "VARCHAR" else None
+    if isinstance(value, int):
+        return int(value) if kind in ("BOOLEAN", "INTEGER", "BIGINT") else None
+    if not isinstance(value, float) or not math.isfinite(value):
+        return None
+    with np.errstate(over="ignore"):
+        return value if kind == "DOUBLE" or (kind == "FLOAT" and float(np.float32(value)) == value) else None

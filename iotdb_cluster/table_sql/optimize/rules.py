@@ -19,19 +19,17 @@ from iotdb_cluster.table_sql.optimize.direct_reads import bypass_engine, filter_
 from iotdb_cluster.table_sql.optimize.distinct import push_distinct
 from iotdb_cluster.table_sql.optimize.existence import decide_existence_by_end_rows
 from iotdb_cluster.table_sql.optimize.inlining import inline_subqueries
-from iotdb_cluster.table_sql.optimize.joined_aggregates import aggregate_before_joins
 from iotdb_cluster.table_sql.optimize.limits import push_limits
 from iotdb_cluster.table_sql.optimize.local_times import unroll_calendar_windows, unroll_zone_offsets
 from iotdb_cluster.table_sql.optimize.lookups import join_lookups
 from iotdb_cluster.table_sql.optimize.nearest_pairs import read_nearest_pairs
 from iotdb_cluster.table_sql.optimize.neighbors import push_neighbors
 from iotdb_cluster.table_sql.optimize.rankings import read_end_rows, read_leading_rows
-from iotdb_cluster.table_sql.optimize.reductions import aggregate_in_fragments
+from iotdb_cluster.table_sql.optimize.reductions import aggregate_before_joins, aggregate_in_fragments, count_values
 from iotdb_cluster.table_sql.optimize.small_sides import probe_small_sides
 from iotdb_cluster.table_sql.optimize.stages import run_by_devices
 from iotdb_cluster.table_sql.optimize.states import aggregate_from_states
 from iotdb_cluster.table_sql.optimize.time_bounds import resolve_time_bounds
-from iotdb_cluster.table_sql.optimize.value_counts import count_values
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 
 Rule: TypeAlias = Callable[[QueryPlan], None]

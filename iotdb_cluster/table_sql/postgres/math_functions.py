@@ -30,10 +30,10 @@ from iotdb_cluster.table_sql.expressions.types import (
 )
 from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, computed_value, constant, evaluate_once, failure
 from iotdb_cluster.table_sql.functions.registry import postgres_functions
-from iotdb_cluster.table_sql.postgres.arithmetic import FLOAT_RANGE_FAILURE
 from iotdb_cluster.table_sql.postgres.casts import is_number
 from iotdb_cluster.table_sql.postgres.numerics import numeric_operation, numeric_text, scale_sql
 from iotdb_cluster.table_sql.postgres.rules import (
+    FLOAT_RANGE_FAILURE,
     PostgresRules,
     converts_implicitly,
     is_unknown,

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
+import operator
 import re
 import typing
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cached_property
 
@@ -21,7 +23,7 @@ from iotdb_cluster.table_sql.expressions.operators import MIRRORED, comparison_f
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.temporal.arithmetic import TEMPORAL_TYPES, negate_interval, time_arithmetic
 from iotdb_cluster.table_sql.expressions.temporal.intervals import interval_parts
-from iotdb_cluster.table_sql.expressions.tree import Sql
+from iotdb_cluster.table_sql.expressions.tree import EMPTY, Sql
 from iotdb_cluster.table_sql.expressions.types import (
     BOOLEAN,
     CHAR,
@@ -54,10 +56,11 @@ from iotdb_cluster.table_sql.expressions.values import (
     comparison_key,
     computed_value,
     constant,
+    evaluate_once,
+    failure,
     late_constant,
 )
-from iotdb_cluster.table_sql.expressions.variables import Late, derive
-from iotdb_cluster.table_sql.postgres.arithmetic import float_arithmetic, integer_arithmetic
+from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive
 from iotdb_cluster.table_sql.postgres.casts import DATE_TIMES, convert, is_number
 from iotdb_cluster.table_sql.postgres.numerics import (
     ALL_INTEGERS,
@@ -68,7 +71,7 @@ from iotdb_cluster.table_sql.postgres.numerics import (
     numeric_text,
     to_fixed,
 )
-from iotdb_cluster.table_sql.postgres.text_input import LongLiterals, check_use
+from iotdb_cluster.table_sql.postgres.text_input import LongLiterals, check_use, integer_constant
 from iotdb_cluster.table_sql.postgres.type_names import sql_name
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -342,3 +345,47 @@ class PostgresRules(TypeRules):
 def rules_of(compiler: SqlCompiler) -> PostgresRules:
     """Return the rules of a compiler that translates the PostgreSQL dialect."""
     return typing.cast("PostgresRules", compiler.rules)
+
+
+# --- arithmetic on integers and floats --------------------------------------------------------------------------------
+# Floats report overflow, underflow and division by zero.
+
+
+def _quotient(left: int, right: int) -> int:
+    return abs(left) // abs(right) * (1 if (left < 0) == (right < 0) else -1)
+
+
+_FLOAT_FOLDS = {"+": operator.add, "-": operator.sub, "*": operator.mul, "/": operator.truediv}
+_INTEGER_FOLDS: dict[str, Callable[[int, int], int]] = {
+    **_FLOAT_FOLDS,
+    "/": _quotient,
+    "%": lambda left, right: left - right * _quotient(left, right),
+}
+FLOAT_RANGE_FAILURE = failure("value out of range: overflow or underflow", sqlstate="22003")
+
+
+def integer_arithmetic(symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
+    """Apply an operator to two integers of the same type."""
+    if left.is_constant and right.is_constant and (symbol in "+-*" or right.known):
+        return integer_constant(derive(_INTEGER_FOLDS[symbol], left.known, right.known), left.type)
+    sql = Sql("({} {} {})", left, "//" if symbol == "/" else symbol, right)
+    return SqlValue(sql, left.type, is_repeatable=left.is_repeatable and right.is_repeatable)
+
+
+def float_arithmetic(symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
+    """Apply an operator to two floats of the same type."""
+    if left.type is DOUBLE and left.known and right.known:
+        number = derive(_FLOAT_FOLDS[symbol], left.known, right.known)
+        if number and assume(math.isfinite, number):
+            return constant(number, DOUBLE)
+
+    def checked(first: SqlValue, second: SqlValue) -> Sql:
+        a, b = first.sql, second.sql
+        result, cases = Sql("{} {} {}", a, symbol, b), EMPTY
+        if symbol == "/" and not second.known:
+            cases = Sql("WHEN {} = 0 AND NOT isnan({}) THEN {} ", b, a, failure("division by zero", sqlstate="22012"))
+        underflow = Sql(" OR {} = 0 AND {} <> 0 AND {} <> 0", result, a, b) if symbol in "*/" else EMPTY
+        is_lost = Sql("(isinf({result}){underflow}) AND isfinite({a}) AND isfinite({b})", result, underflow, a, b)
+        return Sql("CASE {cases}WHEN {is_lost} THEN {} ELSE {result} END", cases, is_lost, FLOAT_RANGE_FAILURE, result)
+
+    return computed_value(evaluate_once((left, right), checked), left.type)
