@@ -139,6 +139,5 @@ def _finished_scan(scan: ScanPlan, used: Collection[str], statement: QueryText) 
         bounds=late_dict(scan.bounds),
         fragment=fragment_of(scan, columns, statement),
     )
-    return late_record(
-        finished.changed, **{name: value for name, value in vars(finished).items() if isinstance(value, Variable)}
-    )
+    variables = {name: value for name, value in vars(finished).items() if isinstance(value, Variable)}
+    return late_record(finished.changed, **variables)

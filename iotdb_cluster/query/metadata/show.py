@@ -191,9 +191,8 @@ def _show_devices(statement: st.ShowDevices, context: QueryContext) -> Steps[Que
     for device in _page(devices, statement):
         database = (_display_path(context, device.database),) if statement.with_storage_group else ()
         aligned = str(device.aligned).lower()
-        rows.append(
-            (_display_path(context, device.path), *database, aligned, device.template, _ttl_text(device.ttl_ms))
-        )
+        ttl = _ttl_text(device.ttl_ms)
+        rows.append((_display_path(context, device.path), *database, aligned, device.template, ttl))
     return _result(statement, context, "devices with database" if statement.with_storage_group else "devices", rows)
 
 
@@ -258,9 +257,8 @@ def _ttl_text(ttl_ms: int | None) -> str:
 def _show_ttl(statement: st.ShowTtl, context: QueryContext) -> Steps[QueryPlan]:
     if context.dialect.path_ttls:
         ttls = yield requests.ListTtls(statement.paths or ())
-        return _result(
-            statement, context, "ttl", [(_display_path(context, path), _ttl_text(ttl)) for path, ttl in ttls]
-        )
+        rows = [(_display_path(context, path), _ttl_text(ttl)) for path, ttl in ttls]
+        return _result(statement, context, "ttl", rows)
     databases: list[DatabaseInfo] = []
     for path in statement.paths or (ROOT,):
         databases += yield requests.ListDatabases(path, exact=False)
@@ -393,9 +391,8 @@ def _regions(cluster: ClusterInfo, _: QueryContext) -> ShowRows:
         for node in (nodes[member] for member in group.members if member in nodes):
             role = "Leader" if node.id == group.leader else "Follower"
             address = (node.id, node.host, node.client_port, node.host)
-            rows.append(
-                (group.id, "DataRegion", _status(node.alive), "root.**", group.slots, 0, *address, role, "", "")
-            )
+            status = _status(node.alive)
+            rows.append((group.id, "DataRegion", status, "root.**", group.slots, 0, *address, role, "", ""))
     return rows
 
 

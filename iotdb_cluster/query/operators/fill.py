@@ -71,9 +71,8 @@ class FillPrevious(SlicingOperator):
         for index in self._string_columns:
             previous, column = self._previous[index], rows.columns[index]
             if column.valid is not None:
-                row_bytes += max(
-                    _max_string_length(column), 0 if previous is None else _max_string_length(previous.columns[0])
-                )
+                previous_length = 0 if previous is None else _max_string_length(previous.columns[0])
+                row_bytes += max(_max_string_length(column), previous_length)
         return rows_for_width(row_bytes // 8)
 
     def _fill_rows(self, rows: RowBatch) -> RowBatch:
@@ -274,9 +273,8 @@ def _interpolate_dates(times: Int64Array, column: Column) -> Column:
     """Interpolate a DATE column via timestamps, because a number between two yyyymmdd values need not be a date."""
     timestamps = interpolate_nulls(times, cast(column, DATE, TIMESTAMP, "ms"))
     dates = cast(timestamps, TIMESTAMP, DATE, "ms")
-    return Column(
-        column.type, np.where(column.mask(), np.asarray(column.values), np.asarray(dates.values)), dates.valid
-    )
+    values = np.where(column.mask(), np.asarray(column.values), np.asarray(dates.values))
+    return Column(column.type, values, dates.valid)
 
 
 class FillValue(SlicingOperator):
@@ -302,9 +300,8 @@ class FillValue(SlicingOperator):
 def _replace_nulls(column: Column, cell: Any) -> Column:
     present = column.mask()
     if isinstance(column.values, TextColumn):
-        extended = concat_columns(
-            [Column(column.type, column.values), constant_column(ValueKind(column.type, "TEXT"), cell, 1)]
-        )
+        constant = constant_column(ValueKind(column.type, "TEXT"), cell, 1)
+        extended = concat_columns([Column(column.type, column.values), constant])
         return extended[np.where(present, np.arange(len(present)), len(present))]
     return Column(column.type, np.where(present, column.values, column.type.dtype.type(cell)))
 

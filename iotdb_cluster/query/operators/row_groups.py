@@ -46,9 +46,8 @@ class _BySession:
 
     def __init__(self, rule: BySession) -> None:
         self._gap = rule.gap.total
-        self._group, self._last_time = 0, None
-
-    _last_time: int | None
+        self._group = 0
+        self._last_time: int | None = None
 
     def assign(self, times: Int64Array, key: Column | None) -> Int64Array:
         del key
@@ -144,9 +143,8 @@ class _ByVariation:
         row = 0
         while row < len(numbers):
             interruption_point()
-            starts_group = (
-                self._group < 0 or not self._is_within_delta(numbers[row : row + 1], has_key[row : row + 1])[0]
-            )
+            first = slice(row, row + 1)
+            starts_group = self._group < 0 or not self._is_within_delta(numbers[first], has_key[first])[0]
             if starts_group:
                 self._group += 1
                 self._first_key = float(numbers[row]) if has_key[row] else None

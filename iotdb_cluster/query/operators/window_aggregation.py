@@ -40,9 +40,8 @@ _ARRAYS = {Needs.SUM: ("sum_hi", "sum_lo"), Needs.EXTREMES: ("low", "high"), Nee
 
 def uses_statistics(call: AggregateCall, condition: CompiledCondition) -> bool:
     """Return whether a call aggregates plain series into `Partials` states, with at most a condition on time."""
-    return (
-        condition.value is None and call.is_partial and all(argument.series is not None for argument in call.arguments)
-    )
+    reads_series = all(argument.series is not None for argument in call.arguments)
+    return condition.value is None and call.is_partial and reads_series
 
 
 def _counts_null_rows(call: AggregateCall) -> bool:
@@ -106,9 +105,8 @@ class WindowRows(Operator):
             lines.append(describe_work("filter", [self._condition.value.name], pushed=pushed))
         for indexes, is_pushed in ((self._statistics_calls, True), (self._row_calls, pushed)):
             if indexes:
-                lines.append(
-                    describe_work("aggregate", [self._calls[index].label for index in indexes], pushed=is_pushed)
-                )
+                labels = [self._calls[index].label for index in indexes]
+                lines.append(describe_work("aggregate", labels, pushed=is_pushed))
         return lines
 
     def pull(self) -> Steps[RowBatch | None]:
@@ -119,9 +117,8 @@ class WindowRows(Operator):
         panes = Panes(starts, ends)
         by_call: dict[int, Column] = {}
         if self._statistics_calls:
-            columns = yield from self._aggregate_remotely(
-                [self._calls[index] for index in self._statistics_calls], panes
-            )
+            calls = [self._calls[index] for index in self._statistics_calls]
+            columns = yield from self._aggregate_remotely(calls, panes)
             by_call |= zip(self._statistics_calls, columns, strict=True)
         if self._row_calls:
             calls = [self._calls[index] for index in self._row_calls]
@@ -150,14 +147,11 @@ class WindowRows(Operator):
             inputs, read = pushed.inputs, pushed.read
         pane_states = yield from read_window_states(read, inputs, panes.starts, panes.ends, self._condition.intervals)
         states = dict(zip([input_key(value) for value, _ in inputs], combine_panes(pane_states, panes), strict=True))
-        return [
-            call.function.finish(
-                partials.merge(
-                    _keep_needed_arrays(call.function.needs, [states[input_key(value)] for value in call.arguments])
-                )
-            )
-            for call in calls
-        ]
+        columns = []
+        for call in calls:
+            own_states = [states[input_key(value)] for value in call.arguments]
+            columns.append(call.function.finish(partials.merge(_keep_needed_arrays(call.function.needs, own_states))))
+        return columns
 
     def _aggregate_locally(self, calls: Sequence[AggregateCall], panes: Panes) -> Steps[list[Column]]:
         """Compute the result columns of calls at the coordinator, by scanning their rows."""

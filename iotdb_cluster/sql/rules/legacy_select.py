@@ -98,13 +98,13 @@ def _query_error(code: Status, message: str) -> CallerError:
 
 def _is_arithmetic(node: Expression) -> bool:
     match node:
-        case Constant() | Path() | Call() | Unary("-"):
-            allowed = True
-        case _:
-            allowed = (isinstance(node, Binary) and node.op in _ARITHMETIC) or (
-                isinstance(node, Cast) and node.function_name != ""
-            )
-    return allowed and all(map(_is_arithmetic, children_of(node)))
+        case Binary(op) if op not in _ARITHMETIC:
+            return False
+        case Cast(function_name=""):
+            return False
+        case Constant() | Path() | Call() | Unary("-") | Binary() | Cast():
+            return all(map(_is_arithmetic, children_of(node)))
+    return False
 
 
 def _is_plain_condition(node: Expression) -> bool:
@@ -122,9 +122,8 @@ def _is_plain_condition(node: Expression) -> bool:
 def _check_calls(node: Expression) -> None:
     if isinstance(node, Call):
         if is_legacy_aggregate(node) and not all(isinstance(argument, Path) for argument in node.arguments):
-            raise _query_error(
-                Status.QUERY_PROCESS_ERROR, "The argument of the aggregation function must be a time series."
-            )
+            message = "The argument of the aggregation function must be a time series."
+            raise _query_error(Status.QUERY_PROCESS_ERROR, message)
         if all(isinstance(argument, Constant) for argument in node.arguments):
             message = f"Invalid function expression, all the arguments are constant operands: {node.name}"
             raise _query_error(Status.METADATA_ERROR, message)

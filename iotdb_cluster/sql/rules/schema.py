@@ -61,12 +61,8 @@ def _declaration_fields(parts: tuple[Any, ...]) -> Clause:
     unknown = next((key for key in pairs if key not in _PROPERTIES), None)
     if unknown is not None:
         raise CallerError(Status.METADATA_ERROR, f"{unknown} is not a legal prop.")
-    return fields | {
-        "data_type": kind,
-        "encoding": encoding,
-        "compressor": compressor,
-        "properties": tuple(pairs.items()),
-    }
+    properties = tuple(pairs.items())
+    return fields | {"data_type": kind, "encoding": encoding, "compressor": compressor, "properties": properties}
 
 
 class SchemaRules:

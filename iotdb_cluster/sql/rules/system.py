@@ -40,10 +40,8 @@ def _new_credential(word: Token) -> str:
     """Unquote a new user name, role name or password. Raises CallerError if it is too short or has white space."""
     text = unquote(word)
     if len(text) < NAME_CHARS_MIN:
-        raise CallerError(
-            Status.ILLEGAL_PARAMETER,
-            f"The length of name or password must be greater than or equal to {NAME_CHARS_MIN}",
-        )
+        message = f"The length of name or password must be greater than or equal to {NAME_CHARS_MIN}"
+        raise CallerError(Status.ILLEGAL_PARAMETER, message)
     if any(map(str.isspace, text)):
         raise CallerError(Status.ILLEGAL_PARAMETER, "The name or password cannot contain spaces")
     return text

@@ -53,7 +53,7 @@ _NAME = f"[{_NAME_START}][{_NAME_START}:\\-]*+"
 _TOKEN = re.compile(
     rf"[ \t\r\n]*+(?:(?P<word>{_NAME})"
     r"|(?P<symbol>[,.()\[\];*]|==?|>=?|<[=>]?|!=?|\|\|?|-)"
-    r"|(?P<single>'(?>\\.|[^'\\])*+')|(?P<double>\"(?>\\.|[^\"\\])*+\")"
+    r"|(?P<SINGLE_QUOTED>'(?>\\.|[^'\\])*+')|(?P<DOUBLE_QUOTED>\"(?>\\.|[^\"\\])*+\")"
     r"|(?P<open>['\"])|(?P<other>.))",
     re.DOTALL,
 )
@@ -110,10 +110,8 @@ def _scan(text: str) -> Iterator[tuple[str, str, int]]:
             yield _word_type(value), value, start
         elif kind == "symbol":
             yield _SYMBOLS[value], value, start
-        elif kind == "single":
-            yield "SINGLE_QUOTED", value, start
-        elif kind == "double":
-            yield "DOUBLE_QUOTED", value, start
+        elif kind in ("SINGLE_QUOTED", "DOUBLE_QUOTED"):
+            yield kind, value, start
         else:
             closing = text.rfind(value, position) if kind == "open" else -1
             if closing < 0:
@@ -166,7 +164,4 @@ class StatementLexer(Lexer):
             if count >= STATEMENT_TOKENS_MAX:
                 raise syntax_error(text, start, f"more than {STATEMENT_TOKENS_MAX} tokens")
             yield Token(kind, value, start)
-            if previous_kind != "_TOP" or kind != "INT":
-                previous_kind = kind
-            else:
-                previous_kind = "_SELECT"
+            previous_kind = "_SELECT" if previous_kind == "_TOP" and kind == "INT" else kind

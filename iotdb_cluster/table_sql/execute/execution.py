@@ -245,9 +245,8 @@ def evaluate_devices(
         if unreadable is not None and value.sql.columns:
             raise unreadable
         for name in set(value.sql.columns) - labels.keys():
-            raise semantic_error(
-                f"only tags and attributes are allowed here, not '{table.columns[int(name[1:])].name}'"
-            )
+            column = table.columns[int(name[1:])]
+            raise semantic_error(f"only tags and attributes are allowed here, not '{column.name}'")
         return value
 
     values = [compile_expression(text) for text in expressions]

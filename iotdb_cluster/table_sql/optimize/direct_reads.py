@@ -312,9 +312,8 @@ def plain_constant(expression: Sql) -> Late[Any] | None:
         return sql.value
     if isinstance(sql, Cast) and sql.sql_type in _WIDENED_TYPES:
         number = plain_constant(sql.operand)
-        return (
-            number if assume(lambda value: isinstance(value, int) and abs(value) <= EXACT_FLOAT_MAX, number) else None
-        )
+        is_exact = assume(lambda value: isinstance(value, int) and abs(value) <= EXACT_FLOAT_MAX, number)
+        return number if is_exact else None
     if not isinstance(sql, Literal):
         return None
     constant = derive(_plain_value, sql.source, sql.sql_type)

@@ -38,10 +38,8 @@ def push_states(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
     states = _States(plan.names, rows, partials, are_merged=True)
     merged = states.aggregates(node.calls)
     # The counts of a view's series do not show which points share a row.
-    counts_view_rows = (
-        "rows" in partials.columns.values() and scan.table.view is not None and len(scan.table.fields) > 1
-    )
-    if merged is None or counts_view_rows:
+    has_view_fields = scan.table.view is not None and len(scan.table.fields) > 1
+    if merged is None or (has_view_fields and "rows" in partials.columns.values()):
         return
     ends = {column.partition("_")[0] for column in partials.columns.values()} or {"last"}
     form: LatestValues | WindowStates = partials

@@ -108,9 +108,8 @@ class QueryPlan:
 
     def scans(self) -> list[ScanPlan]:
         """Return the scans in the order in which the query mentions their tables."""
-        return sorted(
-            (node.scan for node in self.top_down() if isinstance(node, TableRead)), key=lambda scan: scan.number
-        )
+        scans = (node.scan for node in self.top_down() if isinstance(node, TableRead))
+        return sorted(scans, key=lambda scan: scan.number)
 
     def used_columns(self) -> set[str]:
         """Return the names of the columns that the coordinator's expressions read."""
