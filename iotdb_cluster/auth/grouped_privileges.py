@@ -77,25 +77,12 @@ OPERATIONS: dict[str, GroupedPrivilege] = {
         if single in GROUP_OF and operation not in _GRANT_OPERATIONS
     },
     "DELETE": _G.WRITE_DATA,
-    "ALTER_TIMESERIES": _G.WRITE_SCHEMA,
-    "CREATE_MULTI_TIMESERIES": _G.WRITE_SCHEMA,
-    "TTL": _G.WRITE_SCHEMA,
-    "DELETE_STORAGE_GROUP": _G.MANAGE_DATABASE,
-    "ALTER_DATABASE": _G.MANAGE_DATABASE,
-    "CREATE_CONTINUOUS_QUERY": _G.USE_CQ,
-    "DROP_CONTINUOUS_QUERY": _G.USE_CQ,
-    "SHOW_CONTINUOUS_QUERIES": _G.USE_CQ,
-    "EXTEND_TEMPLATE": _G.EXTEND_TEMPLATE,
-    "SHOW_TEMPLATES": _G.EXTEND_TEMPLATE,
-    "FLUSH": _G.MAINTAIN,
-    "MERGE": _G.MAINTAIN,
-    "FULL_MERGE": _G.MAINTAIN,
-    "CLEAR_CACHE": _G.MAINTAIN,
-    "KILL": _G.MAINTAIN,
-    "SHOW_NODES": _G.MAINTAIN,
-    "MANAGE_MQTT_RULES": _G.MAINTAIN,
-    "SET_SYSTEM_MODE": _G.MAINTAIN,
-    "LOAD_CONFIGURATION": _G.MAINTAIN,
+    **dict.fromkeys(("ALTER_TIMESERIES", "CREATE_MULTI_TIMESERIES", "TTL"), _G.WRITE_SCHEMA),
+    **dict.fromkeys(("DELETE_STORAGE_GROUP", "ALTER_DATABASE"), _G.MANAGE_DATABASE),
+    **dict.fromkeys(("CREATE_CONTINUOUS_QUERY", "DROP_CONTINUOUS_QUERY", "SHOW_CONTINUOUS_QUERIES"), _G.USE_CQ),
+    **dict.fromkeys(("EXTEND_TEMPLATE", "SHOW_TEMPLATES"), _G.EXTEND_TEMPLATE),
+    **dict.fromkeys(("FLUSH", "MERGE", "FULL_MERGE", "CLEAR_CACHE", "KILL", "SHOW_NODES"), _G.MAINTAIN),
+    **dict.fromkeys(("MANAGE_MQTT_RULES", "SET_SYSTEM_MODE", "LOAD_CONFIGURATION"), _G.MAINTAIN),
     "LIST_USER_ROLES": _G.MANAGE_ROLE,
     "LIST_ROLE_USERS": _G.MANAGE_USER,
 }
@@ -213,9 +200,8 @@ def no_grouped_permission(operation: str, path: str) -> CallerError:
     if privilege is None:
         return CallerError(Status.NO_PERMISSION, "Only the admin user can perform this operation")
     path_suffix = f" on [{path}]" if privilege in PATH_SCOPED else ""
-    return CallerError(
-        Status.NO_PERMISSION, f"No permissions for this operation, please add privilege {privilege}{path_suffix}"
-    )
+    message = f"No permissions for this operation, please add privilege {privilege}{path_suffix}"
+    return CallerError(Status.NO_PERMISSION, message)
 
 
 def detailed_code(message: str) -> int:

@@ -41,45 +41,20 @@ class Privilege(IntEnum):
 # Privileges that apply to a path. The others are global and are stored under `root`.
 PATH_PRIVILEGES = frozenset(Privilege(number) for number in range(6))
 
+# Every other privilege allows the operation of the same name.
+_NOT_OPERATIONS = (Privilege.INSERT_TIMESERIES, Privilege.UPDATE_TIMESERIES, Privilege.READ_TIMESERIES, Privilege.ALL)
+_QUERIES = ("QUERY", "LAST", "UDTF", "AGGREGATION", "GROUPBYTIME", "GROUP_BY_FILL", "FILL")
+
 # The privilege that each operation requires, by the operation's name in error messages. An operation that is neither
 # here nor in OPEN_OPERATIONS is reserved for the administrator. Users may always change their own password, and the
 # LIST operations return nothing if the privilege is missing.
 OPERATION_PRIVILEGES: dict[str, Privilege] = {
-    "SET_STORAGE_GROUP": Privilege.SET_STORAGE_GROUP,
-    "CREATE_TIMESERIES": Privilege.CREATE_TIMESERIES,
-    "DELETE_TIMESERIES": Privilege.DELETE_TIMESERIES,
+    **{privilege.name: privilege for privilege in Privilege if privilege not in _NOT_OPERATIONS},
+    **dict.fromkeys(_QUERIES, Privilege.READ_TIMESERIES),
+    **dict.fromkeys(("LIST_USER_PRIVILEGE", "LIST_USER_ROLES"), Privilege.LIST_USER),
+    **dict.fromkeys(("LIST_ROLE_PRIVILEGE", "LIST_ROLE_USERS"), Privilege.LIST_ROLE),
     "DELETE": Privilege.DELETE_TIMESERIES,
     "INSERT": Privilege.INSERT_TIMESERIES,
-    "QUERY": Privilege.READ_TIMESERIES,
-    "LAST": Privilege.READ_TIMESERIES,
-    "UDTF": Privilege.READ_TIMESERIES,
-    "AGGREGATION": Privilege.READ_TIMESERIES,
-    "GROUPBYTIME": Privilege.READ_TIMESERIES,
-    "GROUP_BY_FILL": Privilege.READ_TIMESERIES,
-    "FILL": Privilege.READ_TIMESERIES,
-    "CREATE_USER": Privilege.CREATE_USER,
-    "DELETE_USER": Privilege.DELETE_USER,
-    "MODIFY_PASSWORD": Privilege.MODIFY_PASSWORD,
-    "LIST_USER": Privilege.LIST_USER,
-    "LIST_USER_PRIVILEGE": Privilege.LIST_USER,
-    "LIST_USER_ROLES": Privilege.LIST_USER,
-    "GRANT_USER_PRIVILEGE": Privilege.GRANT_USER_PRIVILEGE,
-    "REVOKE_USER_PRIVILEGE": Privilege.REVOKE_USER_PRIVILEGE,
-    "GRANT_USER_ROLE": Privilege.GRANT_USER_ROLE,
-    "REVOKE_USER_ROLE": Privilege.REVOKE_USER_ROLE,
-    "CREATE_ROLE": Privilege.CREATE_ROLE,
-    "DELETE_ROLE": Privilege.DELETE_ROLE,
-    "LIST_ROLE": Privilege.LIST_ROLE,
-    "LIST_ROLE_PRIVILEGE": Privilege.LIST_ROLE,
-    "LIST_ROLE_USERS": Privilege.LIST_ROLE,
-    "GRANT_ROLE_PRIVILEGE": Privilege.GRANT_ROLE_PRIVILEGE,
-    "REVOKE_ROLE_PRIVILEGE": Privilege.REVOKE_ROLE_PRIVILEGE,
-    "CREATE_FUNCTION": Privilege.CREATE_FUNCTION,
-    "DROP_FUNCTION": Privilege.DROP_FUNCTION,
-    "CREATE_TRIGGER": Privilege.CREATE_TRIGGER,
-    "DROP_TRIGGER": Privilege.DROP_TRIGGER,
-    "START_TRIGGER": Privilege.START_TRIGGER,
-    "STOP_TRIGGER": Privilege.STOP_TRIGGER,
 }
 
 # Operations that need no privilege: SHOW, whose results are filtered by grants, and statements that always fail.

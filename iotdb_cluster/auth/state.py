@@ -154,10 +154,9 @@ class AuthState:
         self._user(name).password = hashed
 
     def _user(self, name: str) -> _User:
-        account = self._users.get(name)
-        if account is None:
+        if name not in self._users:
             raise _auth_error(f"No such user {name}")
-        return account
+        return self._users[name]
 
     # --- roles --------------------------------------------------------------------------------------------------------
 
@@ -214,10 +213,9 @@ class AuthState:
         _revoke(self._role(role), f"Role {role}", sorted(set(privileges)), path)
 
     def _role(self, name: str) -> _Grants:
-        grants = self._roles.get(name)
-        if grants is None:
+        if name not in self._roles:
             raise _auth_error(f"No such role {name}")
-        return grants
+        return self._roles[name]
 
     def allowed(self, user: str, privilege: Privilege | None, path: str | None = None) -> bool:
         """Return whether the user has a 0.12 privilege, directly or through a role.
@@ -244,10 +242,8 @@ class AuthState:
         account = self._users.get(user)
         if account is None:
             return []
-        return [
-            account.patterns,
-            *(self._role_patterns[role] for role in sorted(account.roles & self._role_patterns.keys())),
-        ]
+        roles = sorted(account.roles & self._role_patterns.keys())
+        return [account.patterns, *(self._role_patterns[role] for role in roles)]
 
     def permits(self, user: str, operation: str, path: str = ROOT) -> bool:
         """Return whether a 0.12 or grouped privilege allows the user to perform the operation on `path`."""
@@ -322,10 +318,8 @@ class AuthState:
         """
         grants, patterns = self._grants_of(name, is_role)
         grantee, revokes_all = f"{'Role' if is_role else 'User'} {name}", len(privileges) == len(GroupedPrivilege)
-        new_patterns, remaining = (
-            PatternGrants.load(patterns.dump()),
-            {grant_path: set(granted) for grant_path, granted in grants.items()},
-        )
+        new_patterns = PatternGrants.load(patterns.dump())
+        remaining = {grant_path: set(granted) for grant_path, granted in grants.items()}
         for path in paths:
             for privilege in privileges:
                 revoked = new_patterns.revoke(privilege, path) | _revoke_members(remaining, privilege, path)
@@ -419,16 +413,14 @@ class AuthState:
         return _format_grants(self._listed_role(role), path, self._role_patterns.get(role))
 
     def _listed_user(self, name: str) -> _User:
-        account = self._users.get(name)
-        if account is None:
+        if name not in self._users:
             raise _auth_error(f"No such user : {name}")
-        return account
+        return self._users[name]
 
     def _listed_role(self, name: str) -> _Grants:
-        grants = self._roles.get(name)
-        if grants is None:
+        if name not in self._roles:
             raise _auth_error(f"No such role : {name}")
-        return grants
+        return self._roles[name]
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 

@@ -48,9 +48,8 @@ def check_tags(tags: Mapping[str, str], attributes: Mapping[str, str]) -> None:
     """Check that no key is both a tag and an attribute, or raise CallerError (411)."""
     for key in tags:
         if key in attributes:
-            raise CallerError(
-                Status.QUERY_PROCESS_ERROR, f"Tag and attribute shouldn't have the same property key [{key}]"
-            )
+            message = f"Tag and attribute shouldn't have the same property key [{key}]"
+            raise CallerError(Status.QUERY_PROCESS_ERROR, message)
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,10 +156,8 @@ def check_tag_bytes(path: str, tags: Mapping[str, str], attributes: Mapping[str,
     """Check that a series' tags and attributes are within the size limit, or raise CallerError (303)."""
     size = sum(len(part.encode()) for items in (tags, attributes) for pair in items.items() for part in pair)
     if size > TAG_BYTES_MAX and not is_table_path(path):  # tables have their own limit
-        raise CallerError(
-            Status.METADATA_ERROR,
-            f"the tags and attributes of TimeSeries [{path}] take {size} bytes, the limit is {TAG_BYTES_MAX}",
-        )
+        message = f"the tags and attributes of TimeSeries [{path}] take {size} bytes, the limit is {TAG_BYTES_MAX}"
+        raise _metadata_error(message)
 
 
 def _check_properties(path: str, properties: Mapping[str, str]) -> None:

@@ -57,9 +57,8 @@ class SchemaSeriesScan:
         self._names = names
         self._series_filter = series_filter
         self._nodes_hide_aliases = nodes_hide_aliases
-        self._by_alias = series_filter.aliases >= (
-            AliasMatching.ALL if names.literal is None else AliasMatching.WRITTEN
-        )
+        needed = AliasMatching.ALL if names.literal is None else AliasMatching.WRITTEN
+        self._by_alias = series_filter.aliases >= needed
         self._interned: Memo[Measurements, MatchedMeasurements] = Memo(MatchedMeasurements)
 
     def pages(self, span: Span = ALL_DEVICES) -> Iterator[tuple[DeviceIndexPage, list[MatchedMeasurements]]]:
@@ -67,11 +66,8 @@ class SchemaSeriesScan:
         series_filter, by_set = self._series_filter, Memo(self._match)
         containing, permitted = Memo(self._filter_by_name), Memo(self._filter_granted)
         predicate = None if self._names == ANY_NAME else lambda shared: by_set[shared].items
-        by_set_only = (
-            not (self._nodes_hide_aliases or series_filter.named)
-            and series_filter.readable is None
-            and series_filter.tag is None
-        )
+        tests_devices = self._nodes_hide_aliases or series_filter.named
+        by_set_only = not tests_devices and series_filter.readable is None and series_filter.tag is None
         for page in self._index.scan(self._devices, span, predicate):
             if by_set_only and page.sets.count(page.sets[0]) == len(page.sets):  # devices of one model
                 if by_set[page.sets[0]].items:

@@ -58,10 +58,9 @@ class SchemaTree(SchemaView):
         sets = [tree._change_set(NO_MEASUREMENTS, items, users[i]) for i, items in enumerate(decoded.sets)]
         users = Counter(decoded.labels_of)
         labels = [tree._change_labels(NO_LABELS, items, users[i]) for i, items in enumerate(decoded.labels)]
-        devices = DeviceIndexPage(
-            decoded.devices, [sets[i] for i in decoded.set_of], [labels[i] for i in decoded.labels_of]
-        )
-        tree._index = DeviceIndex(devices)
+        device_sets = [sets[i] for i in decoded.set_of]
+        device_labels = [labels[i] for i in decoded.labels_of]
+        tree._index = DeviceIndex(DeviceIndexPage(decoded.devices, device_sets, device_labels))
         return tree
 
     def snapshot(self) -> TreeSnapshot:

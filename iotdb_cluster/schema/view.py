@@ -61,9 +61,8 @@ class SchemaView:
 
     def all_devices(self) -> DeviceIndexPage:
         """Return all devices, sorted, with their measurements and labels."""
-        return DeviceIndexPage(
-            *(list(chain.from_iterable(column)) for column in zip(*self._index.pages(), strict=True))
-        )
+        columns = zip(*self._index.pages(), strict=True)
+        return DeviceIndexPage(*(list(chain.from_iterable(column)) for column in columns))
 
     def device_count(self) -> int:
         return sum([len(page.paths) for page in self._index.pages()])

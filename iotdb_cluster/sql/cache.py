@@ -120,10 +120,8 @@ def _substitute(query: Statement, pattern: re.Pattern[str], replace: _Replace) -
     if where is not None:
         where = _substitute_condition(where, replace)
     if isinstance(grouping, GroupByTime):
-        start, end = (
-            int(_substitute_number(str(grouping.start), replace)),
-            int(_substitute_number(str(grouping.end), replace)),
-        )
+        start = int(_substitute_number(str(grouping.start), replace))
+        end = int(_substitute_number(str(grouping.end), replace))
         if start >= end:
             raise _NoTemplate
         grouping = structs.replace(grouping, start=start, end=end)

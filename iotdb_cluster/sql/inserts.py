@@ -74,9 +74,8 @@ def scan_insert(text: str, context: ParseContext, legacy: bool) -> Insert | None
     if head is None or len(text) > STATEMENT_CHARS_MAX:
         return None
     device, column_list, aligned = head.groups()
-    layout = (_insert_format if len(column_list) <= STATEMENT_CACHE_CHARS_MAX else _insert_format.__wrapped__)(
-        column_list, legacy
-    )
+    analyze = _insert_format if len(column_list) <= STATEMENT_CACHE_CHARS_MAX else _insert_format.__wrapped__
+    layout = analyze(column_list, legacy)
     if layout is None or (legacy and aligned):
         return None
     names, index, rows, cell_pattern = layout

@@ -43,11 +43,8 @@ def node_named(name: str) -> str:
 def check_unquoted_names(*names: str, description: str = "unquoted node name") -> None:
     """Raise CallerError (701) if an unquoted name has characters that need backquotes in 1.0+."""
     for name in names:
-        if (
-            _LEGACY_NAME_CHARS.search(name)
-            and name[0] != "`"
-            and _LEGACY_NAME_CHARS.search(_INTO_PLACEHOLDERS.sub("", name))
-        ):
+        is_suspect = _LEGACY_NAME_CHARS.search(name) and name[0] != "`"
+        if is_suspect and _LEGACY_NAME_CHARS.search(_INTO_PLACEHOLDERS.sub("", name)):
             raise semantic_error(
                 f"{name} is illegal, {description} can only consist of digits, characters and underscore: "
                 "use back quotes"

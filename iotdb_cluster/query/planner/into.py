@@ -75,9 +75,8 @@ def _report(routes: Sequence[_Route], by_device: bool) -> QueryPlan:
     cells = [[display_path(route.source) for route in routes]] if by_device else []
     cells += [[route.name for route in routes], [display_path(route.path) for route in routes]]
     names = ("SourceDevice", "SourceColumn", "TargetTimeseries")[3 - len(cells) :]
-    header = header_of(
-        [*((name, DataType.TEXT) for name in names), ("Written", DataType.INT32)], "QUERY", ignore_time=True
-    )
+    named = [*((name, DataType.TEXT) for name in names), ("Written", DataType.INT32)]
+    header = header_of(named, "QUERY", ignore_time=True)
     columns = [Column.of(DataType.TEXT, column) for column in cells]
     columns.append(Column(DataType.INT32, np.array([route.written for route in routes], np.int32)))
     return in_memory_plan(header, RowBatch(np.zeros(len(routes), np.int64), columns))
@@ -200,12 +199,10 @@ class _Sink:
             present = np.logical_or.reduce([column.mask() for column in columns])
             if not present.any():
                 continue
-            names, types = (
-                [split_device(route.path)[1] for route in device_routes],
-                [route.target_type for route in device_routes],
-            )
+            names = tuple([split_device(route.path)[1] for route in device_routes])
+            types = tuple([route.target_type for route in device_routes])
             values = [column[present] for column in columns]
-            tablet = Tablet(device, client_shape(tuple(names), tuple(types)), rows.times[present], values)
+            tablet = Tablet(device, client_shape(names, types), rows.times[present], values)
             try:
                 yield Write(tablet, aligned, self._user)
             except CallerError as error:
@@ -262,9 +259,8 @@ def _copy_by_device(query: Query, plan: QueryPlan, context: QueryContext, sink: 
     routes: dict[str, list[_Route]] = {}
     for label, target in zip(labels, targets, strict=True):
         device, routes[label] = parse_path(label), []
-        for (_, measurement), (name, position, kind) in zip(
-            _column_targets([target], len(columns)), columns, strict=True
-        ):
+        pairs = _column_targets([target], len(columns))
+        for (_, measurement), (name, position, kind) in zip(pairs, columns, strict=True):
             node = node_of(name) if name.startswith("`") else _name_to_node(name)
             path = _target_path(target, measurement, split_path(device), node if named or measurement == COPY else None)
             routes[label].append(_Route(device, name, position, path, target.aligned, kind, kind))

@@ -83,9 +83,8 @@ def _list_series(query: Query, context: QueryContext, match: SeriesByPattern) ->
         return listed
     if context.dialect.query.last_in_select_order:
         by_name: dict[str, SeriesInfo] = {}
-        for item, (series, name) in apply_slimit(
-            query, listed_series(query, series_finder(match, query.from_, context)), strict=True
-        ):
+        selected = listed_series(query, series_finder(match, query.from_, context))
+        for item, (series, name) in apply_slimit(query, selected, strict=True):
             by_name.setdefault(query.items[item].alias or name, series)
         listed = ListedSeries([(series, name) for name, series in by_name.items()])
     else:
@@ -109,9 +108,8 @@ def _split_by_item(matched: DeviceMatch, unsorted: bool) -> Iterator[DeviceMatch
             unshown = tuple(name[0] for name in names if name not in earlier)
             sets.append(structs.replace(measurement_set, matches=((0, unshown),)))
             earlier.update(names)
-        selected = np.array([bool(measurement_set.matches[0][1]) for measurement_set in sets], np.bool_)[
-            selection.set_of
-        ]
+        has_matches = np.array([bool(measurement_set.matches[0][1]) for measurement_set in sets], np.bool_)
+        selected = has_matches[selection.set_of]
         for origin in np.unique(selection.origins[selected]) if unsorted else [None] * int(selected.any()):
             mask = selected if origin is None else selected & (selection.origins == origin)
             part = selection if mask.all() else selection.take(np.flatnonzero(mask))

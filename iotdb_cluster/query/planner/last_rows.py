@@ -110,9 +110,7 @@ class ListedSeries:
         return self._names[output_indexes], self._type_names[output_indexes]
 
     def blobs(self, output_indexes: Int64Array) -> BoolArray:
-        return np.array(
-            [self._series[output_index].declared_type == "BLOB" for output_index in output_indexes.tolist()], np.bool_
-        )
+        return np.array([self._series[index].declared_type == "BLOB" for index in output_indexes.tolist()], np.bool_)
 
 
 class SelectionSeries:
@@ -163,9 +161,8 @@ class SelectionSeries:
         """Return the device of each output index, and its measurement's position in the name and type arrays."""
         output_indexes = output_indexes % self.count if output_indexes[-1] >= self.count else output_indexes
         devices = np.searchsorted(self._first_indexes, output_indexes, "right") - 1
-        return devices, self._first_entries[self._selection.set_of[devices]] + output_indexes - self._first_indexes[
-            devices
-        ]
+        first_entries = self._first_entries[self._selection.set_of[devices]]
+        return devices, first_entries + output_indexes - self._first_indexes[devices]
 
     def _part(self, set_index: int, devices: Int64Array) -> DevicePart:
         measurement_set = self._selection.sets[set_index]
@@ -251,9 +248,7 @@ class LastRows(Operator):
         self._reserve()
 
     def _reserve(self) -> None:
-        self._reservation.resize(
-            sum(batch_bytes(rows) + output_indexes.nbytes for output_indexes, rows in self._pending)
-        )
+        self._reservation.resize(sum(batch_bytes(rows) + indexes.nbytes for indexes, rows in self._pending))
 
     def close(self) -> Steps[None]:
         self._position, self._pending = self._series.count, []
@@ -269,13 +264,12 @@ def _format_values(values: Any, data_type: DataType) -> TextColumn:
 
 def _shown_names(measurement_set: MatchedMeasurementSet, paths: list[str], aliases: bool) -> dict[int, str]:
     """Return the name of each measurement, by position, in the order in which the statement first matches them."""
-    return {
-        position: aliased_path(measurement_set.series("root", position), paths[group] if aliases else "").removeprefix(
-            "root."
-        )
-        for group, positions in measurement_set.matches
-        for position in positions
-    }
+    names = {}
+    for group, positions in measurement_set.matches:
+        written = paths[group] if aliases else ""
+        for position in positions:
+            names[position] = aliased_path(measurement_set.series("root", position), written).removeprefix("root.")
+    return names
 
 
 def _concat_strings(heads: TextColumn, head_index: Int64Array, tails: TextColumn, tail_index: Int64Array) -> TextColumn:

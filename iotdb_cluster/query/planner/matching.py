@@ -49,9 +49,8 @@ class DeviceMatch:
     def series_counts(self) -> list[int]:
         """Return the number of series that each path matches."""
         counts = [0] * len(self.paths)
-        for measurement_set, devices in zip(
-            self.selection.sets, np.bincount(self.selection.set_of).tolist(), strict=False
-        ):
+        device_counts = np.bincount(self.selection.set_of).tolist()
+        for measurement_set, devices in zip(self.selection.sets, device_counts, strict=False):
             for group, positions in measurement_set.matches:
                 counts[group] += devices * len(positions)
         return counts
@@ -86,10 +85,8 @@ def list_series(query: Query, context: QueryContext, matched: DeviceMatch, limit
     """Return the first `limit` series of each pattern in path order, as `match_all` would."""
     selection = matched.selection
     plain = plain_select_of(query) if len(selection) <= MATCHED_SERIES_CACHED_MAX else None
-    key, inputs = (
-        (list_series, context.dialect),
-        [limit, matched.paths, selection.devices, selection.sets, selection.set_of.tobytes()],
-    )
+    key = list_series, context.dialect
+    inputs = [limit, matched.paths, selection.devices, selection.sets, selection.set_of.tobytes()]
     series: SeriesByPattern | None = None if plain is None else plain.get_compiled(key, inputs)
     if series is not None:
         return series
@@ -122,9 +119,8 @@ def _series_matching(
     low, high = 0, len(selection)
     if globs and (literal := list(takewhile(lambda node: "*" not in node, globs[0].nodes[:-1]))):
         low, high = (bisect_left(selection.devices, join_path(literal) + suffix) for suffix in ("", "/"))
-    for device, set_index in interruptible(
-        zip(selection.devices[low:high], selection.set_of[low:high].tolist(), strict=True)
-    ):
+    devices = zip(selection.devices[low:high], selection.set_of[low:high].tolist(), strict=True)
+    for device, set_index in interruptible(devices):
         nodes = split_path(device) if globs else ()
         for position in positions[set_index]:
             series = selection.sets[set_index].series(device, position)
@@ -138,10 +134,7 @@ def _series_matching(
 def _with_storage_types(measurement_set: MatchedMeasurementSet) -> MatchedMeasurementSet:
     if all(measurement.declared_type in _STORAGE_TYPES for measurement in measurement_set.measurements):
         return measurement_set
-    measurements = tuple(
-        structs.replace(measurement, declared_type=measurement.type.name)
-        for measurement in measurement_set.measurements
-    )
+    measurements = tuple(structs.replace(each, declared_type=each.type.name) for each in measurement_set.measurements)
     return structs.replace(measurement_set, measurements=measurements)
 
 

@@ -85,9 +85,7 @@ class StateMerger:
     def _without_unused_devices(self) -> StateMerger:
         """Return a merger without the devices that have no target."""
         selection, members = self.selection, self.members
-        if len(members) == len(selection.sets) and all(
-            set_members[0].targets.min() >= 0 for set_members in members.values()
-        ):
+        if len(members) == len(selection.sets) and all(first.targets.min() >= 0 for first, *_ in members.values()):
             return self
         firsts, flags = np.full(len(selection.sets), -1), [np.zeros(0, np.bool_)]
         count = 0

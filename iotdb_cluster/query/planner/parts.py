@@ -87,9 +87,7 @@ def common_columns(
                 raise different_types()
     for item, name in (absent or {}).items():
         by_item[item] = by_item[item] or {name: TEXT}
-    columns = [
-        ((index, name), kind) for index, item_columns in enumerate(by_item) for name, kind in item_columns.items()
-    ]
+    columns = [((index, name), kind) for index, kinds in enumerate(by_item) for name, kind in kinds.items()]
     columns = apply_slimit(query, columns, strict=strict)
     if columns and query.grouping is not None and any(item.expression == Path(END_TIME) for item in query.items):
         columns.insert(0, (END_TIME_KEY, end_column().value.kind))
