@@ -36,7 +36,7 @@ from iotdb_cluster.cluster.transport.peers import PeerPorts, security_of
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.positions import LogPosition
-from iotdb_cluster.coordinator import Coordinator
+from iotdb_cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.meta import META_GROUP, MetaState
 from iotdb_cluster.operations.admin_port import AdminPort
 from iotdb_cluster.operations.assembly import Operations

@@ -4,8 +4,3 @@
 repository. Both read it back as an `archive.Archive`, which `restore` loads into a cluster. `creation` takes a
 backup, `damage` explains what a damaged one lacks, and `commands` starts the jobs.
 """
-
-from iotdb_cluster.backup.commands import BackupCommands
-from iotdb_cluster.backup.repository.stores import redact_location
-
-__all__ = ["BackupCommands", "redact_location"]

@@ -39,7 +39,7 @@ from iotdb_cluster.cluster.transport.messages import (
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import MIB, SNAPSHOT_PIECE_BYTES
 from iotdb_cluster.common.packing import unpack
-from iotdb_cluster.coordinator import corrections_of
+from iotdb_cluster.coordinator.corrections.findings import corrections_of
 from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.meta import MetaState

@@ -36,7 +36,7 @@ from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status, SystemFault
 from iotdb_cluster.common.findings import Finding
-from iotdb_cluster.coordinator import AuditLog
+from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.meta import MetaState
 
 T = TypeVar("T")

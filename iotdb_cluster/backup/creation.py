@@ -17,7 +17,7 @@ from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.nodetool import BackupResult
-from iotdb_cluster.coordinator import backup_warnings
+from iotdb_cluster.coordinator.corrections.findings import backup_warnings
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.backups import CompletedBackup
 

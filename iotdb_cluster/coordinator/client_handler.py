@@ -110,14 +110,7 @@ class CoordinatorHandler:
     # --- statements ---------------------------------------------------------------------------------------------------
 
     async def execute(
-        self,
-        session: Session,
-        statement: str,
-        kind: StatementKind,
-        *,
-        fetch_rows: int,
-        timeout_ms: int,
-        query_id: int,
+        self, session: Session, statement: str, kind: StatementKind, *, fetch_rows: int, timeout_ms: int, query_id: int
     ) -> ResultSet | Completion | None:
         call = StatementCall(session, statement, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
         is_table_statement = session.tables or (session.dialect.ts_blocks and is_allowed_in_tree_session(statement))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from iotdb_cluster.backup import BackupCommands
+from iotdb_cluster.backup.commands import BackupCommands
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.membership import Membership
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.cluster.transport import NodePeers
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.nodetool import ProcessFacts
-from iotdb_cluster.coordinator import Coordinator
+from iotdb_cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.operations.admin_port import AdminPort
 from iotdb_cluster.operations.checkup import Checkup
 from iotdb_cluster.operations.dispatch import Dispatcher

@@ -18,7 +18,7 @@ from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, KIB
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.common.zone_rules import load_all_rules
-from iotdb_cluster.coordinator import correction_findings
+from iotdb_cluster.coordinator.corrections.findings import correction_findings
 from iotdb_cluster.meta import MetaState, NodeRecord
 from iotdb_cluster.operations.sickness_report import SicknessReport
 from iotdb_cluster.rpc.published_messages import PublishedMessages

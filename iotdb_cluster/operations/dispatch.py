@@ -8,11 +8,11 @@ from typing import Any
 
 import msgspec
 
-from iotdb_cluster.backup import redact_location
+from iotdb_cluster.backup.repository.stores import redact_location
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status, check
-from iotdb_cluster.coordinator import Coordinator
+from iotdb_cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.operations.admin_port import AdminPort, Arguments
 from iotdb_cluster.rpc.handler import Session
 

@@ -14,7 +14,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import HOTTEST_DEVICES
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.coordinator import Coordinator
+from iotdb_cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.meta import DatabaseRecord, NodeRecord, NodeState
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage import FileInfo, ShardId

@@ -17,7 +17,7 @@ from iotdb_cluster.cluster.transport import NodePeers
 from iotdb_cluster.common.cache import CacheStatistics, cache_statistics
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.histogram import Durations
-from iotdb_cluster.coordinator import Coordinator
+from iotdb_cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.operations.pending_expiry import PendingExpiry
 from iotdb_cluster.tables.line_protocol.counters import ADJUSTMENTS, REMEDIES
@@ -48,12 +48,7 @@ class MetricsCollector:
     """Collects the metrics of one node."""
 
     def __init__(
-        self,
-        node: NodeContext,
-        maintenance: Maintenance,
-        coordinator: Coordinator,
-        peers: NodePeers,
-        version: str,
+        self, node: NodeContext, maintenance: Maintenance, coordinator: Coordinator, peers: NodePeers, version: str
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._node = node
@@ -181,11 +176,7 @@ class MetricsCollector:
         yield Metric(
             "request_duration_seconds", text, [((name,), durations) for name, durations in called.items()], ("method",)
         )
-        yield _scalar(
-            "requests_open",
-            "Entries proposed by this node and not yet applied",
-            self._node.requests.open,
-        )
+        yield _scalar("requests_open", "Entries proposed by this node and not yet applied", self._node.requests.open)
         yield _scalar("connections", "Open client connections", service.connections)
         yield _scalar("postgres_sessions", "Open sessions of the PostgreSQL port", len(self._coordinator.backends))
         received, sent = service.traffic()
@@ -227,11 +218,7 @@ class MetricsCollector:
         yield _scalar(
             "idle_results_closed_total", "Idle results closed to free memory for queries", watch.closed_results
         )
-        yield _scalar(
-            "queries_running",
-            "Queries that are running or have unread results",
-            len(queries.running()),
-        )
+        yield _scalar("queries_running", "Queries that are running or have unread results", len(queries.running()))
         yield _scalar(
             "open_cursors",
             "Open scans of this node's replicas, for any node's queries",
@@ -247,11 +234,7 @@ class MetricsCollector:
             return Metric(f"raft_{name}", f"{text}; group {META_GROUP} is the meta group", samples, ("group",))
 
         yield per_group("term", "Current Raft term; increases with each election", (group.raw.term for group in groups))
-        yield per_group(
-            "commit_index",
-            "Commit index of this replica",
-            (group.raw.commit for group in groups),
-        )
+        yield per_group("commit_index", "Commit index of this replica", (group.raw.commit for group in groups))
         yield per_group("applied_index", "Applied index of this replica", (group.applied for group in groups))
         yield per_group(
             "lag_entries",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import READ_SCHEMA, ReadSchema
-from iotdb_cluster.coordinator import ShardDirectory
+from iotdb_cluster.coordinator.read.shard_routes import ShardDirectory
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import DatabaseRecord, MetaState
 from iotdb_cluster.query.metadata.schema_reads import ListDevices

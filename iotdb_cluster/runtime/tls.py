@@ -42,11 +42,7 @@ class TlsServer:
     """A server that accepts both TLS and plain connections on one listening socket."""
 
     def __init__(
-        self,
-        listener: socket.socket,
-        factory: Callable[[], asyncio.BaseProtocol],
-        tls: Tls,
-        port: int,
+        self, listener: socket.socket, factory: Callable[[], asyncio.BaseProtocol], tls: Tls, port: int
     ) -> None:
         self.port = port
         self._listener = listener

@@ -221,13 +221,7 @@ def _run_case(run: _Run, case: Case) -> CutResult:
     return run.result(case)
 
 
-def run_cuts(
-    cases: Sequence[Case],
-    on_result: Callable[[CutResult], None],
-    *,
-    seed: int = 1,
-    jobs: int = 1,
-) -> None:
+def run_cuts(cases: Sequence[Case], on_result: Callable[[CutResult], None], *, seed: int = 1, jobs: int = 1) -> None:
     """Run the cases by forking one simulation at each call, passing results to `on_result`, within a time limit."""
     deadline = time.monotonic() + TIME_LIMIT_S
     forks = ForkPool(jobs, CASE_LIMIT_S, lambda case, payload, status: on_result(_parse_result(case, payload, status)))

@@ -419,13 +419,7 @@ def repeat_command(target: str, seed: int, precision: str) -> str:
 
 
 def run_seed(
-    seed: int,
-    precision: str = "ms",
-    *,
-    tables: bool = False,
-    focus: str = "",
-    faults: bool = True,
-    debug: bool = False,
+    seed: int, precision: str = "ms", *, tables: bool = False, focus: str = "", faults: bool = True, debug: bool = False
 ) -> SwarmResult:
     """Run the swarm scenario for one seed. Raises SwarmFailure."""
     return Swarm(seed, precision, tables, focus).run(faults=faults, debug=debug)

@@ -18,7 +18,7 @@ from iotdb_cluster.backup.repository.pruning import Pruning, Retention
 from iotdb_cluster.backup.repository.stores import DirectoryStore
 from iotdb_cluster.backup.repository.writer import SnapshotWriter
 from iotdb_cluster.backup.workers import blocking
-from iotdb_cluster.coordinator import DatabaseLoader
+from iotdb_cluster.coordinator.write.database_loader import DatabaseLoader
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.world import replace_file
 from tests.backup.scenario import REPOSITORY, WEEK_MS, Plant
@@ -309,7 +309,7 @@ def test_a_full_restore_that_loses_points_fails_and_can_be_repeated() -> None:
         plant.job("backup")
         files, content = dict(files_below(plant.disk(1), REPOSITORY)), plant.send_command(1, "content")
     with target_with(files) as target:
-        with patch("iotdb_cluster.coordinator.DatabaseLoader.insert"):
+        with patch("iotdb_cluster.coordinator.write.database_loader.DatabaseLoader.insert"):
             failure = run_job(target, "restore", repository=REPOSITORY)["failure"]
         assert "differs from the backup in plant.m" in failure
         assert not run_job(target, "restore", repository=REPOSITORY)["failure"]

@@ -11,7 +11,7 @@ import pytest
 from iotdb_cluster.backup.restore import data, rows
 from iotdb_cluster.common.blocks import Devices
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.coordinator import DatabaseLoader
+from iotdb_cluster.coordinator.write.database_loader import DatabaseLoader
 from iotdb_cluster.meta import MetaState
 from tests.backup.scenario import Plant
 from tests.support.simulated_backups import wait_for_job

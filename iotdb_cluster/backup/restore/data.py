@@ -30,7 +30,8 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.nodetool import RestoreResult
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.shard_keys import key_partition
-from iotdb_cluster.coordinator import DatabaseLoader, backup_warnings
+from iotdb_cluster.coordinator.corrections.findings import backup_warnings
+from iotdb_cluster.coordinator.write.database_loader import DatabaseLoader
 from iotdb_cluster.data.checkpoints import load_schema
 from iotdb_cluster.meta import DatabaseRecord, commands
 from iotdb_cluster.runtime.tasks import cancel_and_wait

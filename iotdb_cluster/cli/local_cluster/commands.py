@@ -67,12 +67,7 @@ def _start_command(default_nodes: int, directory: str) -> click.Command:
             if add:
                 _add(cluster, options)
             else:
-                _start(
-                    cluster,
-                    default_nodes,
-                    options,
-                    "" if str(data) == directory else f" --data {quote(str(data))}",
-                )
+                _start(cluster, default_nodes, options, "" if str(data) == directory else f" --data {quote(str(data))}")
         except KeyboardInterrupt:
             click.echo("interrupted: the nodes that were started have been stopped", err=True)
             raise

@@ -400,8 +400,7 @@ class LoopbackCluster:
         free = shutil.disk_usage(self.directory).free
         if free < FREE_BYTES_MIN * max(1, len(stopped)):
             raise StartError(
-                f"{self.directory} has {free >> 20} MiB free; each node needs {FREE_BYTES_MIN >> 20} MiB",
-                DATA_UNUSABLE,
+                f"{self.directory} has {free >> 20} MiB free; each node needs {FREE_BYTES_MIN >> 20} MiB", DATA_UNUSABLE
             )
 
     def _choose_first_ports(self) -> None:

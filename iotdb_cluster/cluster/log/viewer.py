@@ -143,14 +143,7 @@ def _entry_facts(segment: Segment, run: ScannedAppend, text: Callable[[bytes], s
     for index, (term, kind, data) in enumerate(zip(entries.terms, entries.kinds, entries.data, strict=True), run.first):
         normal = kind == EntryType.NORMAL
         label = text(data) if normal and data else "empty" if normal else EntryType(kind).name.lower().replace("_", " ")
-        yield {
-            "what": "entry",
-            "replica": run.replica,
-            "index": index,
-            "term": term,
-            "bytes": len(data),
-            "text": label,
-        }
+        yield {"what": "entry", "replica": run.replica, "index": index, "term": term, "bytes": len(data), "text": label}
 
 
 # --- text output ------------------------------------------------------------------------------------------------------

@@ -138,7 +138,7 @@ class MembershipApi:
         if node is not None and not node.dead and await self._is_reachable(replaced):
             raise command_error(
                 f"node {replaced} is alive, so it cannot be replaced: remove it with remove-node.sh, which first "
-                "moves its data to other nodes, or stop it permanently",
+                "moves its data to other nodes, or stop it permanently"
             )
 
     def _setting_mismatches(self, address: NodeAddress, joining_settings: Mapping[str, Any]) -> list[str]:

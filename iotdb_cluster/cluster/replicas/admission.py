@@ -148,8 +148,7 @@ class AdmissionControl:
         waiting = group.raw.last_index - group.raw.commit
         if waiting >= self._settings.uncommitted_entries_max:
             raise TooManyUncommitted(
-                Status.WRITE_PROCESS_REJECT,
-                f"group {group.id} has {waiting} uncommitted entries: try again",
+                Status.WRITE_PROCESS_REJECT, f"group {group.id} has {waiting} uncommitted entries: try again"
             )
 
     def lacks_space(self, node: int) -> bool:

@@ -48,8 +48,7 @@ class ClusterMaintenance:
         missing = [path for path in paths if path not in ids_by_path]
         if missing:
             raise CallerError(
-                Status.METADATA_ERROR,
-                f"Storage group is not set for current seriesPath: [{','.join(missing)}]",
+                Status.METADATA_ERROR, f"Storage group is not set for current seriesPath: [{','.join(missing)}]"
             )
         database_ids = sorted({ids_by_path[path] for path in paths}) if paths else None
         await self._call_all_nodes(messages.FLUSH, messages.FlushRequest(database_ids), deadline)

@@ -26,13 +26,7 @@ from iotdb_cluster.sql.ast import statements as tree
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
-from iotdb_cluster.tables.errors import (
-    TableStatus,
-    semantic_error,
-    table_error,
-    unknown_database,
-    unknown_table,
-)
+from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error, unknown_database, unknown_table
 from iotdb_cluster.tables.views import view_columns
 
 _NO_PERMISSION_TO_GRANT = 817

@@ -14,10 +14,7 @@ from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.coordinator.tables.view_binding import (
-    frozen_before,
-    hidden_before,
-)
+from iotdb_cluster.coordinator.tables.view_binding import frozen_before, hidden_before
 from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.coordinator.views.source_changes import short_ttl_warning

@@ -14,20 +14,11 @@ from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.coordinator.tables.view_binding import (
-    RollupStopped,
-    bind_rollup,
-    current_view,
-    frozen_before,
-)
+from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_rollup, current_view, frozen_before
 from iotdb_cluster.coordinator.tables.view_listing import failure_text
 from iotdb_cluster.coordinator.views import health
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
-from iotdb_cluster.coordinator.views.waiting import (
-    REFRESH_TIMEOUT_MS,
-    refresh_order,
-    wait_until_current,
-)
+from iotdb_cluster.coordinator.views.waiting import REFRESH_TIMEOUT_MS, refresh_order, wait_until_current
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.runtime.world import Pool

@@ -25,11 +25,7 @@ from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob, is_permanent
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.coordinator.tables.view_binding import (
-    RollupStopped,
-    bind_rollup,
-    current_view,
-)
+from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_rollup, current_view
 from iotdb_cluster.coordinator.views.gaps import Interruption
 from iotdb_cluster.coordinator.views.health import INCOMPLETE, STUCK, Defect, find_defect, gaps_of
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded

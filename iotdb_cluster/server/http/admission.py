@@ -18,7 +18,7 @@ from iotdb_cluster.common.limits import WEB_BODY_BYTES_MAX, WEB_LARGE_BODIES_MAX
 from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS, SMALL_REQUEST_BYTES, LimitLog
 from iotdb_cluster.runtime.fair_pool import FairPool
 from iotdb_cluster.server.http.connections import HttpConnection, HttpConnections
-from iotdb_cluster.server.http.rest import HttpError
+from iotdb_cluster.server.http.rest.bodies import HttpError
 from iotdb_cluster.server.http.transfers import TransferBudget, content_encoding, decompress, too_large
 
 T = TypeVar("T")

@@ -17,8 +17,10 @@ from iotdb_cluster.common.histogram import BOUNDS_MS
 from iotdb_cluster.coordinator.table_queries.function_names import table_function_names
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.findings import findings, group_findings, placement_findings
-from iotdb_cluster.server.http.console import CONSOLE_CALLS, HEADERS, INDEX_PAGE, StaticFile, pages
-from iotdb_cluster.server.http.rest import CallService, QueryCall, RestCall
+from iotdb_cluster.server.http.console.calls import CONSOLE_CALLS
+from iotdb_cluster.server.http.console.pages import HEADERS, INDEX_PAGE, StaticFile, pages
+from iotdb_cluster.server.http.rest.calls import CallService, RestCall
+from iotdb_cluster.server.http.rest.queries import QueryCall
 from iotdb_cluster.sql.lexer import KEYWORDS as LATER_KEYWORDS
 from iotdb_cluster.sql.v012.lexer import KEYWORDS
 

@@ -17,7 +17,8 @@ from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.rejected_writes import WriteInterface
-from iotdb_cluster.server.http.rest import CallService, HttpError
+from iotdb_cluster.server.http.rest.bodies import HttpError
+from iotdb_cluster.server.http.rest.calls import CallService
 from iotdb_cluster.tables.errors import PartialWrite, RejectedLines, TableStatus
 
 T = TypeVar("T")

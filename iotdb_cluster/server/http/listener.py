@@ -42,18 +42,11 @@ from iotdb_cluster.server.http.machine_metrics import MachineMetrics
 from iotdb_cluster.server.http.metrics import MetricsPage
 from iotdb_cluster.server.http.query_responses import QueryResponse, ResponseResources
 from iotdb_cluster.server.http.readiness import ReadinessProbe
-from iotdb_cluster.server.http.rest import (
-    CALLS,
-    LOGINS,
-    PING,
-    SUCCESS,
-    CallService,
-    HttpError,
-    RestCall,
-    failure,
-    login,
-)
+from iotdb_cluster.server.http.rest.bodies import HttpError
+from iotdb_cluster.server.http.rest.calls import SUCCESS, CallService, RestCall, failure
+from iotdb_cluster.server.http.rest.logins import login
 from iotdb_cluster.server.http.rest.queries import Consumer, QueryCall, ResultTail, run_query
+from iotdb_cluster.server.http.rest.routes import CALLS, LOGINS, PING
 from iotdb_cluster.server.http.spool_files import SpoolSpace
 from iotdb_cluster.server.http.transfers import TransferBudget
 from iotdb_cluster.server.local_zone import machine_zone

@@ -23,7 +23,7 @@ from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES
 from iotdb_cluster.runtime.offload import DEFAULT_EXECUTOR, ExecutorOffloader, Offloader, run_by_cost
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.server.http.downloads import JSON_HEADERS, Download
-from iotdb_cluster.server.http.rest import failure
+from iotdb_cluster.server.http.rest.calls import failure
 from iotdb_cluster.server.http.rest.queries import Consumer, ResultTail
 from iotdb_cluster.server.http.rest.responses import JsonEncoder, JsonRowEncoder, Outline
 from iotdb_cluster.server.http.spool import Spool, SpoolBlock, pieces_of

@@ -19,7 +19,7 @@ from iotdb_cluster.common.limits import MIB, WEB_BODY_BYTES_MAX, WEB_BODY_MS_MAX
 from iotdb_cluster.rpc.decompression import RAW_DEFLATE, ZLIB, inflate, unzstd
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES, SMALL_REQUEST_BYTES, LimitLog
 from iotdb_cluster.runtime.offload import DEFAULT_EXECUTOR, run_by_cost
-from iotdb_cluster.server.http.rest import HttpError
+from iotdb_cluster.server.http.rest.bodies import HttpError
 
 STALL_S = 2.0  # while others wait for memory, an upload must advance by PROGRESS_BYTES in this time
 RECHECK_S = 0.25  # other accounts free memory without notice

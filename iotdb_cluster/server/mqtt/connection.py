@@ -25,13 +25,7 @@ from iotdb_cluster.common.limits import (
 )
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.rpc.port_limits import (
-    FILE_LIMIT,
-    RESERVED_CONNECTIONS,
-    SMALL_REQUEST_BYTES,
-    LimitLog,
-    SessionLimit,
-)
+from iotdb_cluster.rpc.port_limits import FILE_LIMIT, RESERVED_CONNECTIONS, SMALL_REQUEST_BYTES, LimitLog, SessionLimit
 from iotdb_cluster.rpc.transfer_buffers import TransferBuffers
 from iotdb_cluster.runtime.fair_pool import FairPool
 from iotdb_cluster.runtime.tls import is_encrypted

@@ -26,7 +26,7 @@ from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.rpc.port_limits import LimitLog
 from iotdb_cluster.server.http import downloads, query_responses, spool, spool_files
 from iotdb_cluster.server.http.query_responses import QueryResponse, ResponseResources
-from iotdb_cluster.server.http.rest import failure
+from iotdb_cluster.server.http.rest.calls import failure
 from iotdb_cluster.server.http.rest.queries import Consumer, ResultTail
 from iotdb_cluster.server.http.rest.responses import JsonColumnEncoder, JsonRowEncoder
 from iotdb_cluster.server.http.transfers import TransferBudget
