@@ -106,28 +106,23 @@ async def read_piece(node: NodeContext, source: int, piece: FileRangeRequest) ->
     return b"".join(buffers)
 
 
+@dataclass(eq=False, repr=False)
 class Capturer:
     """Captures the cluster, and pins the groups that this node leads for the captures of any node.
 
     `take_checkpoint(group)` checkpoints everything that is applied and pins the files.
     """
 
-    def __init__(
-        self,
-        node: NodeContext,
-        take_checkpoint: Callable[[int], Awaitable[tuple[RaftSnapshot, GroupCopy]]],
-        comparison: ReplicaComparison,
-        shared_copies: CopyServer,
-        fetcher: FileFetcher,
-    ) -> None:
-        self._node = node
-        self._take_checkpoint = take_checkpoint
-        self._comparison = comparison
-        self._shared = shared_copies
-        self._fetcher = fetcher
+    _node: NodeContext
+    _take_checkpoint: Callable[[int], Awaitable[tuple[RaftSnapshot, GroupCopy]]]
+    _comparison: ReplicaComparison
+    _shared: CopyServer
+    _fetcher: FileFetcher
+
+    def __post_init__(self) -> None:
         self._open_copies = 0
         self._last_copies: dict[OpenBackup, int] = {}
-        node.calls.serve(BACKUP_OPEN, self._open)
+        self._node.calls.serve(BACKUP_OPEN, self._open)
 
     @asynccontextmanager
     async def capture(self, job: Job, *, local_replicas: bool = False) -> AsyncIterator[Capture]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from itertools import accumulate
 from typing import Any
 
@@ -55,38 +56,23 @@ from iotdb_cluster.sql.request_names import parse_path, parse_series_path
 from iotdb_cluster.tables.parsing.parser import is_allowed_in_tree_session
 
 
+@dataclass(eq=False, repr=False)
 class CoordinatorHandler:
     """The node's `rpc.handler.ClientHandler`, which passes each client call to the component that executes it."""
 
-    def __init__(
-        self,
-        node: NodeContext,
-        writer: BlockWriter,
-        writes: WriteService,
-        metadata: MetadataFetcher,
-        changes: SchemaChanges,
-        queries: QueryExecutor,
-        statements: TreeStatements,
-        tables: TableStatements,
-        influx: InfluxStatements,
-        lines: LineWriter,
-        rules: RuleWriter,
-        privileges: PrivilegeChecker,
-        logins: Logins,
-    ) -> None:
-        self._node = node
-        self._writer = writer
-        self._writes = writes
-        self._metadata = metadata
-        self._changes = changes
-        self._queries = queries
-        self._statements = statements
-        self._tables = tables
-        self._influx = influx
-        self._lines = lines
-        self._rules = rules
-        self._privileges = privileges
-        self._logins = logins
+    _node: NodeContext
+    _writer: BlockWriter
+    _writes: WriteService
+    _metadata: MetadataFetcher
+    _changes: SchemaChanges
+    _queries: QueryExecutor
+    _statements: TreeStatements
+    _tables: TableStatements
+    _influx: InfluxStatements
+    _lines: LineWriter
+    _rules: RuleWriter
+    _privileges: PrivilegeChecker
+    _logins: Logins
 
     # --- sessions -----------------------------------------------------------------------------------------------------
 

@@ -64,22 +64,15 @@ class TableExecutors:
     influx: InfluxStatements
 
 
+@dataclass(eq=False, repr=False)
 class TableStatements:
     """Parses the statements of table sessions, and passes each statement or tablet to its executor."""
 
-    def __init__(
-        self,
-        node: NodeContext,
-        executors: TableExecutors,
-        privileges: PrivilegeChecker,
-        audit: AuditLog,
-        next_query_id: Callable[[], int],
-    ) -> None:
-        self._node = node
-        self._executors = executors
-        self._privileges = privileges
-        self._audit = audit
-        self._next_query_id = next_query_id
+    _node: NodeContext
+    _executors: TableExecutors
+    _privileges: PrivilegeChecker
+    _audit: AuditLog
+    _next_query_id: Callable[[], int]
 
     async def insert_tablet(self, session: Session, tablet: Tablet, codes: bytes) -> None:
         """Write a relational tablet, whose device is the name of its table."""

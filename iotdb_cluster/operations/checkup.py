@@ -6,6 +6,7 @@ import asyncio
 import posixpath
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import closing
+from dataclasses import dataclass
 
 from iotdb_cluster.auth import GroupedPrivilege
 from iotdb_cluster.cluster.config import comparable_values
@@ -34,35 +35,26 @@ _WITHOUT_RULE = "create a rule for the topic on the console's MQTT page, or corr
 _BLOCK = bytes(4 * KIB)
 
 
+@dataclass(eq=False, repr=False)
 class Checkup:
     """Serves the nodetool command `checkup`. `machine()` returns figures on the machine and process, by name."""
 
-    def __init__(
-        self,
-        node: NodeContext,
-        peers: NodePeers,
-        version: str,
-        machine: Callable[[], Mapping[str, float]],
-        warnings: Callable[[], Awaitable[list[Finding]]],
-        placement: Callable[[nodetool.GetPlacement], Awaitable[nodetool.Placement]],
-        sickness: SicknessReport,
-        published: PublishedMessages,
-        maintenance: Maintenance,
-    ) -> None:
-        self._maintenance = maintenance
-        self._sickness = sickness
-        self._published = published
-        self._placement = placement
-        self._node = node
-        self._peers = peers
-        self._version = version
-        self._machine = machine
-        self._warnings = warnings
+    _node: NodeContext
+    _peers: NodePeers
+    _version: str
+    _machine: Callable[[], Mapping[str, float]]
+    _warnings: Callable[[], Awaitable[list[Finding]]]
+    _placement: Callable[[nodetool.GetPlacement], Awaitable[nodetool.Placement]]
+    _sickness: SicknessReport
+    _published: PublishedMessages
+    _maintenance: Maintenance
+
+    def __post_init__(self) -> None:
         self._measurement: asyncio.Task[list[float]] | None = None
         self._measurement_began_ms = 0.0
         self.commands = [nodetool.RunCheckup.served_by(self._run)]
-        node.calls.serve(messages.CHECKUP, self._serve_report)
-        node.calls.serve(messages.CLOCK, self._serve_clock)
+        self._node.calls.serve(messages.CHECKUP, self._serve_report)
+        self._node.calls.serve(messages.CLOCK, self._serve_clock)
 
     async def _run(self, _: nodetool.RunCheckup) -> nodetool.ClusterCheckup:
         nodes = await asyncio.gather(*map(self._check_member, self._node.meta.state.nodes))

@@ -42,6 +42,7 @@ class RestoredCounts:
         self.expired += other.expired
 
 
+@dataclass(eq=False, repr=False)
 class RowReader:
     """Reads points for the database at `path`, and adds up their number and checksum. Runs on a worker.
 
@@ -50,19 +51,13 @@ class RowReader:
     timestamp of a device in the backup; it is None if no TTL applies.
     """
 
-    def __init__(
-        self,
-        schema: SchemaTree,
-        path: str,
-        left_out: set[TypedSeries],
-        fields: Collection[str] | None,
-        valid_from: Callable[[str], int] | None,
-    ) -> None:
-        self._schema = schema
-        self._path = path
-        self._left_out = left_out
-        self._fields = fields
-        self._valid_from = valid_from
+    _schema: SchemaTree
+    _path: str
+    _left_out: set[TypedSeries]
+    _fields: Collection[str] | None
+    _valid_from: Callable[[str], int] | None
+
+    def __post_init__(self) -> None:
         self.counts = RestoredCounts()
         self.checksum = 0
 

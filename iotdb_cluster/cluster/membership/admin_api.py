@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from msgspec import structs
@@ -52,22 +53,17 @@ RATE_MS = 3_000  # the interval over which points per second are measured
 REBALANCE_CRITERIA = ("slots", "bytes", "points")
 
 
+@dataclass(eq=False, repr=False)
 class MembershipApi:
     """Serves membership calls and nodetool commands. `moves()` returns the progress of all slot moves."""
 
-    def __init__(
-        self,
-        node: NodeContext,
-        peers: NodePeers,
-        controller: MembershipController,
-        moves: Callable[[], Awaitable[list[messages.MoveProgress]]],
-        remaining: RemainingWork,
-    ) -> None:
-        self._node = node
-        self._peers = peers
-        self._controller = controller
-        self._moves = moves
-        self._remaining = remaining
+    _node: NodeContext
+    _peers: NodePeers
+    _controller: MembershipController
+    _moves: Callable[[], Awaitable[list[messages.MoveProgress]]]
+    _remaining: RemainingWork
+
+    def __post_init__(self) -> None:
         self._warned_unreachable = False  # the warning that no member responds is logged once
         self.commands = [
             nodetool.GetMigration.served_by(lambda _: self._progress(None, self._deadline())),
@@ -79,12 +75,12 @@ class MembershipApi:
             nodetool.ResumeChange.served_by(lambda _: self._alter_change(commands.ResumeChange())),
             nodetool.ForceGroup.served_by(self._force_group),
         ]
-        node.calls.serve(messages.JOIN, self._join)
-        node.calls.serve(messages.LEAVE, self._leave)
-        node.calls.serve(messages.CHANGE, self._progress)
-        node.calls.serve(messages.IS_MEMBER, self._is_member)
-        node.calls.serve(messages.IS_REACHED, self._serve_probe)
-        node.calls.serve(messages.DECOMMISSION, self._serve_decommission)
+        self._node.calls.serve(messages.JOIN, self._join)
+        self._node.calls.serve(messages.LEAVE, self._leave)
+        self._node.calls.serve(messages.CHANGE, self._progress)
+        self._node.calls.serve(messages.IS_MEMBER, self._is_member)
+        self._node.calls.serve(messages.IS_REACHED, self._serve_probe)
+        self._node.calls.serve(messages.DECOMMISSION, self._serve_decommission)
 
     def _deadline(self, timeout_ms: float = PROPOSE_MS) -> Deadline:
         return self._node.deadline(timeout_ms)

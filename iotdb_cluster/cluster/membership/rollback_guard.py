@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from typing import Final
 
 from msgspec import structs
@@ -87,26 +88,19 @@ class Witness:
             self._stored = positions
 
 
+@dataclass(eq=False, repr=False)
 class RollbackGuard:
     """The `PeerGate` of a node that began this start at the position `start`. A failed check stops the node."""
 
-    def __init__(
-        self,
-        node: int,
-        start: LogPosition,
-        history: StartHistory,
-        log: DurableLog,
-        peers: NodePeers,
-        incarnations: Mapping[int, int],
-        tasks: Tasks,
-    ) -> None:
-        self._node = node
-        self._start = start
-        self._history = history
-        self._log = log
-        self._peers = peers
-        self._incarnations = incarnations
-        self._tasks = tasks
+    _node: int
+    _start: LogPosition
+    _history: StartHistory
+    _log: DurableLog
+    _peers: NodePeers
+    _incarnations: Mapping[int, int]
+    _tasks: Tasks
+
+    def __post_init__(self) -> None:
         self.cleared: set[int] = set()
         self._checks: dict[tuple[int, Channel], asyncio.Task[str]] = {}
         self._confirmed: list[int] = []  # the peers that are cleared when the first round ends

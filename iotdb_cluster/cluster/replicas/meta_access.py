@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from dataclasses import dataclass
 from typing import Any
 
 from iotdb_cluster.cluster.multiraft import RaftDriver, RaftGroup
@@ -18,26 +19,20 @@ MOVED_WAIT_MS = 1_000  # how long to wait for the new owner of moving slots befo
 SETTLE_MS = 1_000  # how long to wait for other nodes to apply a decision; slower ones are isolated or down
 
 
+@dataclass(eq=False, repr=False)
 class MetaAccess:
     """Reads the meta group's state on this node, and proposes commands to the group."""
 
-    def __init__(
-        self,
-        driver: RaftDriver,
-        group: RaftGroup,
-        machine: MetaMachine,
-        calls: Calls,
-        leaders: Leaders,
-        requests: RequestIds,
-    ) -> None:
-        self._driver = driver
-        self._last_group = group
-        self._machine = machine
-        self._calls = calls
-        self._leaders = leaders
-        self._requests = requests
+    _driver: RaftDriver
+    _last_group: RaftGroup
+    _machine: MetaMachine
+    _calls: Calls
+    _leaders: Leaders
+    _requests: RequestIds
+
+    def __post_init__(self) -> None:
         self._changed = asyncio.Event()
-        calls.serve(messages.META_APPLIED, self._handle_applied)
+        self._calls.serve(messages.META_APPLIED, self._handle_applied)
 
     @property
     def _group(self) -> RaftGroup:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from dataclasses import dataclass
 
 from iotdb_cluster.cluster.maintenance import Checkpointer
 from iotdb_cluster.cluster.multiraft import Channel, RaftGroup
@@ -43,25 +44,20 @@ OPEN_TIMEOUT_MS = 30_000
 REQUEST_TIMEOUT_MS = 2_000
 
 
+@dataclass(eq=False, repr=False)
 class ShardRepair:
     """Repairs the shards of one node, and serves copies of its intact shards to others."""
 
-    def __init__(
-        self,
-        node: NodeContext,
-        copies: CopyServer,
-        fetcher: FileFetcher,
-        checkpointer: Checkpointer,
-        comparison: ReplicaComparison,
-    ) -> None:
-        self._node = node
-        self._comparison = comparison
-        self._copies = copies
-        self._fetcher = fetcher
-        self._checkpointer = checkpointer
+    _node: NodeContext
+    _copies: CopyServer
+    _fetcher: FileFetcher
+    _checkpointer: Checkpointer
+    _comparison: ReplicaComparison
+
+    def __post_init__(self) -> None:
         self._tried_ms: dict[tuple[int, ShardId], float] = {}
-        node.calls.serve(MIRROR_OPEN, self._handle_open)
-        node.calls.serve(CORRUPT_SHARDS, self._handle_corrupt_shards)
+        self._node.calls.serve(MIRROR_OPEN, self._handle_open)
+        self._node.calls.serve(CORRUPT_SHARDS, self._handle_corrupt_shards)
 
     async def run(self) -> None:
         """Look for corrupt shards and repair them, until cancelled."""

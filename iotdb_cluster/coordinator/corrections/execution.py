@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -56,24 +56,16 @@ COUNT_TIMEOUT_MS = 250  # the longest that a range delete waits for its row coun
 COUNTED_CONDITION_CHARS_MAX = 8_192  # translating a longer one would take most of that time
 
 
+@dataclass(eq=False, repr=False)
 class CorrectionStatements:
     """Executes corrections through their table's statement queue. The caller has checked the privilege to write."""
 
-    def __init__(
-        self,
-        node: NodeContext,
-        catalog: SchemaCatalog,
-        changes: SchemaChanges,
-        queue: StatementQueue,
-        queries: TableQueries,
-        privileges: PrivilegeChecker,
-    ) -> None:
-        self._node = node
-        self._catalog = catalog
-        self._changes = changes
-        self._queue = queue
-        self._queries = queries
-        self._privileges = privileges
+    _node: NodeContext
+    _catalog: SchemaCatalog
+    _changes: SchemaChanges
+    _queue: StatementQueue
+    _queries: TableQueries
+    _privileges: PrivilegeChecker
 
     async def _reads(self, call: StatementCall, now_ms: int) -> CorrectionReads:
         await self._queries.load()

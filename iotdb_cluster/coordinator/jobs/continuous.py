@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -43,6 +44,7 @@ logger = logging.getLogger("iotdb_cluster.cluster.coordinator.read.continuous")
 _CQ_EXISTS, _CQ_MISSING = 1402, 1400  # status codes for 1.0+ clients
 
 
+@dataclass(eq=False, repr=False)
 class ContinuousQueryRunner:
     """Creates, drops and lists continuous queries, and runs them while this node leads the meta group.
 
@@ -50,23 +52,17 @@ class ContinuousQueryRunner:
     `next_query_id()` returns the id by which a window can be killed.
     """
 
-    def __init__(
-        self,
-        node: NodeContext,
-        scheduler: JobScheduler,
-        queries: QueryExecutor,
-        clock_ms: Callable[[], int | None],
-        next_query_id: Callable[[], int],
-    ) -> None:
-        self._node = node
-        self._queries = queries
-        self._clock_ms = clock_ms
-        self._next_query_id = next_query_id
-        self._scheduler = scheduler
+    _node: NodeContext
+    _scheduler: JobScheduler
+    _queries: QueryExecutor
+    _clock_ms: Callable[[], int | None]
+    _next_query_id: Callable[[], int]
+
+    def __post_init__(self) -> None:
         self._query_ids: dict[str, int] = {}  # query id of the running window, by name
         self._inactive: set[str] = set()
         self._permits = asyncio.Semaphore(CONTINUOUS_RUNNING_MAX)
-        scheduler.sources.append(self._jobs)
+        self._scheduler.sources.append(self._jobs)
 
     # --- statements ---------------------------------------------------------------------------------------------------
 

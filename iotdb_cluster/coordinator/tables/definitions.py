@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 
 from msgspec import structs
@@ -32,6 +33,7 @@ from iotdb_cluster.tables.views import view_columns
 _NO_PERMISSION_TO_GRANT = 817
 
 
+@dataclass(eq=False, repr=False)
 class DefinitionStatements:
     """Executes the CREATE, ALTER, DROP, GRANT and REVOKE statements of table sessions.
 
@@ -39,22 +41,15 @@ class DefinitionStatements:
     `view_field_types` returns the fields of those views that are widened together with a field of the table.
     """
 
-    def __init__(
-        self,
-        services: ReadServices,
-        widenings: AnnouncedWidenings,
-        dropped_columns: DroppedColumnPurger,
-        before_change: Callable[[StatementCall, Table, changes.AnyChange], Awaitable[str]],
-        view_field_types: Callable[[Table], Awaitable[tuple[changes.ViewFieldType, ...]]],
-        update_tree: Callable[[Session, tree.ChangePrivileges], Awaitable[object]],
-    ) -> None:
-        self._services = services
-        self._node = services.node
-        self._widenings = widenings
-        self._dropped_columns = dropped_columns
-        self._before_change = before_change
-        self._view_field_types = view_field_types
-        self._update_tree = update_tree
+    _services: ReadServices
+    _widenings: AnnouncedWidenings
+    _dropped_columns: DroppedColumnPurger
+    _before_change: Callable[[StatementCall, Table, changes.AnyChange], Awaitable[str]]
+    _view_field_types: Callable[[Table], Awaitable[tuple[changes.ViewFieldType, ...]]]
+    _update_tree: Callable[[Session, tree.ChangePrivileges], Awaitable[object]]
+
+    def __post_init__(self) -> None:
+        self._node = self._services.node
 
     async def define(self, call: StatementCall, statement: st.Define) -> Completion | None:
         """Check and propose a CREATE, ALTER or DROP, and wait until all nodes have applied it."""
