@@ -18,14 +18,18 @@ from iotdb_cluster.cluster.replicas import (
     read_pinned,
     wait_until_applied,
 )
-from iotdb_cluster.cluster.transport import Deadline, messages
+from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema, messages
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown, Status
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
-from iotdb_cluster.meta import META_GROUP, GroupRecord, NodeState
-from iotdb_cluster.operations.partitions import resolve_path, shards_of
+from iotdb_cluster.coordinator.read.shard_routes import ShardDirectory
+from iotdb_cluster.data.shards import ShardMap
+from iotdb_cluster.meta import META_GROUP, DatabaseRecord, GroupRecord, MetaState, NodeState
 from iotdb_cluster.partition.slots import partition_bounds
+from iotdb_cluster.query.metadata.schema_reads import ListDevices
+from iotdb_cluster.schema import NO_FILTER, PathPattern, parent_path
+from iotdb_cluster.schema.globs import prefix_globs
 from iotdb_cluster.tables.display import DisplayNames
 
 PROBE_MS = 1_000  # a node that does not respond within this time is shown as off
@@ -33,6 +37,57 @@ DIGEST_MS = 600_000  # a digest reads all data of a group
 DIGEST_ROUNDS = 20  # attempts to find all replicas of a group at one index
 PARTITIONS_SHOWN_MAX = 10_000
 _OFF = nodetool.ReplicaReport(-1, "off", 0, 0, 0, 0)  # shown for a node that does not respond
+SCHEMA_TIMEOUT_MS = 3_000
+
+
+def resolve_path(state: MetaState, name: str) -> tuple[DatabaseRecord | None, str]:
+    """Return the database and the path that a tree path, `database.table` or `database.view` refers to."""
+    if (database := state.database_of(name)) is not None:
+        return database, name
+    spellings = {name.lower(), name.lower().replace('"', "")}
+    table = next((table for table in state.tables.all_tables() if table.full_name in spellings), None)
+    if table is None:
+        return None, name
+    if table.view is not None:
+        return state.database_of(table.view.prefix), table.view.prefix
+    return state.table_storage(table.storage_path), table.storage_path
+
+
+async def shards_of(node: NodeContext, database: DatabaseRecord, path: str, partitions: range) -> list[tuple[int, int]]:
+    """Return (key, slot) of the shards in these partitions. For a single device or series, return only its shards.
+
+    A partition without data is shown with its bucket 0. Raises CallerError if the schema's group does not respond.
+    """
+    state = node.meta.state
+    directory = ShardDirectory(database.path, state.slot_map, partitions, None)
+    if state.slot_map.is_pinned(database.path):
+        return directory.all().shards
+    devices: list[str] = []
+    shards = None
+    for glob in prefix_globs(PathPattern.parse(path)):
+        matches, shards = await _devices(node, database, glob)
+        devices += matches
+    if shards is None:
+        return directory.all().shards
+    directory = directory._replace(shard_map=shards)
+    if not devices:  # it may be a series
+        parent = parent_path(path)
+        matches, _ = await _devices(node, database, parent)
+        devices = [device for device in matches if device == parent]
+    if len(devices) == 1 and path != database.path:
+        return directory.routes(lambda: devices)[0].shards
+    return directory.all().shards
+
+
+async def _devices(node: NodeContext, database: DatabaseRecord, glob: str) -> tuple[list[str], ShardMap | None]:
+    """Return up to two devices that match a glob, and the shards of their database."""
+    read = ListDevices(glob, NO_FILTER, 2)
+    slot = node.meta.state.slot_map.schema_slot_of(database.path)
+    owner, epoch = node.meta.state.owner_of_slot(slot)
+    items = [(database.id, database.path, slot, epoch)]
+    request = ReadSchema.of(owner.id, "strong", items, read)
+    (response,) = await node.send_to_leader(owner.id, READ_SCHEMA, request, node.patient_deadline(SCHEMA_TIMEOUT_MS))
+    return [path for path, _, _ in read.decode(response.value)], response.shards
 
 
 class StatusCommands:

@@ -10,6 +10,7 @@ import os
 import stat
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -17,7 +18,7 @@ from pathlib import Path
 import iotdb_cluster
 from iotdb_cluster.cluster.config import LoadedSettings, Settings
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected, NodeRemoved, SettingsMismatch
-from iotdb_cluster.common.errors import CorruptData, SystemFault
+from iotdb_cluster.common.errors import CallerError, CorruptData, SystemFault
 from iotdb_cluster.common.nodetool import ProcessFacts
 from iotdb_cluster.common.zone_rules import load_all_rules
 from iotdb_cluster.node import ClusterNode
@@ -38,12 +39,34 @@ from iotdb_cluster.server.processes.inventory import ProcessInventory, StrandedD
 from iotdb_cluster.server.processes.layout import own_ports, process_settings, shared_ports
 from iotdb_cluster.server.processes.link import SupervisedNetwork, SupervisorLink
 from iotdb_cluster.server.processes.protocol import Reload, Serving
-from iotdb_cluster.server.reload_requests import ReloadRequests
 
 logger = logging.getLogger("iotdb_cluster.node")
 
 # Objects allocated in one turn of many groups live until the next, and the default of 700 would scan them repeatedly.
 GC_THRESHOLDS = (50_000, 20, 20)
+START_CHECK_S = 0.25
+
+
+class ReloadRequests:
+    """Runs one reload at a time. Requests that arrive meanwhile are combined into one more."""
+
+    def __init__(self, node: ClusterNode) -> None:
+        self._node = node
+        self._requested = asyncio.Event()
+
+    def request(self, reason: str) -> None:
+        logger.info("reloading the configuration%s: %s", "" if self._node.built else " after the start", reason)
+        self._requested.set()
+
+    async def run(self) -> None:
+        """Serve requests until cancelled."""
+        while await self._requested.wait():
+            if not self._node.built:
+                await asyncio.sleep(START_CHECK_S)
+                continue
+            self._requested.clear()
+            with suppress(CallerError):  # the reloader has logged it, and the node keeps its settings
+                await self._node.coordinator.reloader.reload()
 
 
 class _Configuration:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from iotdb_cluster.server.processes.watchdog import Watchdog
+from iotdb_cluster.server.processes.supervisor import Watchdog
 from tests.support.simulated_cluster import Trial
 
 

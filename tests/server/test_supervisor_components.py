@@ -24,8 +24,8 @@ from iotdb_cluster.server.processes import layout, shared_port
 from iotdb_cluster.server.processes.admission import direct_start, sponsored_join
 from iotdb_cluster.server.processes.inventory import ProcessInventory, StrandedData
 from iotdb_cluster.server.processes.protocol import Serving
-from iotdb_cluster.server.processes.restarts import Exit, next_delay_s, should_restart
 from iotdb_cluster.server.processes.shared_port import SharedPort, preference
+from iotdb_cluster.server.processes.supervisor import Exit, next_delay_s, should_restart
 from tests.support import processes
 from tests.support.doctor import findings
 

@@ -14,39 +14,96 @@ from functools import partial
 from itertools import groupby, islice
 from typing import Any, NamedTuple
 
+from msgspec import UNSET
+
 from iotdb_cluster.backup.archive import Archive, ArchivedShard
 from iotdb_cluster.backup.damage import MissingData, describe_missing, find_missing, lost_ranges
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.restore.checksums import StoredChecksums, schema_checksum
 from iotdb_cluster.backup.restore.metadata import COMMAND_MS
-from iotdb_cluster.backup.restore.rows import RestoredCounts, RowReader
+from iotdb_cluster.backup.restore.rows import RestoredCounts, RowReader, TypedSeries
 from iotdb_cluster.backup.restore.salvage import RebuiltSchema, intact_shards, salvaged_table
 from iotdb_cluster.backup.restore.scratch import open_shards, readable_together
-from iotdb_cluster.backup.restore.summary import RestoreSummary
 from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
-from iotdb_cluster.common.nodetool import RestoreResult
+from iotdb_cluster.common.nodetool import ExpiredData, RestoreResult
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.coordinator.corrections.findings import backup_warnings
 from iotdb_cluster.coordinator.write.database_loader import DatabaseLoader
 from iotdb_cluster.data.checkpoints import load_schema
-from iotdb_cluster.meta import DatabaseRecord, commands
+from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec
 from iotdb_cluster.storage import ShardId
 from iotdb_cluster.storage.read.checksum import CHECKSUM_MODULUS
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.display import DisplayNames
-from iotdb_cluster.tables.layout import field_series
+from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER, field_series
 
 SERIES_PER_STEP = 500  # keeps the event loop busy for some milliseconds
 STEP_BYTES, STEP_SHARDS = MIB, 128  # a step takes further partitions until it reaches either
 INSERTS_MAX = 4  # concurrent inserts
 COMPARISONS_MAX, COMPARISON_PAUSE_S = 5, 1.0  # a comparison can fail because a slot is moving
 MISSING_SHOWN_MAX = 10  # in an error; a salvage lists everything
+LEFT_OUT_SHOWN_MAX = 20
+
+
+class RestoreSummary:
+    """The totals of one restore. `counts` are by the path of a database in the backup."""
+
+    def __init__(self, backup: MetaState) -> None:
+        self._backup = backup
+        self.counts: dict[str, RestoredCounts] = {}
+        self.series = 0
+        self.resumed_points = 0
+        self.left_out: set[TypedSeries] = set()
+        self.warnings: list[str] = []
+
+    def report(self, missing: Sequence[MissingData]) -> RestoreResult:
+        """Return the result of the job. Takes long if many series were skipped."""
+        names = DisplayNames(self._backup.tables.all_tables())
+        skipped = _skipped_paths(self.left_out)
+        return RestoreResult(
+            ok=not missing,
+            storage_groups=len(self.counts),
+            series=self.series,
+            points=sum(counts.points for counts in self.counts.values()),
+            rows=sum(counts.rows for counts in self.counts.values()),
+            resumed_points=self.resumed_points,
+            equal=not missing,  # another difference has raised; skipped points are not part of the backup's content
+            missing=describe_missing(self._backup, missing),
+            expired=[
+                ExpiredData(
+                    name=names.of(path),
+                    unit="rows" if is_table_path(path) else "points",
+                    count=counts.expired,
+                    total=counts.rows if is_table_path(path) else counts.points,
+                )
+                for path, counts in self.counts.items()
+                if counts.expired
+            ],
+            left_out=[names.of(path) for path in skipped[:LEFT_OUT_SHOWN_MAX]],
+            left_out_count=len(skipped),
+            warnings=self.warnings or UNSET,
+        )
+
+
+def _skipped_paths(columns: set[TypedSeries]) -> list[str]:
+    """Return the sorted paths of the series that a restore skipped, for its report.
+
+    If all rows of a table's device were skipped, the device is listed instead of its series.
+    """
+    devices = {device for device, name, _ in columns if name == ROW_MARKER and is_table_path(device)}
+    series = {
+        f"{device}.{name}"
+        for device, name, _ in columns
+        if device not in devices and not (name == REMAINDER and is_table_path(device))
+    }
+    return sorted(devices | series)
 
 
 @dataclass(slots=True)

@@ -19,7 +19,6 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from iotdb_cluster.cluster.log import CompactRecord, submit_and_wait
-from iotdb_cluster.cluster.maintenance.disk_work import DiskWork
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import DataMachine, LowWaterMarks, MetaMachine, NodeContext, wait_until_current
 from iotdb_cluster.cluster.serving import PointServing
@@ -33,7 +32,7 @@ from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.query.requests import FlushTasksInfo
 from iotdb_cluster.raft import ConfState, RaftSnapshot
 from iotdb_cluster.runtime.tasks import completes_within, gather_all
-from iotdb_cluster.runtime.world import disk_is_full
+from iotdb_cluster.runtime.world import World, disk_is_full
 from iotdb_cluster.storage import AnyFlushJob, PinnedShard, ShardId, Store
 
 logger = logging.getLogger(__name__)
@@ -60,6 +59,32 @@ SMALL_FLUSH_BYTES = 64 * 1024  # a flush job is small if its memtables are no la
 MEMORY_RELEASE_BYTES = 32 * MIB  # free memory is returned to the system after this much has been flushed
 CATCH_UP_MS_MAX = 1_000  # how long FLUSH waits for a replica to apply all acknowledged writes
 UNREACHABLE_MS = 3_000  # a member counts as unreachable after this long without a message to its leader
+STALL_MS = 15_000  # much longer than the largest flush takes
+
+
+class DiskWork:
+    """The running jobs that write to the data directories."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._running = 0
+        self._progress_ms = 0.0  # when a job last ended, or began while no other was running
+
+    async def run(self, work: Callable[..., object], *args: Any) -> None:
+        """Run a job on a worker."""
+        if not self._running:
+            self._progress_ms = self._world.clock.monotonic_ms()
+        self._running += 1
+        try:
+            await self._world.workers.run(work, *args)
+        finally:
+            self._running -= 1
+            self._progress_ms = self._world.clock.monotonic_ms()
+
+    def stalled_ms(self) -> float:
+        """Return for how long none of the running jobs has ended, or 0 if that is less than `STALL_MS`."""
+        waited_ms = self._world.clock.monotonic_ms() - self._progress_ms
+        return waited_ms if self._running and waited_ms >= STALL_MS else 0.0
 
 
 def _is_small(job: AnyFlushJob) -> bool:

@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -19,11 +20,10 @@ from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
 from iotdb_cluster.cluster.membership.controller import MembershipController, describe_step
 from iotdb_cluster.cluster.membership.join import warn_of_loss
 from iotdb_cluster.cluster.membership.remaining_work import RemainingWork, slots_left
-from iotdb_cluster.cluster.membership.removal_targets import members_named
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
 from iotdb_cluster.common import nodetool
-from iotdb_cluster.common.addresses import parse_host_ports
+from iotdb_cluster.common.addresses import format_host_ports, normalize_host, parse_host_ports
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SLOTS
 from iotdb_cluster.data.moves import runs_of
@@ -36,6 +36,7 @@ from iotdb_cluster.meta import (
     command_error,
     commands,
 )
+from iotdb_cluster.partition.domains import SCOPES, DomainScope
 from iotdb_cluster.partition.placement import quorum_risks
 from iotdb_cluster.partition.plan import MoveSlots, complete_plan, placement_repairs, rebalance
 from iotdb_cluster.partition.view import ClusterView
@@ -51,6 +52,43 @@ WATCH_MS = 2_000
 LEADERLESS_MS = 6_000  # after this long without a meta leader, the node checks whether it was removed
 RATE_MS = 3_000  # the interval over which points per second are measured
 REBALANCE_CRITERIA = ("slots", "bytes", "points")
+
+
+def members_named(members: Sequence[NodeRecord], target: str) -> list[NodeRecord]:
+    """Return the members named by a comma-separated list, sorted by id. Raises CallerError for an unknown item.
+
+    An item is an identifier, `host:port` with any port of a node, `host:meta:data:client`, `host=NAME` or `zone=NAME`.
+    """
+    named: list[NodeRecord] = []
+    for item in map(str.strip, target.split(",")):
+        scope = next((scope for scope in SCOPES if item.startswith(f"{scope}=")), None)
+        named += _in_domain(members, scope, item.partition("=")[2]) if scope else [_find_member(members, item)]
+    return sorted(set(named), key=lambda node: node.id)
+
+
+def _in_domain(members: Sequence[NodeRecord], scope: DomainScope, name: str) -> list[NodeRecord]:
+    nodes = [node for node in members if name and node.domain.name(scope) in (name, normalize_host(name))]
+    if not nodes:
+        domains = ", ".join(sorted({node.domain.name(scope) for node in members} - {""})) or "none"
+        raise command_error(f"{scope} {name!r} is not found in the cluster, whose {scope}s are: {domains}")
+    return nodes
+
+
+def _find_member(members: Sequence[NodeRecord], item: str) -> NodeRecord:
+    with suppress(ValueError):  # an identifier is not an address
+        host, ports = parse_host_ports(item)
+        item = format_host_ports(host, *ports)
+    matches = []
+    for node in members:
+        host, *numbers = node.address
+        if item in {str(node.id), node.address.text, *(format_host_ports(host, number) for number in numbers)}:
+            matches.append(node)
+    if not matches:
+        raise command_error(f"node {item} is not found in the cluster")
+    if len(matches) > 1:
+        candidates = ", ".join(f"{node.id} ({node.address.text})" for node in matches)
+        raise command_error(f"{item} matches several members: {candidates}; use the node id")
+    return matches[0]
 
 
 @dataclass(eq=False, repr=False)

@@ -11,11 +11,13 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
 
 import msgspec
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, REFUSED, UNREACHABLE
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, DONE, REFUSED, UNREACHABLE
 from iotdb_cluster.server.homes import CHECKOUT
 from iotdb_cluster.server.processes.admission import direct_start, sponsored_join
 from iotdb_cluster.server.processes.inventory import ProcessInventory
@@ -33,15 +35,93 @@ from iotdb_cluster.server.processes.protocol import (
     decode,
     encode,
 )
-from iotdb_cluster.server.processes.restarts import Exit, next_delay_s, should_restart
 from iotdb_cluster.server.processes.shared_port import SharedPort
-from iotdb_cluster.server.processes.watchdog import CHECK_INTERVAL_MS, ProcessActivity, Watchdog
 
 logger = logging.getLogger("iotdb_cluster.supervisor")
 
 STRAGGLERS_S_MAX = 20.0  # once a process serves, the machine is announced after this time even if others do not
 # Once a process accepts clients, the shared ports wait this long for the others. A new machine waits STRAGGLERS_S_MAX.
 OPENING_S_MAX = 5.0
+DELAY_S_MIN, DELAY_S_MAX = 0.1, 30.0
+STABLE_S = 60.0  # a process that ran this long starts again with the shortest delay
+CHECK_INTERVAL_MS = 500
+BUSY_CPU_SHARE = 0.1  # of a core; responding to probes on other threads takes less
+BUSY_TIMEOUTS = 15  # a serving process may work for this many timeouts without responding
+
+
+class Watchdog:
+    """Decides when a supervised process is hung.
+
+    It counts checks instead of reading a clock, so that suspending the whole machine does not look like a hang.
+    """
+
+    def __init__(self, timeout_ms: int) -> None:
+        self._timeout_ms = timeout_ms
+        self.silent_ms = 0  # since the process's event loop last responded
+        self._inactive_ms = 0  # the part of that time in which the process did no work
+
+    def responded(self) -> None:
+        self.silent_ms = self._inactive_ms = 0
+
+    def is_hung(self, *, is_working: bool, is_serving: bool) -> bool:
+        """Record one check and return whether the process is hung.
+
+        Replaying the log can take any time, so a starting process only has to keep working.
+        """
+        self.silent_ms += CHECK_INTERVAL_MS
+        if not is_working:
+            self._inactive_ms += CHECK_INTERVAL_MS
+        elif not is_serving:
+            self._inactive_ms = 0
+        is_spinning = is_serving and self.silent_ms > BUSY_TIMEOUTS * self._timeout_ms
+        return is_spinning or self._inactive_ms > max(self._timeout_ms, CHECK_INTERVAL_MS)
+
+
+class ProcessActivity:
+    """Samples a process's CPU time and scheduler state, once per watchdog check."""
+
+    def __init__(self, pid: int) -> None:
+        self._stat = Path(f"/proc/{pid}/stat")
+        self._cpu_ms = 0.0
+
+    def is_working(self) -> bool:
+        """Return whether the process computes, or waits for a core or the disk. True if that is unknown."""
+        try:
+            fields = self._stat.read_bytes().rpartition(b")")[2].split()
+        except OSError:
+            return True
+        state, ticks = fields[0], int(fields[11]) + int(fields[12])
+        previous_ms, self._cpu_ms = self._cpu_ms, 1000 * ticks / os.sysconf("SC_CLK_TCK")
+        return state in (b"R", b"D") or self._cpu_ms - previous_ms >= BUSY_CPU_SHARE * CHECK_INTERVAL_MS
+
+
+@dataclass(frozen=True, slots=True)
+class Exit:
+    """The outcome of one run of a supervised process."""
+
+    code: int  # negative: the signal that killed it
+    seconds: float
+    served: bool = False
+    timed_out_joining: bool = False  # it waited for admission until the start timeout
+    first_start: bool = False  # it is not a member yet, and no process of the machine has served
+
+
+def should_restart(ended: Exit) -> bool:
+    """Return whether restarting the process could succeed without an operator's intervention."""
+    if ended.code == REFUSED:
+        return ended.timed_out_joining  # another membership change can take hours
+    if ended.code == UNREACHABLE:
+        return not ended.first_start
+    if ended.code in (BAD_ARGUMENTS, DATA_UNUSABLE):
+        return ended.served
+    return True
+
+
+def next_delay_s(previous_s: float, ended: Exit) -> float:
+    """Return the delay before the next start; `previous_s` is 0 before the first restart."""
+    if ended.seconds >= STABLE_S:
+        return DELAY_S_MIN
+    return min(max(2 * previous_s, DELAY_S_MIN), DELAY_S_MAX)
 
 
 class Supervisor:

@@ -6,7 +6,7 @@ import pytest
 from msgspec import convert
 
 from iotdb_cluster.cli.client.change_progress import format_work_left
-from iotdb_cluster.cluster.slot_moves import fence_timeouts
+from iotdb_cluster.cluster.slot_moves import source as move_source
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.nodetool import Migration
 from iotdb_cluster.simulation.nodes import PARTITION_MS, node_name
@@ -32,7 +32,7 @@ def test_join_finishes_on_slow_disks(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, replication: int, first_ms: int
 ) -> None:
     """Fences last about two seconds. Moves are only cancelled until the timeout has grown beyond that."""
-    monkeypatch.setattr(fence_timeouts, "FENCE_MS_FIRST", first_ms)
+    monkeypatch.setattr(move_source, "FENCE_MS_FIRST", first_ms)
     with Trial(1, nodes=2, replication=replication) as trial:
         fill(trial, 12)
         begin_join(trial)
