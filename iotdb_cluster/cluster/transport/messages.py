@@ -40,6 +40,13 @@ class AppliedIndexRequest(PeerMessage, frozen=True):
     index: int
 
 
+class DatabaseRequest(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
+    """A request about one database in one data group."""
+
+    group: int
+    database_id: int
+
+
 class NodeRequest(PeerMessage, frozen=True):
     """A request that names one node."""
 
@@ -65,11 +72,9 @@ class RemoteFailure(
 # --- writes and schema, at the leader of a group ----------------------------------------------------------------------
 
 
-class LookUpSets(PeerMessage, frozen=True, omit_defaults=True, rename={"database_id": "storage_group"}):
+class LookUpSets(DatabaseRequest, frozen=True, omit_defaults=True):
     """A request for the types of series. Each item of `requests` is (measurements, devices to look them up in)."""
 
-    group: int
-    database_id: int
     slot: int
     epoch: int
     requests: Sequence[tuple[Sequence[str], Sequence[str]]]
@@ -94,11 +99,9 @@ class Widening(PeerMessage, frozen=True):
     type: int
 
 
-class AwaitDelete(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
+class AwaitDelete(DatabaseRequest, frozen=True):
     """A request to wait until a delete has been carried out in all groups."""
 
-    group: int
-    database_id: int
     slot: int
     epoch: int
     intent: int
@@ -756,11 +759,9 @@ FORCE_META = PeerMethod("force meta", ForceMeta, NoneType)
 # --- shards of a time partition ---------------------------------------------------------------------------------------
 
 
-class ReadDigestPage(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
+class ReadDigestPage(DatabaseRequest, frozen=True):
     """A request for the digest records of a shard's devices whose names sort after `after`."""
 
-    group: int
-    database_id: int
     shard: int
     after: str
 
@@ -770,13 +771,6 @@ class DigestPage(PeerMessage, frozen=True):
 
     records: list[tuple[str, bytes]]
     more: bool
-
-
-class DatabaseRequest(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
-    """A request for the shards that a data group holds of one database."""
-
-    group: int
-    database_id: int
 
 
 class ShardSurvey(PeerMessage, frozen=True, rename={"shards": "units", "first_devices": "roster"}):
@@ -793,11 +787,9 @@ class ShardSurvey(PeerMessage, frozen=True, rename={"shards": "units", "first_de
     generations: dict[int, int] = msgspec.field(default_factory=dict)  # by listed shard; zeros are omitted
 
 
-class ShardRequest(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
+class ShardRequest(DatabaseRequest, frozen=True):
     """A request for the hashes of the devices that have points in a shard."""
 
-    group: int
-    database_id: int
     shard: int
 
 
@@ -818,11 +810,9 @@ class LastDeletions(PeerMessage, frozen=True):
     indexes: dict[int, int]
 
 
-class ShardsRequest(PeerMessage, frozen=True, rename={"database_id": "storage_group"}):
+class ShardsRequest(DatabaseRequest, frozen=True):
     """A request about shards of one database in one data group. Each shard is (key, slot, slot epoch)."""
 
-    group: int
-    database_id: int
     shards: Sequence[tuple[int, int, int]]
 
 
