@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from iotdb_cluster.cluster.maintenance import Maintenance
-from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.replicas import DataMachine, NodeContext
 from iotdb_cluster.cluster.transport import NodePeers
 from iotdb_cluster.common.cache import CacheStatistics, cache_statistics
 from iotdb_cluster.common.errors import Status
@@ -77,27 +77,24 @@ class MetricsCollector:
         """Return the current values of all metrics. Must be called on the node's event loop."""
         return [metric for collector in self._collectors for metric in collector()]
 
+    def _led_machines(self) -> list[DataMachine]:
+        groups, machines = self._node.driver.groups, self._node.machines
+        return [machine for group_id, machine in machines.items() if group_id in groups and groups[group_id].leads]
+
     def _node_metrics(self) -> Iterator[Metric]:
         node, state = self._node, self._node.meta.state
         groups = node.driver.groups.values()
         yield _scalar("up", "1 while the node serves clients, else 0", 1)
         labels = ("version", "node", "cluster")
         label_values = (self._version, str(node.id), node.settings.cluster_name)
-        yield Metric(
-            "build_info", "Always 1; the labels identify the release and the node", [(label_values, 1)], labels
-        )
+        text = "Always 1; the labels identify the release and the node"
+        yield Metric("build_info", text, [(label_values, 1)], labels)
         yield _scalar("groups", "Raft groups with a replica on this node, including the meta group", len(groups))
         yield _scalar("groups_led", "Raft groups that this node leads", sum(group.leads for group in groups))
         yield _scalar("storage_groups", "Databases in the cluster", len(state.databases()))
-        led = [
-            machine
-            for group_id, machine in node.machines.items()
-            if (replica := node.driver.groups.get(group_id)) and replica.leads
-        ]
-        series = sum(machine.data.series_count() for machine in led)
-        yield _scalar(
-            "series", "Time series whose schema this node leads; sum over all nodes for the cluster total", series
-        )
+        series = sum(machine.data.series_count() for machine in self._led_machines())
+        text = "Time series whose schema this node leads; sum over all nodes for the cluster total"
+        yield _scalar("series", text, series)
         median_ms = self._maintenance.gossip.median_clock_ms(node.registered)
         if median_ms is not None:
             text = "Offset of this node's clock from the median of all nodes (positive: ahead)"
@@ -131,21 +128,15 @@ class MetricsCollector:
 
     def _metadata_metrics(self) -> Iterator[Metric]:
         node, cleanup = self._node, self._maintenance.cleanup
-        led = [
-            machine
-            for group_id, machine in node.machines.items()
-            if (group := node.driver.groups.get(group_id)) and group.leads
-        ]
-        schemas = [schema for machine in led for schema in machine.data.schemas().values()]
+        schemas = [schema for machine in self._led_machines() for schema in machine.data.schemas().values()]
         scope = "of the databases and tables whose schema this node leads"
         yield _scalar("devices", f"Devices {scope}", sum(schema.tree.device_count() for schema in schemas))
         yield _scalar("partitions", f"Time partitions {scope}", sum(schema.partition_count for schema in schemas))
         yield _scalar("listed_shards", f"Shards {scope}", sum(len(schema.directory) for schema in schemas))
         shards = sum(len(machine.data.shards()) for machine in node.machines.values())
         yield _scalar("open_shards", "Shards with a replica on this node", shards)
-        yield _scalar(
-            "retired_partitions_total", "Empty time partitions retired by this node", cleanup.retired_partitions
-        )
+        text = "Empty time partitions retired by this node"
+        yield _scalar("retired_partitions_total", text, cleanup.retired_partitions)
         yield _scalar("removed_devices_total", "Expired devices removed by this node", cleanup.removed_devices)
 
     def _rollup_metrics(self) -> Iterator[Metric]:
@@ -202,9 +193,8 @@ class MetricsCollector:
         yield _scalar("write_duration_seconds", "Latency of insert calls, excluding network I/O", writer.latencies)
         yield _scalar("rows_written_total", "Rows inserted through this node", writer.rows)
         yield _scalar("points_written_total", "Values inserted through this node", writer.points)
-        yield _scalar(
-            "query_duration_seconds", "Query latency until the first rows, including failed queries", queries.latencies
-        )
+        text = "Query latency until the first rows, including failed queries"
+        yield _scalar("query_duration_seconds", text, queries.latencies)
         yield _scalar("slow_queries_total", "Queries that took slow_query_threshold or longer", queries.slow_log.count)
         budget = self._node.query_budget
         yield _scalar("query_memory_bytes", "Memory that queries have reserved on this node", budget.reserved_bytes)
@@ -215,15 +205,11 @@ class MetricsCollector:
         yield _scalar("queries_queued", "Queries that wait for memory or a worker", len(queries.queue.waiting))
         text = "Queries cancelled or restarted because of the resident memory"
         yield _scalar("query_memory_cancellations_total", text, watch.cancellations)
-        yield _scalar(
-            "idle_results_closed_total", "Idle results closed to free memory for queries", watch.closed_results
-        )
+        text = "Idle results closed to free memory for queries"
+        yield _scalar("idle_results_closed_total", text, watch.closed_results)
         yield _scalar("queries_running", "Queries that are running or have unread results", len(queries.running()))
-        yield _scalar(
-            "open_cursors",
-            "Open scans of this node's replicas, for any node's queries",
-            self._maintenance.points.open_cursors,
-        )
+        text = "Open scans of this node's replicas, for any node's queries"
+        yield _scalar("open_cursors", text, self._maintenance.points.open_cursors)
 
     def _raft_metrics(self) -> Iterator[Metric]:
         """Yield the Raft metrics, with a sample for each group that has a replica on this node."""
@@ -236,59 +222,36 @@ class MetricsCollector:
         yield per_group("term", "Current Raft term; increases with each election", (group.raw.term for group in groups))
         yield per_group("commit_index", "Commit index of this replica", (group.raw.commit for group in groups))
         yield per_group("applied_index", "Applied index of this replica", (group.applied for group in groups))
-        yield per_group(
-            "lag_entries",
-            "Committed entries that this replica has not applied yet",
-            (group.raw.commit - group.applied for group in groups),
-        )
+        text = "Committed entries that this replica has not applied yet"
+        yield per_group("lag_entries", text, (group.raw.commit - group.applied for group in groups))
         yield per_group("leader", "1 if this node leads the group", (group.leads for group in groups))
-        yield per_group(
-            "has_leader",
-            "1 if this replica has a leader; a group without one is unavailable",
-            (bool(group.leader_node) for group in groups),
-        )
-        yield per_group(
-            "proposals_open",
-            "Proposals waiting to be committed and applied",
-            (len(group.proposals) for group in groups),
-        )
+        text = "1 if this replica has a leader; a group without one is unavailable"
+        yield per_group("has_leader", text, (bool(group.leader_node) for group in groups))
+        text = "Proposals waiting to be committed and applied"
+        yield per_group("proposals_open", text, (len(group.proposals) for group in groups))
 
     def _log_metrics(self) -> Iterator[Metric]:
         log = self._node.log
-        yield _scalar(
-            "log_sync_seconds",
-            "Latency of synced writes to the durable log; every client write waits for one",
-            log.syncs,
-        )
+        text = "Latency of synced writes to the durable log; every client write waits for one"
+        yield _scalar("log_sync_seconds", text, log.syncs)
         yield _scalar("log_written_bytes_total", "Bytes written to the durable log", log.bytes_written)
-        yield _scalar(
-            "log_pinned_bytes",
-            "Size of the durable log, retained for lagging members and unflushed data",
-            log.bytes_pinned(),
-        )
+        text = "Size of the durable log, retained for lagging members and unflushed data"
+        yield _scalar("log_pinned_bytes", text, log.bytes_pinned())
         yield _scalar("log_queue", "Submissions queued for the next write of the durable log", len(log.queue))
 
     def _storage_metrics(self) -> Iterator[Metric]:
         node, settings, checkpointer = self._node, self._node.settings, self._maintenance.checkpointer
         compaction = self._maintenance.compaction
         stores = [machine.data.store for machine in node.machines.values()]
-        yield _scalar(
-            "memtable_bytes", "Memory used by points not yet flushed to chunk files", checkpointer.memory_bytes()
-        )
-        yield _scalar(
-            "memtable_max_bytes",
-            "Memtable memory limit (memtable_memory_mb); above it, inserts wait and are then rejected",
-            settings.memtable_bytes_max,
-        )
+        text = "Memory used by points not yet flushed to chunk files"
+        yield _scalar("memtable_bytes", text, checkpointer.memory_bytes())
+        text = "Memtable memory limit (memtable_memory_mb); above it, inserts wait and are then rejected"
+        yield _scalar("memtable_max_bytes", text, settings.memtable_bytes_max)
         yield _scalar("flush_seconds", "Memtables flushed to chunk files", checkpointer.flushes)
-        yield _scalar(
-            "flushed_bytes_total", "Bytes of memtable memory flushed to chunk files", checkpointer.flushed_bytes
-        )
-        yield _scalar(
-            "flush_queue",
-            "Memtables being flushed or queued for a flush",
-            sum(store.sealed_count() for store in stores),
-        )
+        text = "Bytes of memtable memory flushed to chunk files"
+        yield _scalar("flushed_bytes_total", text, checkpointer.flushed_bytes)
+        text = "Memtables being flushed or queued for a flush"
+        yield _scalar("flush_queue", text, sum(store.sealed_count() for store in stores))
         yield _scalar("compaction_seconds", "Compactions, each merging several chunk files into one", compaction.runs)
         yield _scalar("compaction_written_bytes_total", "Bytes written by compactions", compaction.written_bytes)
         yield _scalar(
@@ -301,16 +264,10 @@ class MetricsCollector:
             for path in dict.fromkeys((*settings.data_paths, settings.wal_path))
         ]
         yield Metric("disk_free_bytes", "Free space on the file system of this directory", free, ("directory",))
-        yield _scalar(
-            "disk_reserve_bytes",
-            "Disk reserve; with less free space, inserts are rejected",
-            settings.disk_free_min_bytes,
-        )
-        yield _scalar(
-            "snapshots_sending",
-            "Snapshots being sent from this node to lagging replicas",
-            len(self._maintenance.sender.progress()),
-        )
+        text = "Disk reserve; with less free space, inserts are rejected"
+        yield _scalar("disk_reserve_bytes", text, settings.disk_free_min_bytes)
+        text = "Snapshots being sent from this node to lagging replicas"
+        yield _scalar("snapshots_sending", text, len(self._maintenance.sender.progress()))
 
     def _scrub_metrics(self) -> Iterator[Metric]:
         scrubber = self._maintenance.scrubber
@@ -334,11 +291,8 @@ class MetricsCollector:
 
     def _cache_metrics(self) -> Iterator[Metric]:
         stores = [machine.data.store for machine in self._node.machines.values()]
-        yield _scalar(
-            "file_cache_bytes",
-            "Memory used to cache indexes and decoded pages of chunk files",
-            sum(store.cached_bytes() for store in stores),
-        )
+        text = "Memory used to cache indexes and decoded pages of chunk files"
+        yield _scalar("file_cache_bytes", text, sum(store.cached_bytes() for store in stores))
         caches = cache_statistics()
 
         def per_cache(suffix: str, text: str, value: Callable[[CacheStatistics], int]) -> Metric:
@@ -373,20 +327,11 @@ class MetricsCollector:
 
         peers = traffic.values()
         yield per_peer("connected", "1 if this node is connected to the peer", (peer.connected for peer in peers))
-        yield per_peer(
-            "sent_bytes_total",
-            "Bytes sent on this node's outgoing connections to the peer",
-            (peer.sent for peer in peers),
-        )
-        yield per_peer(
-            "received_bytes_total",
-            "Bytes received on this node's outgoing connections to the peer",
-            (peer.received for peer in peers),
-        )
+        text = "Bytes sent on this node's outgoing connections to the peer"
+        yield per_peer("sent_bytes_total", text, (peer.sent for peer in peers))
+        text = "Bytes received on this node's outgoing connections to the peer"
+        yield per_peer("received_bytes_total", text, (peer.received for peer in peers))
         yield per_peer("unsent_bytes", "Bytes queued for the peer", (peer.unsent for peer in peers))
         yield per_peer("calls_open", "Calls awaiting a response from the peer", (peer.calls for peer in peers))
-        yield per_peer(
-            "dropped_total",
-            "Raft message batches dropped because the peer was disconnected or its send queue was full",
-            (peer.dropped for peer in peers),
-        )
+        text = "Raft message batches dropped because the peer was disconnected or its send queue was full"
+        yield per_peer("dropped_total", text, (peer.dropped for peer in peers))
