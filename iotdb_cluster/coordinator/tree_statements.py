@@ -37,39 +37,9 @@ from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, run_by_cos
 from iotdb_cluster.schema import NO_FILTER, SeriesChange, SeriesSpec, split_path
 from iotdb_cluster.schema.globs import is_glob_node
 from iotdb_cluster.sql import ParseContext, is_warm, parse, warm_up
+from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.show import ShowSystem
-from iotdb_cluster.sql.ast.statements import (
-    AlterAddAttributes,
-    AlterAddTags,
-    AlterChange,
-    AlterDatabase,
-    AlterDrop,
-    AlterRename,
-    AlterSet,
-    AlterTimeseries,
-    AlterUpsert,
-    ClearCache,
-    CreateContinuousQuery,
-    CreateSeries,
-    CreateTimeseries,
-    Delete,
-    DeletePartition,
-    DeleteStorageGroups,
-    DeleteTimeseries,
-    DropContinuousQuery,
-    Flush,
-    Insert,
-    Merge,
-    PatternStatement,
-    SetStorageGroup,
-    SetTtl,
-    ShowContinuousQueries,
-    ShowTemplates,
-    Statement,
-    UnsetTtl,
-    Unsupported,
-)
 
 BATCH_ROWS_MAX = 1_000  # INSERTs of a batch that are written in one call
 
@@ -88,8 +58,8 @@ class TreeStatements:
         accounts: AccountStatements,
         administration: Administration,
         continuous: ContinuousQueryRunner,
-        before_ttl_change: Callable[[Session, SetTtl | UnsetTtl], Awaitable[str]],
-        delete_warning: Callable[[Session, Statement], Completion | None],
+        before_ttl_change: Callable[[Session, st.SetTtl | st.UnsetTtl], Awaitable[str]],
+        delete_warning: Callable[[Session, st.Statement], Completion | None],
         audit: AuditLog,
     ) -> None:
         self._node = node
@@ -103,23 +73,23 @@ class TreeStatements:
         self._before_ttl_change = before_ttl_change  # returns a warning, or an empty string
         self._delete_warning = delete_warning
         self._audit = audit
-        self._handlers: dict[type[Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
-            Delete: self._delete,
-            DeletePartition: self._delete_partitions,
-            SetStorageGroup: self._create_database,
-            DeleteStorageGroups: self._delete_databases,
-            CreateTimeseries: self._create_timeseries,
-            CreateSeries: self._create_together,
-            AlterDatabase: self._alter_database,
-            DeleteTimeseries: self._delete_timeseries,
-            AlterTimeseries: self._alter_timeseries,
-            Flush: self._flush_statement,
-            Merge: self._merge,
-            ClearCache: self._clear_cache,
+        self._handlers: dict[type[st.Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
+            st.Delete: self._delete,
+            st.DeletePartition: self._delete_partitions,
+            st.SetStorageGroup: self._create_database,
+            st.DeleteStorageGroups: self._delete_databases,
+            st.CreateTimeseries: self._create_timeseries,
+            st.CreateSeries: self._create_together,
+            st.AlterDatabase: self._alter_database,
+            st.DeleteTimeseries: self._delete_timeseries,
+            st.AlterTimeseries: self._alter_timeseries,
+            st.Flush: self._flush_statement,
+            st.Merge: self._merge,
+            st.ClearCache: self._clear_cache,
             **self._templates.handlers,
             **accounts.handlers,
             **administration.handlers,
-            DropContinuousQuery: continuous.drop,
+            st.DropContinuousQuery: continuous.drop,
         }
 
     # --- entry points -------------------------------------------------------------------------------------------------
@@ -136,15 +106,15 @@ class TreeStatements:
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "Statement is a query statement.")
         if not statement.is_query:
             return await self.update(call.session, statement)
-        if isinstance(statement, Unsupported):
+        if isinstance(statement, st.Unsupported):
             raise CallerError(statement.code, statement.message)
-        if isinstance(statement, ShowContinuousQueries | ShowTemplates):
+        if isinstance(statement, st.ShowContinuousQueries | st.ShowTemplates):
             await self._privileges.require(call.session, statement.operation, deadline=self._node.write_deadline())
         if isinstance(statement, ShowSystem) and statement.needs_maintain:
             await self._privileges.require(call.session, "SHOW_NODES", deadline=self._node.write_deadline())
-        if isinstance(statement, ShowContinuousQueries):
+        if isinstance(statement, st.ShowContinuousQueries):
             return await self._continuous.show(call.session.dialect, self._node.write_deadline())
-        if isinstance(statement, ShowTemplates):
+        if isinstance(statement, st.ShowTemplates):
             return await self._templates.show(statement, call.session.dialect, self._node.write_deadline())
         if is_planned(statement):
             return await self._queries.execute(call, statement)
@@ -158,7 +128,7 @@ class TreeStatements:
         result = await self._queries.execute(call, statement)
         await result.close()
 
-    async def _parse(self, text: str, zone: tzinfo, dialect: Dialect) -> Statement:
+    async def _parse(self, text: str, zone: tzinfo, dialect: Dialect) -> st.Statement:
         await confirm_clock_for(self._node, text)
         now_ms, remainder_ns = divmod(self._node.world.clock.wall_ns(), 1_000_000)
         context = ParseContext(zone, now_ms, self._node.settings.timestamp_precision, remainder_ns)
@@ -171,7 +141,7 @@ class TreeStatements:
         """Execute the statements in order; queries are refused, consecutive INSERTs are written together."""
         outcomes: list[CallerError | None] = [None] * len(statements)
         zone = zone_info(session.zone)
-        inserts: dict[int, Insert] = {}
+        inserts: dict[int, st.Insert] = {}
         for index, text in enumerate(statements):
             try:
                 statement = await self._parse(text, zone, session.dialect)
@@ -180,7 +150,7 @@ class TreeStatements:
                         Status.QUERY_NOT_ALLOWED,
                         f"The query statement is not allowed in batch: Query statement not allowed in batch: [{text}]",
                     )
-                if isinstance(statement, Insert):
+                if isinstance(statement, st.Insert):
                     inserts[index] = statement
                     continue
                 await self._write_together(session, inserts, outcomes)
@@ -191,7 +161,7 @@ class TreeStatements:
         return outcomes
 
     async def _write_together(
-        self, session: Session, inserts: dict[int, Insert], outcomes: list[CallerError | None]
+        self, session: Session, inserts: dict[int, st.Insert], outcomes: list[CallerError | None]
     ) -> None:
         """Write the collected INSERTs of a batch, and clear `inserts`."""
         indexes = list(inserts)
@@ -211,32 +181,32 @@ class TreeStatements:
 
     # --- updates ------------------------------------------------------------------------------------------------------
 
-    async def update(self, session: Session, statement: Statement) -> Completion | None:
+    async def update(self, session: Session, statement: st.Statement) -> Completion | None:
         """Authorize and execute a statement without a result set. All such statements pass through here."""
         deadline = self._node.write_deadline()
-        if isinstance(statement, Insert):
+        if isinstance(statement, st.Insert):
             (error,) = await self._writes.write_statements(session, [statement], deadline)
             if error is not None:
                 raise error
             return None
-        if isinstance(statement, PatternStatement) and session.dialect.exact_patterns:
+        if isinstance(statement, st.PatternStatement) and session.dialect.exact_patterns:
             statement = structs.replace(statement, exact=True)
-        elif isinstance(statement, Delete | DeleteTimeseries) and self._privileges.is_restricted(session.user):
+        elif isinstance(statement, st.Delete | st.DeleteTimeseries) and self._privileges.is_restricted(session.user):
             statement = await self._narrow_to_grants(session.user, statement, deadline)
         await self._privileges.require_statement(session, statement, deadline)
-        if isinstance(statement, Unsupported):
+        if isinstance(statement, st.Unsupported):
             raise CallerError(statement.code, statement.message)
-        if isinstance(statement, CreateContinuousQuery):
+        if isinstance(statement, st.CreateContinuousQuery):
             await self._audit.run_statement(session, statement, self._continuous.create(session, statement, deadline))
             return None
-        if isinstance(statement, SetTtl | UnsetTtl):
+        if isinstance(statement, st.SetTtl | st.UnsetTtl):
             return await self._audit.run_statement(session, statement, self._change_ttl(session, statement))
         running = self._handlers[type(statement)](statement, deadline)
         return await self._audit.run_statement(session, statement, running) or self._delete_warning(session, statement)
 
     async def _narrow_to_grants(
-        self, user: str, statement: Delete | DeleteTimeseries, deadline: Deadline
-    ) -> Delete | DeleteTimeseries:
+        self, user: str, statement: st.Delete | st.DeleteTimeseries, deadline: Deadline
+    ) -> st.Delete | st.DeleteTimeseries:
         """Restrict a 0.12 delete, which covers both a path and its descendants, to whichever of the two has series.
 
         A 1.x grant covers either a path or what is below it. Dropping the empty part lets such a grant allow the same
@@ -259,10 +229,10 @@ class TreeStatements:
         ]
         return structs.replace(statement, paths=tuple(patterns), exact=True)
 
-    async def _delete(self, statement: Delete, deadline: Deadline) -> None:
+    async def _delete(self, statement: st.Delete, deadline: Deadline) -> None:
         await self._changes.delete_points(statement.paths, statement.exact, statement.start, statement.end, deadline)
 
-    async def _delete_partitions(self, statement: DeletePartition, deadline: Deadline) -> None:
+    async def _delete_partitions(self, statement: st.DeletePartition, deadline: Deadline) -> None:
         """Delete all points of some time partitions."""
         interval = self._node.partition_interval
         for partition in statement.partitions:
@@ -270,7 +240,7 @@ class TreeStatements:
             low, high = max(low, INT64_MIN), min(high, INT64_MAX)
             await self._changes.delete_points((statement.path,), statement.exact, low, high, deadline)
 
-    async def _create_database(self, statement: SetStorageGroup, deadline: Deadline) -> None:
+    async def _create_database(self, statement: st.SetStorageGroup, deadline: Deadline) -> None:
         interval = self._node.partition_interval
         if statement.partition_interval not in (None, interval):
             raise CallerError(
@@ -281,25 +251,25 @@ class TreeStatements:
         if statement.ttl is not None:
             await self._changes.set_first_ttl(statement.path, statement.ttl, deadline)
 
-    async def _delete_databases(self, statement: DeleteStorageGroups, deadline: Deadline) -> None:
+    async def _delete_databases(self, statement: st.DeleteStorageGroups, deadline: Deadline) -> None:
         await self._changes.delete_databases(statement.paths, statement.exact, deadline)
 
-    async def _create_timeseries(self, statement: CreateTimeseries, deadline: Deadline) -> Completion | None:
+    async def _create_timeseries(self, statement: st.CreateTimeseries, deadline: Deadline) -> Completion | None:
         (error,) = await self._changes.create_series([statement_spec(statement)], deadline)
         if error is not None:
             raise error
         return lossless_notice([statement.properties])
 
-    async def _create_together(self, statement: CreateSeries, deadline: Deadline) -> Completion | None:
+    async def _create_together(self, statement: st.CreateSeries, deadline: Deadline) -> Completion | None:
         series = statement.series
         names = [(definition.path, definition.alias) for definition in series]
         await self._changes.create_together(names, lambda: list(map(_spec, series)), deadline)
         return lossless_notice(created.properties for created in series)
 
-    async def _alter_database(self, statement: AlterDatabase, deadline: Deadline) -> None:
+    async def _alter_database(self, statement: st.AlterDatabase, deadline: Deadline) -> None:
         await self._changes.alter_database(statement.path, statement.options, deadline)
 
-    async def _delete_timeseries(self, statement: DeleteTimeseries, deadline: Deadline) -> None:
+    async def _delete_timeseries(self, statement: st.DeleteTimeseries, deadline: Deadline) -> None:
         if statement.exact:
             await self._changes.delete_selected_series(statement.paths, deadline)
             return
@@ -307,13 +277,13 @@ class TreeStatements:
         if any(outcomes):
             raise CallerError(Status.MULTIPLE_ERROR, "some paths were not deleted", outcomes)
 
-    async def _alter_timeseries(self, statement: AlterTimeseries, deadline: Deadline) -> None:
+    async def _alter_timeseries(self, statement: st.AlterTimeseries, deadline: Deadline) -> None:
         await self._changes.alter(statement.path, _alteration(statement.change), deadline)
 
-    async def _change_ttl(self, session: Session, statement: SetTtl | UnsetTtl) -> Completion | None:
+    async def _change_ttl(self, session: Session, statement: st.SetTtl | st.UnsetTtl) -> Completion | None:
         warning = await self._before_ttl_change(session, statement)
         notice = PendingTtlNotice(self._node)
-        if isinstance(statement, SetTtl):
+        if isinstance(statement, st.SetTtl):
             change = self._changes.set_path_ttl if statement.any_path else self._changes.set_ttl
             await change(statement.path, statement.ttl, self._node.write_deadline())
         elif statement.any_path:
@@ -324,33 +294,33 @@ class TreeStatements:
 
     # --- utilities ----------------------------------------------------------------------------------------------------
 
-    async def _flush_statement(self, statement: Flush, deadline: Deadline) -> None:
+    async def _flush_statement(self, statement: st.Flush, deadline: Deadline) -> None:
         await self._maintenance.flush(statement.paths, deadline)
 
-    async def _merge(self, statement: Merge, deadline: Deadline) -> None:
+    async def _merge(self, statement: st.Merge, deadline: Deadline) -> None:
         await self._maintenance.merge(statement.full, deadline)
 
-    async def _clear_cache(self, _: ClearCache, deadline: Deadline) -> None:
+    async def _clear_cache(self, _: st.ClearCache, deadline: Deadline) -> None:
         await self._maintenance.clear_caches(deadline)
 
 
-def _spec(series: CreateTimeseries) -> SeriesSpec:
+def _spec(series: st.CreateTimeseries) -> SeriesSpec:
     """Return the specification of a new series, dropping an alias that equals its name."""
     is_redundant = series.alias is not None and series.path.endswith(f".{series.alias}")
     return statement_spec(structs.replace(series, alias=None) if is_redundant else series)
 
 
-def _alteration(change: AlterChange) -> SeriesChange:
+def _alteration(change: st.AlterChange) -> SeriesChange:
     match change:
-        case AlterRename(before, after):
+        case st.AlterRename(before, after):
             return SeriesChange.rename(before, after)
-        case AlterSet(pairs):
+        case st.AlterSet(pairs):
             return SeriesChange.set(dict(pairs))
-        case AlterDrop(keys):
+        case st.AlterDrop(keys):
             return SeriesChange.drop(*keys)
-        case AlterAddTags(pairs):
+        case st.AlterAddTags(pairs):
             return SeriesChange.add_tags(dict(pairs))
-        case AlterAddAttributes(pairs):
+        case st.AlterAddAttributes(pairs):
             return SeriesChange.add_attributes(dict(pairs))
-        case AlterUpsert(alias, tags, attributes):
+        case st.AlterUpsert(alias, tags, attributes):
             return SeriesChange.upsert(alias, dict(tags), dict(attributes))

@@ -28,24 +28,9 @@ from typing import Any, Protocol, TypeVar
 
 from crc32c import crc32c
 
+from iotdb_cluster.common import limits
 from iotdb_cluster.common.cache import NoCaches, ProcessCaches
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.common.limits import (
-    BACKUP_THREADS,
-    CLIENT_DESCRIPTORS_SHARE,
-    ENGINE_THREADS,
-    FRAGMENT_THREADS,
-    INLINE_MS_MAX,
-    LONG_THREADS_FIRST,
-    LONG_THREADS_MAX,
-    LONG_THREADS_TURNS,
-    LONG_TURN_MS,
-    MAINTENANCE_THREADS,
-    MIB,
-    PASSWORD_THREADS,
-    SHORT_THREADS,
-    SYNC_THREADS,
-)
 from iotdb_cluster.runtime.cancellation import InlineWork, SharedWork, Work, WorkSlots
 from iotdb_cluster.runtime.sockets import check_outgoing
 from iotdb_cluster.runtime.threads import Threads
@@ -227,8 +212,8 @@ def read_file(files: FileSystem, path: str) -> bytes:
 def file_checksum(file: File) -> int:
     """Compute the CRC32C of a whole file, reading it in chunks. Raises OSError."""
     crc = 0
-    for offset in range(0, file.size(), MIB):
-        crc = crc32c(file.read(offset, MIB), crc)
+    for offset in range(0, file.size(), limits.MIB):
+        crc = crc32c(file.read(offset, limits.MIB), crc)
     return crc
 
 
@@ -434,7 +419,7 @@ class _RealNetwork:
         limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         # The system gives the lowest free number.
         descriptor: int = transport.get_extra_info("socket").fileno()
-        return limit != resource.RLIM_INFINITY and descriptor >= limit * CLIENT_DESCRIPTORS_SHARE
+        return limit != resource.RLIM_INFINITY and descriptor >= limit * limits.CLIENT_DESCRIPTORS_SHARE
 
     def has_unacknowledged_data(self, transport: asyncio.WriteTransport) -> bool:
         if transport.is_closing():
@@ -487,18 +472,18 @@ class RealWorkers:
 
     def __init__(self) -> None:
         sizes = {
-            Pool.SHORT: SHORT_THREADS,
+            Pool.SHORT: limits.SHORT_THREADS,
             Pool.LOG: 1,
-            Pool.ENGINE: ENGINE_THREADS,
-            Pool.FRAGMENT: FRAGMENT_THREADS,
-            Pool.LONG: LONG_THREADS_MAX,
-            Pool.UPKEEP: MAINTENANCE_THREADS,
-            Pool.BACKUP: BACKUP_THREADS,
-            Pool.SYNC: SYNC_THREADS,
-            Pool.PASSWORD: PASSWORD_THREADS,
+            Pool.ENGINE: limits.ENGINE_THREADS,
+            Pool.FRAGMENT: limits.FRAGMENT_THREADS,
+            Pool.LONG: limits.LONG_THREADS_MAX,
+            Pool.UPKEEP: limits.MAINTENANCE_THREADS,
+            Pool.BACKUP: limits.BACKUP_THREADS,
+            Pool.SYNC: limits.SYNC_THREADS,
+            Pool.PASSWORD: limits.PASSWORD_THREADS,
         }
         self._pools = {pool: Threads(size, pool.value) for pool, size in sizes.items()}
-        self._first, self._long = WorkSlots(LONG_THREADS_FIRST), WorkSlots(LONG_THREADS_TURNS)
+        self._first, self._long = WorkSlots(limits.LONG_THREADS_FIRST), WorkSlots(limits.LONG_THREADS_TURNS)
 
     async def run(self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
         if pool is Pool.BACKUP:  # it may wait for minutes for a remote store
@@ -506,14 +491,14 @@ class RealWorkers:
             return await self._pools[pool].run(partial(cancellable.run, work, *args), cancellable.abandon)
         if pool is not Pool.LONG:
             return await self._pools[pool].run(partial(work, *args))
-        shared = SharedWork(self._first, self._long, LONG_TURN_MS)
+        shared = SharedWork(self._first, self._long, limits.LONG_TURN_MS)
         return await self._pools[pool].run(partial(shared.run, work, *args), shared.abandon)
 
     def open_tasks(self) -> Mapping[str, int]:
         return {pool.value: threads.open for pool, threads in self._pools.items()}
 
     def inline(self, work: Callable[[], T]) -> T:
-        return InlineWork(INLINE_MS_MAX).run(work)
+        return InlineWork(limits.INLINE_MS_MAX).run(work)
 
     def close(self) -> None:
         for threads in self._pools.values():

@@ -17,20 +17,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import commands
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.sql.ast.statements import (
-    AlterUser,
-    ChangePrivileges,
-    CreateRole,
-    CreateUser,
-    DropRole,
-    DropUser,
-    GrantRoleToUser,
-    GrantWatermark,
-    PrivilegeChange,
-    RevokeRoleFromUser,
-    RevokeWatermark,
-    Statement,
-)
+from iotdb_cluster.sql.ast import statements as st
 
 
 class AccountStatements:
@@ -38,18 +25,18 @@ class AccountStatements:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self.handlers: dict[type[Statement], Callable[[Any, Deadline], Awaitable[None]]] = {
-            CreateUser: self._create_user,
-            DropUser: self._drop_user,
-            AlterUser: self._alter_user,
-            CreateRole: self._create_role,
-            DropRole: self._drop_role,
-            PrivilegeChange: self._change_privileges,
-            ChangePrivileges: self._change_grouped_privileges,
-            GrantRoleToUser: self._grant_role,
-            RevokeRoleFromUser: self._revoke_role,
-            GrantWatermark: self._watermark,
-            RevokeWatermark: self._watermark,
+        self.handlers: dict[type[st.Statement], Callable[[Any, Deadline], Awaitable[None]]] = {
+            st.CreateUser: self._create_user,
+            st.DropUser: self._drop_user,
+            st.AlterUser: self._alter_user,
+            st.CreateRole: self._create_role,
+            st.DropRole: self._drop_role,
+            st.PrivilegeChange: self._change_privileges,
+            st.ChangePrivileges: self._change_grouped_privileges,
+            st.GrantRoleToUser: self._grant_role,
+            st.RevokeRoleFromUser: self._revoke_role,
+            st.GrantWatermark: self._watermark,
+            st.RevokeWatermark: self._watermark,
         }
 
     async def _propose(self, command: commands.Command, deadline: Deadline) -> None:
@@ -68,26 +55,26 @@ class AccountStatements:
         salt = bytes.fromhex(account) + self._node.world.random.randbytes(SALT_BYTES)
         return await self._node.world.workers.run(hash_password, password, salt, pool=Pool.PASSWORD)
 
-    async def _create_user(self, statement: CreateUser, deadline: Deadline) -> None:
+    async def _create_user(self, statement: st.CreateUser, deadline: Deadline) -> None:
         hashed = await self._hash_password(statement.password)
         await self._propose(commands.CreateUser(statement.user, hashed), deadline)
 
-    async def _drop_user(self, statement: DropUser, deadline: Deadline) -> None:
+    async def _drop_user(self, statement: st.DropUser, deadline: Deadline) -> None:
         await self._propose(commands.DropUser(statement.user), deadline)
 
-    async def _alter_user(self, statement: AlterUser, deadline: Deadline) -> None:
+    async def _alter_user(self, statement: st.AlterUser, deadline: Deadline) -> None:
         meta, user = self._node.meta, statement.user
         account = account_id(meta.state.auth.password_of(user) or "")
         hashed = await self._hash_password(statement.password, account)
         await self._propose(commands.AlterPassword(user, hashed, account), deadline)
 
-    async def _create_role(self, statement: CreateRole, deadline: Deadline) -> None:
+    async def _create_role(self, statement: st.CreateRole, deadline: Deadline) -> None:
         await self._propose(commands.CreateRole(statement.role), deadline)
 
-    async def _drop_role(self, statement: DropRole, deadline: Deadline) -> None:
+    async def _drop_role(self, statement: st.DropRole, deadline: Deadline) -> None:
         await self._propose(commands.DropRole(statement.role), deadline)
 
-    async def _change_privileges(self, statement: PrivilegeChange, deadline: Deadline) -> None:
+    async def _change_privileges(self, statement: st.PrivilegeChange, deadline: Deadline) -> None:
         try:
             privileges = [privilege_of(name) for name in statement.privileges]
         except CallerError as error:  # the message of IoTDB 0.12, which fails while planning
@@ -100,19 +87,19 @@ class AccountStatements:
             command = (commands.GrantUserPrivileges if statement.grant else commands.RevokeUserPrivileges)(*fields)
         await self._propose(command, deadline)
 
-    async def _change_grouped_privileges(self, change: ChangePrivileges, deadline: Deadline) -> None:
+    async def _change_grouped_privileges(self, change: st.ChangePrivileges, deadline: Deadline) -> None:
         privileges = parse_privileges(change.privileges, change.paths, change.grant)
         holder = (change.name, change.is_role, privileges, change.paths)
         command = commands.GrantGrouped(*holder, change.option) if change.grant else commands.RevokeGrouped(*holder)
         await self._propose(command, deadline)
 
-    async def _grant_role(self, statement: GrantRoleToUser, deadline: Deadline) -> None:
+    async def _grant_role(self, statement: st.GrantRoleToUser, deadline: Deadline) -> None:
         await self._propose(commands.GrantRoleToUser(statement.role, statement.user), deadline)
 
-    async def _revoke_role(self, statement: RevokeRoleFromUser, deadline: Deadline) -> None:
+    async def _revoke_role(self, statement: st.RevokeRoleFromUser, deadline: Deadline) -> None:
         await self._propose(commands.RevokeRoleFromUser(statement.role, statement.user), deadline)
 
-    async def _watermark(self, statement: GrantWatermark | RevokeWatermark, deadline: Deadline) -> None:
+    async def _watermark(self, statement: st.GrantWatermark | st.RevokeWatermark, deadline: Deadline) -> None:
         """Check that the users exist, and do nothing else: results never carry a watermark."""
         await self._node.meta.barrier(deadline)
         for user in statement.users:

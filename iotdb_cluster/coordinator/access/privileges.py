@@ -16,49 +16,33 @@ from iotdb_cluster.common.errors import READ_ONLY_MESSAGE, CallerError, Creation
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.schema import join_path, split_path
-from iotdb_cluster.sql.ast.statements import (
-    ActivateTemplate,
-    AlterDatabase,
-    AlterTimeseries,
-    AlterUser,
-    ChangePrivileges,
-    ClearCache,
-    CreateSeries,
-    CreateSnapshot,
-    CreateTimeseries,
-    DeactivateTemplate,
-    Delete,
-    DeletePartition,
-    DeleteStorageGroups,
-    DeleteTimeseries,
-    Flush,
-    Kill,
-    LoadConfiguration,
-    SetStorageGroup,
-    SetSystemMode,
-    SetTtl,
-    Statement,
-    Tracing,
-    UnsetTtl,
-)
+from iotdb_cluster.sql.ast import statements as st
 
 SUBTREE_MISSES_MAX = 16  # after this many devices without a subtree grant, the rest are checked one by one
 # The paths that a statement changes; other statements change none.
-_CHANGED_PATHS: dict[type[Statement], Callable[[Any], Sequence[str]]] = {
-    Delete: lambda statement: _deleted_patterns(statement.paths, statement.exact),
-    DeletePartition: lambda statement: (statement.path,),
-    SetStorageGroup: lambda statement: (statement.path,),
-    DeleteStorageGroups: lambda statement: statement.paths,
-    CreateTimeseries: lambda statement: (statement.path,),
-    CreateSeries: lambda statement: [series.path for series in statement.series],
-    AlterDatabase: lambda statement: (statement.path,),
-    DeleteTimeseries: lambda statement: _deleted_patterns(statement.paths, statement.exact),
-    AlterTimeseries: lambda statement: (statement.path,),
-    ActivateTemplate: lambda statement: (f"{statement.path}.*",),
-    DeactivateTemplate: lambda statement: [f"{path}.*" for path in statement.paths],
+_CHANGED_PATHS: dict[type[st.Statement], Callable[[Any], Sequence[str]]] = {
+    st.Delete: lambda statement: _deleted_patterns(statement.paths, statement.exact),
+    st.DeletePartition: lambda statement: (statement.path,),
+    st.SetStorageGroup: lambda statement: (statement.path,),
+    st.DeleteStorageGroups: lambda statement: statement.paths,
+    st.CreateTimeseries: lambda statement: (statement.path,),
+    st.CreateSeries: lambda statement: [series.path for series in statement.series],
+    st.AlterDatabase: lambda statement: (statement.path,),
+    st.DeleteTimeseries: lambda statement: _deleted_patterns(statement.paths, statement.exact),
+    st.AlterTimeseries: lambda statement: (statement.path,),
+    st.ActivateTemplate: lambda statement: (f"{statement.path}.*",),
+    st.DeactivateTemplate: lambda statement: [f"{path}.*" for path in statement.paths],
 }
 # Statements that change neither data nor schema nor users are allowed in read-only mode.
-_ALLOWED_READ_ONLY = (SetSystemMode, Kill, LoadConfiguration, Tracing, Flush, ClearCache, CreateSnapshot)
+_ALLOWED_READ_ONLY = (
+    st.SetSystemMode,
+    st.Kill,
+    st.LoadConfiguration,
+    st.Tracing,
+    st.Flush,
+    st.ClearCache,
+    st.CreateSnapshot,
+)
 
 
 class PrivilegeChecker:
@@ -67,20 +51,20 @@ class PrivilegeChecker:
     def __init__(self, meta: MetaAccess) -> None:
         self._meta = meta
 
-    async def require_statement(self, session: Session, statement: Statement, deadline: Deadline) -> None:
+    async def require_statement(self, session: Session, statement: st.Statement, deadline: Deadline) -> None:
         """Check a statement without a result set: first its privilege (602), then the read-only mode (411)."""
         paths = _CHANGED_PATHS.get(type(statement), _no_paths)(statement)
-        if isinstance(statement, ChangePrivileges):
+        if isinstance(statement, st.ChangePrivileges):
             await self._require_grant_option(session, statement, deadline)
-        elif isinstance(statement, SetTtl | UnsetTtl):
+        elif isinstance(statement, st.SetTtl | st.UnsetTtl):
             expiring = self._ttl_pattern(statement.path)
             await self.require(session, statement.operation, statement.path, expiring, deadline=deadline)
-        elif isinstance(statement, AlterUser):
+        elif isinstance(statement, st.AlterUser):
             await self._require_password_change(session, statement, deadline)
         else:
             await self.require(session, statement.operation, *paths, deadline=deadline)
         session.require_open()
-        if isinstance(statement, CreateSeries | CreateTimeseries):
+        if isinstance(statement, st.CreateSeries | st.CreateTimeseries):
             self.require_databases(session, paths)
         if not isinstance(statement, _ALLOWED_READ_ONLY):
             self.require_writable()
@@ -92,7 +76,7 @@ class PrivilegeChecker:
         database = self._meta.state.database_of(path)
         return f"{path}.*" if database is not None and database.path != path else f"{path}.**"
 
-    async def _require_password_change(self, session: Session, statement: AlterUser, deadline: Deadline) -> None:
+    async def _require_password_change(self, session: Session, statement: st.AlterUser, deadline: Deadline) -> None:
         await self._meta.barrier(deadline)  # the new hash depends on the current account
         if statement.user == session.user:
             return
@@ -192,7 +176,7 @@ class PrivilegeChecker:
             async for path in paced(paths):
                 self.require_databases(session, (path,))
 
-    async def _require_grant_option(self, session: Session, change: ChangePrivileges, deadline: Deadline) -> None:
+    async def _require_grant_option(self, session: Session, change: st.ChangePrivileges, deadline: Deadline) -> None:
         """Raise 602 unless the user holds these privileges with the grant option, or may grant anything as in 0.12."""
         privileges = parse_privileges(change.privileges, change.paths, change.grant)
         await self._meta.barrier(deadline)
@@ -221,6 +205,6 @@ def _deleted_patterns(paths: Sequence[str], exact: bool) -> Sequence[str]:
     return paths if exact else [pattern for path in paths for pattern in (path, f"{path}.**")]
 
 
-def _no_paths(statement: Statement) -> Sequence[str]:
+def _no_paths(statement: st.Statement) -> Sequence[str]:
     del statement
     return ()

@@ -19,41 +19,24 @@ from iotdb_cluster.coordinator.read.queries import QueryExecutor
 from iotdb_cluster.meta import commands
 from iotdb_cluster.query.functions.registry import FUNCTIONS
 from iotdb_cluster.rpc.handler import Completion
-from iotdb_cluster.sql.ast.statements import (
-    CreateFunction,
-    CreateSnapshot,
-    CreateTrigger,
-    DropFunction,
-    DropTrigger,
-    Kill,
-    LoadConfiguration,
-    LoadFiles,
-    LoadTimeseries,
-    MoveFile,
-    RemoveFile,
-    SetSystemMode,
-    StartTrigger,
-    Statement,
-    StopTrigger,
-    Tracing,
-)
+from iotdb_cluster.sql.ast import statements as st
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.admin.administration")
 
 _NO_JAVA = "functions and triggers are Java classes, which this server cannot run"
 _NO_TSFILES = "this server does not store TsFiles; use inserts"
 # Statements that are refused with 703, and the reason.
-NOT_SUPPORTED: dict[type[Statement], str] = {
-    CreateFunction: _NO_JAVA,
-    DropFunction: _NO_JAVA,
-    CreateTrigger: _NO_JAVA,
-    DropTrigger: _NO_JAVA,
-    StartTrigger: _NO_JAVA,
-    StopTrigger: _NO_JAVA,
-    LoadFiles: "the server does not load TsFiles; run `iotdb import FILE` or `iotdb import DIRECTORY` instead",
-    RemoveFile: _NO_TSFILES,
-    MoveFile: _NO_TSFILES,
-    LoadTimeseries: "the server cannot read files on the client; import the CSV file with `iotdb import`",
+NOT_SUPPORTED: dict[type[st.Statement], str] = {
+    st.CreateFunction: _NO_JAVA,
+    st.DropFunction: _NO_JAVA,
+    st.CreateTrigger: _NO_JAVA,
+    st.DropTrigger: _NO_JAVA,
+    st.StartTrigger: _NO_JAVA,
+    st.StopTrigger: _NO_JAVA,
+    st.LoadFiles: "the server does not load TsFiles; run `iotdb import FILE` or `iotdb import DIRECTORY` instead",
+    st.RemoveFile: _NO_TSFILES,
+    st.MoveFile: _NO_TSFILES,
+    st.LoadTimeseries: "the server cannot read files on the client; import the CSV file with `iotdb import`",
 }
 
 
@@ -74,12 +57,12 @@ class Administration:
         self._activity = activity
         self._reloader = reloader
         self._snapshot = snapshot
-        self.handlers: dict[type[Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
-            LoadConfiguration: self._load_configuration,
-            SetSystemMode: self._set_mode,
-            Kill: self._kill,
-            Tracing: self._trace,
-            CreateSnapshot: self._create_snapshot,
+        self.handlers: dict[type[st.Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
+            st.LoadConfiguration: self._load_configuration,
+            st.SetSystemMode: self._set_mode,
+            st.Kill: self._kill,
+            st.Tracing: self._trace,
+            st.CreateSnapshot: self._create_snapshot,
             **dict.fromkeys(NOT_SUPPORTED, _refuse),
         }
         node.calls.serve(messages.TRACING, self._serve_tracing)
@@ -91,35 +74,35 @@ class Administration:
         members = [node for node in self._node.meta.state.nodes if node.registered]
         await call_members(self._node, members, method, request, deadline)
 
-    async def _load_configuration(self, statement: LoadConfiguration, deadline: Deadline) -> Completion:
+    async def _load_configuration(self, statement: st.LoadConfiguration, deadline: Deadline) -> Completion:
         return Completion(await self._reloader.load(statement, deadline))
 
-    async def _set_mode(self, statement: SetSystemMode, deadline: Deadline) -> None:
+    async def _set_mode(self, statement: st.SetSystemMode, deadline: Deadline) -> None:
         await self._node.meta.propose(commands.SetSystemMode(statement.read_only), deadline)
         await self._node.meta.settle(deadline)
 
-    async def _kill(self, statement: Kill, deadline: Deadline) -> None:
+    async def _kill(self, statement: st.Kill, deadline: Deadline) -> None:
         await self._activity.kill(statement.query_id, deadline)
 
-    async def _trace(self, statement: Tracing, deadline: Deadline) -> None:
+    async def _trace(self, statement: st.Tracing, deadline: Deadline) -> None:
         await self._call_all_nodes(messages.TRACING, messages.TracingRequest(statement.on), deadline)
 
     async def _serve_tracing(self, request: messages.TracingRequest, _: Deadline) -> None:
         self._queries.tracing = request.on
         logger.info("tracing of queries is %s", "on" if request.on else "off")
 
-    async def _create_snapshot(self, _: CreateSnapshot, deadline: Deadline) -> None:
+    async def _create_snapshot(self, _: st.CreateSnapshot, deadline: Deadline) -> None:
         await self._call_all_nodes(messages.SCHEMA_SNAPSHOT, None, deadline)
 
     async def _serve_snapshot(self, _: None, deadline: Deadline) -> None:
         await self._snapshot(deadline)
 
 
-async def _refuse(statement: Statement, deadline: Deadline) -> None:
+async def _refuse(statement: st.Statement, deadline: Deadline) -> None:
     """Reject an unsupported statement with 703 and the reason, or with 411 if it drops a built-in function."""
     del deadline
     name = statement.operation.replace("_", " ")
-    if isinstance(statement, DropFunction) and statement.name.upper() in FUNCTIONS:
+    if isinstance(statement, st.DropFunction) and statement.name.upper() in FUNCTIONS:
         raise CallerError(
             Status.QUERY_PROCESS_ERROR, f"Built-in function {statement.name.upper()} can not be deregistered."
         )

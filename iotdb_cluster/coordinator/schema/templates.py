@@ -26,18 +26,7 @@ from iotdb_cluster.schema import (
     template_declarations,
     template_series,
 )
-from iotdb_cluster.sql.ast.statements import (
-    ActivateTemplate,
-    CreateTemplate,
-    CreateTimeseries,
-    DeactivateTemplate,
-    DropTemplate,
-    ExtendTemplate,
-    SetTemplate,
-    ShowTemplates,
-    Statement,
-    UnsetTemplate,
-)
+from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.sql.names import display_path
 
 _NO_DATABASE, _ILLEGAL, _NOT_SET, _NOT_ACTIVE, _EXISTS = 500, 510, 513, 524, 527  # codes for 1.0+ clients
@@ -64,18 +53,18 @@ class TemplateStatements:
     def __init__(self, node: NodeContext, changes: SchemaChanges) -> None:
         self._node = node
         self._changes = changes
-        self.handlers: dict[type[Statement], Callable[[Any, Deadline], Awaitable[None]]] = {
-            CreateTemplate: self._create,
-            ExtendTemplate: self._extend,
-            DropTemplate: self._drop,
-            SetTemplate: self._set,
-            UnsetTemplate: self._unset,
-            ActivateTemplate: self._activate,
-            DeactivateTemplate: self._deactivate,
+        self.handlers: dict[type[st.Statement], Callable[[Any, Deadline], Awaitable[None]]] = {
+            st.CreateTemplate: self._create,
+            st.ExtendTemplate: self._extend,
+            st.DropTemplate: self._drop,
+            st.SetTemplate: self._set,
+            st.UnsetTemplate: self._unset,
+            st.ActivateTemplate: self._activate,
+            st.DeactivateTemplate: self._deactivate,
         }
 
     @staticmethod
-    def _columns(name: str, series: Sequence[CreateTimeseries]) -> list[tuple[str, str, str, str]]:
+    def _columns(name: str, series: Sequence[st.CreateTimeseries]) -> list[tuple[str, str, str, str]]:
         """Convert a template's series to the columns that meta stores. Raises for the first invalid one."""
         columns = [
             (column.path, column.data_type.name, _code_name(column.encoding), _code_name(column.compressor))
@@ -84,7 +73,7 @@ class TemplateStatements:
         template_series(name, False, columns, "root.template.device")
         return columns
 
-    async def _create(self, statement: CreateTemplate, deadline: Deadline) -> None:
+    async def _create(self, statement: st.CreateTemplate, deadline: Deadline) -> None:
         name, aligned = statement.name, statement.aligned
         try:
             columns = self._columns(name, statement.series)
@@ -93,7 +82,7 @@ class TemplateStatements:
             raise CallerError(error.code, text, detailed_code=_ILLEGAL) from None
         await self._node.meta.propose(commands.CreateTemplate(name, aligned, columns), deadline)
 
-    async def _extend(self, statement: ExtendTemplate, deadline: Deadline) -> None:
+    async def _extend(self, statement: st.ExtendTemplate, deadline: Deadline) -> None:
         await self._node.meta.barrier(deadline)
         existing = {column.name for column in self._node.meta.state.templates.get(statement.name).columns}
         columns = self._columns(statement.name, statement.series)
@@ -105,10 +94,10 @@ class TemplateStatements:
         await self._node.meta.settle(deadline)
         await propagate_template(self._node, self._changes, statement.name, deadline)
 
-    async def _drop(self, statement: DropTemplate, deadline: Deadline) -> None:
+    async def _drop(self, statement: st.DropTemplate, deadline: Deadline) -> None:
         await self._node.meta.propose(commands.DropTemplate(statement.name), deadline)
 
-    async def _set(self, statement: SetTemplate, deadline: Deadline) -> None:
+    async def _set(self, statement: st.SetTemplate, deadline: Deadline) -> None:
         name, path = statement.name, statement.path
         await self._node.meta.barrier(deadline)
         self._node.meta.state.templates.check_free(name, path)
@@ -124,7 +113,7 @@ class TemplateStatements:
         await self._node.meta.propose(commands.AssignTemplate(name, path, True), deadline)
         await self._node.meta.settle(deadline)
 
-    async def _unset(self, statement: UnsetTemplate, deadline: Deadline) -> None:
+    async def _unset(self, statement: st.UnsetTemplate, deadline: Deadline) -> None:
         name, path = statement.name, statement.path
         await self._node.meta.barrier(deadline)
         self._node.meta.state.templates.get(name)
@@ -158,7 +147,7 @@ class TemplateStatements:
                 if outcome is not None and outcome.code != Status.PATH_ALREADY_EXIST:
                     raise outcome
 
-    async def _activate(self, statement: ActivateTemplate, deadline: Deadline) -> None:
+    async def _activate(self, statement: st.ActivateTemplate, deadline: Deadline) -> None:
         await self._node.meta.barrier(deadline)
         device = statement.path
         if self._node.meta.state.templates.of(device) is None:
@@ -167,7 +156,7 @@ class TemplateStatements:
             raise CallerError(Status.TEMPLATE_IN_USE, f"Template is in use on {device}")
         await self._create_series(device, deadline)
 
-    async def _deactivate(self, statement: DeactivateTemplate, deadline: Deadline) -> None:
+    async def _deactivate(self, statement: st.DeactivateTemplate, deadline: Deadline) -> None:
         choice = SeriesFilter(template=statement.name or "*")
         await self._node.meta.barrier(deadline)
         assignments = self._node.meta.state.templates.paths.items()
@@ -183,7 +172,7 @@ class TemplateStatements:
 
     # --- SHOW statements ----------------------------------------------------------------------------------------------
 
-    async def show(self, statement: ShowTemplates, dialect: Dialect, deadline: Deadline) -> LiteralResult:
+    async def show(self, statement: st.ShowTemplates, dialect: Dialect, deadline: Deadline) -> LiteralResult:
         await self._node.meta.barrier(deadline)
         templates = self._node.meta.state.templates
         rows: list[tuple[str, ...]]
@@ -197,7 +186,7 @@ class TemplateStatements:
             rows = [(display_path(path),) for path in await self._paths(statement, deadline)]
         return LiteralResult([title for title, _ in dialect.columns_of(table)], rows, "SHOW")
 
-    async def _paths(self, statement: ShowTemplates, deadline: Deadline) -> list[str]:
+    async def _paths(self, statement: st.ShowTemplates, deadline: Deadline) -> list[str]:
         templates = self._node.meta.state.templates
         name = None if statement.name == ALL_TEMPLATES else statement.name
         if statement.topic != "set":
