@@ -269,9 +269,8 @@ class MembershipApi:
         """Report whether a node was removed, and list the members; after a meta barrier if `request.current` is set."""
         if request.current:
             self._require_bootstrapped()
-            await self._node.meta.barrier(
-                deadline.within(self._node.calls.patience_ms(PROBE_MS))
-            )  # optional for the caller
+            # optional for the caller
+            await self._node.meta.barrier(deadline.within(self._node.calls.patience_ms(PROBE_MS)))
         state = self._node.meta.state
         removed = state.bootstrapped and (state.is_removed_node(request.node) or state.is_excluded(request.node))
         nodes = [

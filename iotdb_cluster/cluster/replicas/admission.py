@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.multiraft import RaftGroup
@@ -63,6 +64,7 @@ class DiskSpace:
         return 0 if self._log_lacks_spares() else self._free
 
 
+@dataclass(eq=False, repr=False)
 class AdmissionControl:
     """Rejects inserts with status 413 if memory or disk space is low. Other entries may use the reserve.
 
@@ -71,19 +73,11 @@ class AdmissionControl:
     their sources before a shorter TTL can free space.
     """
 
-    def __init__(
-        self,
-        settings: Settings,
-        memtables: BudgetAccount,
-        local_node: int,
-        free_bytes: Callable[[int], int | None],
-        stores_view: Callable[[int], bool] = lambda _: False,
-    ) -> None:
-        self._stores_view = stores_view
-        self._settings = settings
-        self._memtables = memtables
-        self._local_node = local_node
-        self._free_bytes = free_bytes
+    _settings: Settings
+    _memtables: BudgetAccount
+    _local_node: int
+    _free_bytes: Callable[[int], int | None]
+    _stores_view: Callable[[int], bool] = lambda _: False
 
     async def admit(self, payload: bytes, group: RaftGroup, deadline: Deadline) -> None:
         """Wait until an entry may be proposed, or raise CallerError (413).

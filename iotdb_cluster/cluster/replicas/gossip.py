@@ -93,33 +93,26 @@ class GossipReport:
     vitals: NodeVitals | None = None  # None from a release before 0.5.0
 
 
+@dataclass(eq=False, repr=False)
 class Gossip:
     """Exchanges status reports with the other nodes.
 
     `low_water_for(node)` returns the low-water marks to send, and `apply_low_water(marks)` handles received ones.
     """
 
-    def __init__(
-        self,
-        node: NodeContext,
-        links: Links,
-        bandwidth: Bandwidth,
-        free_bytes: Callable[[], int],
-        low_water_for: Callable[[int], LowWaterMarks],
-        apply_low_water: Callable[[LowWaterMarks], None],
-        vitals: Callable[[], NodeVitals] = NodeVitals,
-    ) -> None:
-        self._vitals = vitals
-        self._node = node
-        self._links = links
-        self._bandwidth = bandwidth
-        self._free_bytes = free_bytes
-        self._low_water_for = low_water_for
-        self._apply_low_water = apply_low_water
+    _node: NodeContext
+    _links: Links
+    _bandwidth: Bandwidth
+    _free_bytes: Callable[[], int]
+    _low_water_for: Callable[[int], LowWaterMarks]
+    _apply_low_water: Callable[[LowWaterMarks], None]
+    _vitals: Callable[[], NodeVitals] = NodeVitals
+
+    def __post_init__(self) -> None:
         self._reports: dict[int, GossipReport] = {}
         self._in_flight: set[int] = set()  # nodes that have not responded to the last message yet
-        self._tasks = Tasks(node.fault)
-        node.calls.serve(GOSSIP, self._receive)
+        self._tasks = Tasks(self._node.fault)
+        self._node.calls.serve(GOSSIP, self._receive)
 
     # --- received reports ---------------------------------------------------------------------------------------------
 

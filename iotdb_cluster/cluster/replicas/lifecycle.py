@@ -12,6 +12,7 @@ import logging
 import math
 import re
 from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass
 from functools import partial
 from random import Random
 from typing import Any
@@ -70,6 +71,7 @@ def promise_ms(settings: Settings) -> int:
     return duration_ms if settings.leader_lease else 0
 
 
+@dataclass(eq=False, repr=False)
 class Replicas:
     """Opens, closes and deletes the replicas of one node.
 
@@ -78,32 +80,21 @@ class Replicas:
     state changes. `promised_ms` is the longest time for which this node ever promised a leader not to vote.
     """
 
-    def __init__(
-        self,
-        world: World,
-        settings: Settings,
-        log: DurableLog,
-        driver: RaftDriver,
-        machines: dict[int, DataMachine],
-        incarnations: dict[int, int],
-        changed: Callable[[], None],
-        leader_changed: Callable[[int], None],
-        spawn: Callable[[Coroutine[Any, Any, None]], object],
-        promised_ms: int = 0,
-    ) -> None:
+    _world: World
+    _settings: Settings
+    _log: DurableLog
+    _driver: RaftDriver
+    _machines: dict[int, DataMachine]
+    _incarnations: dict[int, int]
+    _changed: Callable[[], None]
+    _notify_leader_changed: Callable[[int], None]
+    _spawn: Callable[[Coroutine[Any, Any, None]], object]
+    _promised_ms: int = 0
+
+    def __post_init__(self) -> None:
         self._sender: SnapshotSender | None = None
         self._receiver: SnapshotReceiver | None = None
         self._admission: AdmissionControl | None = None
-        self._world = world
-        self._settings = settings
-        self._log = log
-        self._driver = driver
-        self._machines = machines
-        self._incarnations = incarnations
-        self._changed = changed
-        self._notify_leader_changed = leader_changed
-        self._spawn = spawn
-        self._promised_ms = promised_ms
         self._recovery: ForcedRecovery | None = None
         self._close_callbacks: list[Callable[[int], Coroutine[Any, Any, None] | None]] = []
         self._meta: MetaMachine | None = None
