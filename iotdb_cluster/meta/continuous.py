@@ -64,20 +64,8 @@ class ContinuousQueries:
         name = command.name
         if name in self._by_name:
             raise CallerError(Status.CONTINUOUS_QUERY_ERROR, f"CQ {name} has already been created.")
-        query = ContinuousQuery(
-            id=index,
-            name=name,
-            statement=command.statement,
-            select=command.select,
-            user=command.user,
-            zone=command.zone,
-            every=command.every,
-            boundary=command.boundary,
-            start_offset=command.start_offset,
-            end_offset=command.end_offset,
-            skips=command.skips,
-            done=command.done,
-        )
+        # Unlike `structs.asdict`, `getattr` raises the error of a malformed field.
+        query = ContinuousQuery(index, **{field: getattr(command, field) for field in command.__struct_fields__})
         if query.every <= 0:
             raise CallerError(Status.ILLEGAL_PARAMETER, f"a continuous query that runs every {query.every}")
         self._by_name[name] = query

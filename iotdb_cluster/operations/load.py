@@ -58,9 +58,7 @@ class LoadReporter:
 
     async def _hottest(self, _: nodetool.GetBusiestDevices) -> nodetool.BusiestDevices:
         nodes = [member.id for member in self._node.meta.state.nodes]
-        responses = await self._node.calls.collect_responses(
-            nodes, messages.HOTTEST, None, self._node.patient_deadline(PROBE_MS)
-        )
+        responses = await self._node.poll(nodes, messages.HOTTEST, PROBE_MS)
         rates: Counter[str] = Counter()
         for response in responses.values():
             rates.update({device: points / response.seconds for device, points in response.devices if response.seconds})

@@ -217,9 +217,7 @@ class StatusCommands:
 
     async def _states(self, nodes: Iterable[int]) -> dict[int, list[nodetool.ReplicaReport]]:
         """Return the state of each replica on the given nodes, by node. Nodes that do not respond are omitted."""
-        return await self._node.calls.collect_responses(
-            nodes, messages.STATE, None, self._node.patient_deadline(PROBE_MS)
-        )
+        return await self._node.poll(nodes, messages.STATE, PROBE_MS)
 
     async def _serve_state(self, _: None, __: Deadline) -> list[nodetool.ReplicaReport]:
         return [
@@ -247,9 +245,7 @@ class StatusCommands:
 
     async def _snapshots(self, _: nodetool.GetSnapshotTransfers) -> nodetool.SnapshotTransfers:
         nodes = [node.id for node in self._node.meta.state.nodes]
-        responses = await self._node.calls.collect_responses(
-            nodes, messages.SNAPSHOTS, None, self._node.patient_deadline(PROBE_MS)
-        )
+        responses = await self._node.poll(nodes, messages.SNAPSHOTS, PROBE_MS)
         rows = [
             nodetool.SnapshotTransfer(
                 row.group, self._address(row.to), row.index, row.done, row.total, row.bytes_per_s, self._address(node)

@@ -8,19 +8,17 @@ from __future__ import annotations
 
 import json
 import logging
-import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from functools import partial
-from pathlib import Path
 
 import click
 
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.simulation.growth import run_sequence
 from iotdb_cluster.simulation.mistakes import run_mistakes
-from iotdb_cluster.simulation.runs import SeedOutcome, run_seeds
+from iotdb_cluster.simulation.runs import SeedOutcome, current_commit, run_seeds
 from iotdb_cluster.simulation.swarm import run_seed
 from iotdb_cluster.simulation.zone_loss import run_zone_loss
 
@@ -33,13 +31,6 @@ def _seeds(seed: int, seeds: int | None, deadline: float) -> Iterator[int]:
         if time.monotonic() > deadline:
             return
         yield number
-
-
-def _commit() -> str:
-    command = ["git", "rev-parse", "--short", "HEAD"]
-    return subprocess.run(
-        command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False
-    ).stdout.strip()
 
 
 @click.command()
@@ -112,7 +103,7 @@ def main(
         "cpu_s_mean": round(sum(costs) / len(costs), 2),
         "cpu_s_max": round(max(costs), 2),
         "cpu_s_max_of_three_nodes": round(max(three_node_costs), 2),
-        "commit": _commit(),
+        "commit": current_commit(),
         "seconds": round(time.monotonic() - began, 1),
     }
     print(json.dumps(summary))

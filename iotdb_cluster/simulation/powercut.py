@@ -19,14 +19,12 @@ import json
 import os
 import selectors
 import signal
-import subprocess
 import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import click
@@ -46,6 +44,7 @@ from iotdb_cluster.simulation.nodes import (
     verify,
     warm_up_parsers,
 )
+from iotdb_cluster.simulation.runs import current_commit
 from iotdb_cluster.simulation.swarm import cheap_passwords
 from iotdb_cluster.simulation.world import Simulation
 
@@ -287,10 +286,6 @@ def main(calls: int, first: int, step: int, nodes: str, jobs: int, seed: int) ->
             print(f"{totals['runs']} done, {len(failures)} failed", flush=True)
 
     run_cuts(cases, on_result, seed=seed, jobs=jobs)
-    commit = subprocess.run(
-        ["git", "rev-parse", "--short", "HEAD"],
-        cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False,
-    )  # fmt: skip
     summary = {
         "target": "powercut",
         "ok": not failures and totals["struck"] == len(cases),
@@ -298,7 +293,7 @@ def main(calls: int, first: int, step: int, nodes: str, jobs: int, seed: int) ->
         "failures": failures[:10],
         "failed": len(failures),
         "seed": seed,
-        "commit": commit.stdout.strip(),
+        "commit": current_commit(),
         "seconds": round(time.monotonic() - began, 1),
     }
     print(json.dumps(summary))

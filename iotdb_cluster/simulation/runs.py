@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import logging
 import multiprocessing
+import subprocess
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from dataclasses import dataclass
+from pathlib import Path
 
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.simulation.nodes import warm_up_parsers
@@ -34,6 +36,12 @@ class SeedOutcome:
             f"{result.crashes} crashes, {result.events} events in {result.virtual_ms / 1000:.1f} virtual s, "
             f"{self.cpu_s:.2f} s of CPU, digest {result.digest}"
         )
+
+
+def current_commit() -> str:
+    """Return the short id of the checkout's commit, or "" outside a checkout."""
+    command, root = ["git", "rev-parse", "--short", "HEAD"], Path(__file__).parents[2]
+    return subprocess.run(command, cwd=root, capture_output=True, text=True, check=False).stdout.strip()
 
 
 def _initialize_process(level: int) -> None:

@@ -94,8 +94,7 @@ class RemainingWork:
             self._sized_ms = node.world.clock.monotonic_ms()
         view = cluster_view(node.meta.state)
         if not all(group.settled for group in view.groups):
-            deadline = node.patient_deadline(REQUEST_TIMEOUT_MS)
-            sent = await node.calls.collect_responses(node.registered, messages.SNAPSHOTS, None, deadline)
+            sent = await node.poll(node.registered, messages.SNAPSHOTS, REQUEST_TIMEOUT_MS)
             self._snapshot_bytes.update({(row.group, row.to): row.done for rows in sent.values() for row in rows})
         moved = {progress.move: progress.bytes_done for progress in await self._moves()} if view.moves else {}
         left = bytes_left(view, await self.plan(view), self._slot_bytes, moved, self._snapshot_bytes)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from functools import cache
@@ -168,6 +168,10 @@ class NodeContext:
     ) -> ResponseT:
         """Send a request to a node and return the response. Raises CallerError on failure or timeout."""
         return await self.calls.call(node, method, request, self.deadline(timeout_ms), channel)
+
+    async def poll(self, nodes: Iterable[int], method: PeerMethod[None, ResponseT], ms: float) -> dict[int, ResponseT]:
+        """Call nodes without an argument. Return the responses that arrive by `patient_deadline(ms)`, by node."""
+        return await self.calls.collect_responses(nodes, method, None, self.patient_deadline(ms))
 
     async def send_to_leader(
         self,

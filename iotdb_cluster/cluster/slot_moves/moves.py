@@ -371,9 +371,7 @@ class SlotMoves:
             by_move[move.id] = MoveProgress(
                 move.id, move.source, move.target, len(move.slots), "waits", waits_for=reason
             )
-        responses = await self._node.calls.collect_responses(
-            self._node.registered, messages.MOVES, None, self._node.patient_deadline(REQUEST_TIMEOUT_MS)
-        )
+        responses = await self._node.poll(self._node.registered, messages.MOVES, REQUEST_TIMEOUT_MS)
         by_move.update(
             {progress.move: progress for rows in responses.values() for progress in rows if progress.move in by_move}
         )

@@ -99,9 +99,8 @@ class FenceTimeouts:
     async def _confirm(self, move: Move, timer: _FenceTimer) -> None:
         """Extend a fence if a member of the target group reports that it is driving the move."""
         node = self._node
-        deadline = node.patient_deadline(self._scale * FENCE_SILENCE_MS_MAX / 3)
-        responses = await node.calls.collect_responses(
-            node.leaders.members(move.target), messages.MOVES, None, deadline
+        responses = await node.poll(
+            node.leaders.members(move.target), messages.MOVES, self._scale * FENCE_SILENCE_MS_MAX / 3
         )
         if any(progress.move == move.id for rows in responses.values() for progress in rows):
             timer.confirmed_ms = node.world.clock.monotonic_ms()

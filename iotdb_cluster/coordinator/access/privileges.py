@@ -53,7 +53,7 @@ class PrivilegeChecker:
 
     async def require_statement(self, session: Session, statement: st.Statement, deadline: Deadline) -> None:
         """Check a statement without a result set: first its privilege (602), then the read-only mode (411)."""
-        paths = _CHANGED_PATHS.get(type(statement), _no_paths)(statement)
+        paths = _CHANGED_PATHS.get(type(statement), lambda _: ())(statement)
         if isinstance(statement, st.ChangePrivileges):
             await self._require_grant_option(session, statement, deadline)
         elif isinstance(statement, st.SetTtl | st.UnsetTtl):
@@ -203,8 +203,3 @@ class PrivilegeChecker:
 def _deleted_patterns(paths: Sequence[str], exact: bool) -> Sequence[str]:
     """Return patterns for what a delete removes. In the 0.12 dialect a path includes everything below it."""
     return paths if exact else [pattern for path in paths for pattern in (path, f"{path}.**")]
-
-
-def _no_paths(statement: st.Statement) -> Sequence[str]:
-    del statement
-    return ()

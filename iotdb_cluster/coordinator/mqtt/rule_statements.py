@@ -111,8 +111,7 @@ class MqttStatements:
 
     async def _collect(self, method: PeerMethod[None, list[ResponseT]]) -> list[ResponseT]:
         node = self._node
-        deadline = node.patient_deadline(COLLECT_TIMEOUT_MS)
-        responses = await node.calls.collect_responses(node.registered, method, None, deadline)
+        responses = await node.poll(node.registered, method, COLLECT_TIMEOUT_MS)
         return [item for response in responses.values() for item in response]
 
     async def _rules(self) -> ResultSet:
