@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from typing import Any, Protocol, TypeAlias
 
 import msgspec
@@ -17,10 +18,12 @@ from iotdb_cluster.common.histogram import BOUNDS_MS
 from iotdb_cluster.coordinator.table_queries.function_names import table_function_names
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.findings import findings, group_findings, placement_findings
-from iotdb_cluster.server.http.console.calls import CONSOLE_CALLS
 from iotdb_cluster.server.http.console.pages import HEADERS, INDEX_PAGE, StaticFile, pages
+from iotdb_cluster.server.http.rest.bodies import RestVersion
 from iotdb_cluster.server.http.rest.calls import CallService, RestCall
-from iotdb_cluster.server.http.rest.queries import QueryCall
+from iotdb_cluster.server.http.rest.queries import QueryCall, read_query
+from iotdb_cluster.server.http.rest.responses import JsonColumnEncoder, Outline
+from iotdb_cluster.server.http.rest.tables import read_table_query
 from iotdb_cluster.sql.lexer import KEYWORDS as LATER_KEYWORDS
 from iotdb_cluster.sql.v012.lexer import KEYWORDS
 
@@ -36,6 +39,20 @@ OVERVIEW_REQUESTS: tuple[nodetool.Request[Any], ...] = (
     nodetool.GetSnapshotTransfers(),
 )
 Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+
+class _FirstRows(JsonColumnEncoder):
+    """A column-oriented JSON response with the extra field `more`, which is true if rows were omitted."""
+
+    def outline(self, truncated: bool) -> Outline:
+        return [*super().outline(truncated)[:-1], b',"more":%b}' % msgspec.json.encode(truncated)]
+
+
+# POST routes, relative to the console's path. They return the first rows instead of failing at the row limit.
+CONSOLE_CALLS = {
+    "query": QueryCall(lambda data: replace(read_query(RestVersion.V2, data), truncates=True), _FirstRows),
+    "table-query": QueryCall(lambda data: replace(read_table_query(data), truncates=True), _FirstRows),
+}
 
 
 class OverviewSource(Protocol):
