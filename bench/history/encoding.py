@@ -83,13 +83,19 @@ def tree_tablets(session_id: int, database: str, rows: pa.Table) -> Iterator[Any
         )
 
 
-def line_bodies(table: str, rows: pa.Table) -> Iterator[bytes]:
+def _field_values(column: pa.Array) -> list[str | pa.Array]:
+    """Return the pieces of a field's values in line protocol. Strings must need no escapes."""
+    if pa.types.is_string(column.type):
+        return ['"', column, '"']
+    return [column.cast(pa.string()), "i" if pa.types.is_integer(column.type) else ""]
+
+
+def line_bodies(table: str, rows: pa.Table, lines: int = LINES_PER_REQUEST) -> Iterator[bytes]:
     """Yield line protocol with times in milliseconds."""
     join = pc.binary_join_element_wise
-    for batch in rows.to_batches(LINES_PER_REQUEST):
-        tags, fields = (
-            [join(name, "=", batch[name].cast(pa.string()), "i" * (batch[name].type == "int64"), "") for name in names]
-            for names in tags_and_fields(batch)
-        )
+    for batch in rows.to_batches(lines):
+        tag_names, field_names = tags_and_fields(batch)
+        tags = [join(name, "=", batch[name].cast(pa.string()), "") for name in tag_names]
+        fields = [join(name, "=", *_field_values(batch[name]), "") for name in field_names]
         key, values = (join(*pairs, ",", null_handling="skip") for pairs in ([table, *tags], fields))
         yield _concatenated(join(key, " ", values, " ", batch["time"].cast(pa.string()), "\n", ""))
