@@ -248,6 +248,31 @@ class Column:
         """Return a mask of the non-null cells."""
         return np.ones(len(self), np.bool_) if self.valid is None else self.valid
 
+    @property
+    def nbytes(self) -> int:
+        """The memory of the values, without the mask."""
+        return self.values.nbytes
+
+    @property
+    def value_count(self) -> int:
+        """The number of non-null cells."""
+        return len(self.values) if self.valid is None else int(np.count_nonzero(self.valid))
+
+    def present(self) -> tuple[Array | None, Values]:
+        """Return the rows that are not null, or None for all rows, and their values."""
+        if self.valid is None:
+            return None, self.values
+        (rows,) = self.valid.nonzero()
+        return (None, self.values) if len(rows) == len(self.valid) else (rows, self.values[rows])
+
+    def masked(self, keep: BoolArray) -> Column:
+        """Return the column with nulls in the rows where `keep` is false."""
+        return Column(self.type, self.values, keep if self.valid is None else self.valid & keep)
+
+    def dense(self) -> Column:
+        """Return the column with a cell for every row; see `sparse_columns`."""
+        return self
+
     def tolist(self) -> list[Any]:
         """Return the cells as Python values, with None for null and bytes for strings. Meant for small columns."""
         cells = self.values.tolist()
@@ -258,13 +283,11 @@ class Column:
 
 def as_type(column: Column, written: ClientType, series: ClientType) -> Column:
     """Convert a column from the type that the client wrote to the compatible type of its series."""
+    if column.type is series.stored_type and not written < series is ClientType.BLOB:
+        return column
     values = column.values
     if isinstance(values, TextColumn):
-        return (
-            Column(column.type, encode_blobs(values), column.valid) if written < series is ClientType.BLOB else column
-        )
-    if column.type is series.stored_type:
-        return column
+        return Column(column.type, encode_blobs(values), column.valid)
     return Column(series.stored_type, values.astype(series.stored_type.dtype), column.valid)
 
 

@@ -18,6 +18,10 @@ Packed rows with TEXT also need level 5, as does block flag 16: packed rows that
 Block flag 2 and column flag 1 mean that the times or values are little-endian: arrays keep the byte order in which they
 arrived. Column flag 2 means that a bitmap follows (first row: highest bit of the first byte).
 
+Column flag 4, since level 8, marks a sparse column: it has only its non-null values, and no bitmap. If a tablet has
+such columns, its times are followed by the number of values of each, and then by the ascending row numbers of each. All
+are little-endian i32.
+
 Most inserts repeat the same few shapes, so bounded caches hold their encoded and decoded forms.
 """
 
@@ -25,7 +29,8 @@ from __future__ import annotations
 
 import struct
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from operator import itemgetter
 from typing import Any
 
@@ -33,8 +38,9 @@ import numpy as np
 
 from iotdb_cluster.common.blocks import NULL, Block, Devices, RowBlock, Shape, Tablet, shape_of
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import BoolArray, Column, TextColumn, offsets_of
+from iotdb_cluster.common.columns import Array, BoolArray, Column, TextColumn, Values, offsets_of
 from iotdb_cluster.common.errors import CorruptData, check
+from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import DataType
 
 SHAPES_MAX = 65_536  # size of the caches of shapes, which are cleared when full
@@ -51,7 +57,8 @@ _BLOCK_FLAGS = frozenset(
     for devices in (0, _DEVICES, _DEVICES | _INDEXED)
 )
 _ROWS_CHECKED_SINGLY_MAX = 16  # for more, one numpy comparison is faster
-_LITTLE, _BITMAP = 1, 2
+_LITTLE, _BITMAP, _SPARSE = 1, 2, 4
+_ROW_NUMBER = np.dtype("<i4")
 _TIME_WIRE = np.dtype(">i8")
 _TIME_LITTLE = np.dtype("<i8")
 _LENGTH_WIRE = np.dtype(">u4")
@@ -163,21 +170,27 @@ def _encode_tablet(block: Tablet, body: list[Any]) -> None:
     check(rows, "an insert has a block without rows")
     flags = bytearray(len(block.columns))
     values: list[Any] = []
+    sparse_rows = []
     for index, column in enumerate(block.columns):
-        check(len(column.values) == rows, "a column of %d cells in a tablet of %d rows", len(column.values), rows)
-        cells = column.values
+        check(len(column) == rows, "a column of %d cells in a tablet of %d rows", len(column), rows)
+        if isinstance(column, SparseColumn):
+            flags[index] = _SPARSE
+            sparse_rows.append(column.rows)
+        cells = column.cells if isinstance(column, SparseColumn) else column.values
         if isinstance(cells, TextColumn):
             values.append(cells.lengths.astype(_LENGTH_WIRE))
             values.append(memoryview(cells.data)[int(cells.offsets[0]) : int(cells.offsets[-1])])
         else:
             if _is_little(cells.dtype):
-                flags[index] = _LITTLE
+                flags[index] |= _LITTLE
             values.append(np.ascontiguousarray(cells))
-        if column.valid is not None:
+        if not flags[index] & _SPARSE and column.valid is not None:
             flags[index] |= _BITMAP
             values.append(np.packbits(column.valid))
     body.append(flags)
     body.append(np.ascontiguousarray(block.times))
+    if sparse_rows:
+        body.append(np.concatenate([list(map(len, sparse_rows)), *sparse_rows], dtype=_ROW_NUMBER))
     body.extend(values)
 
 
@@ -204,13 +217,16 @@ def encoded_bytes(block: Block) -> int:
     rows = len(block.times)
     size += 8 * rows
     for column in block.columns:
-        cells = column.values
-        if isinstance(cells, TextColumn):
-            size += 4 * rows + int(cells.offsets[-1]) - int(cells.offsets[0])
+        if isinstance(column, SparseColumn):
+            cells = column.cells
+            size += _ROW_NUMBER.itemsize * (1 + len(cells))
         else:
-            size += column.type.width * rows
-        if column.valid is not None:
-            size += (rows + 7) // 8
+            cells = column.values
+            size += 0 if column.valid is None else (rows + 7) // 8
+        if isinstance(cells, TextColumn):
+            size += 4 * len(cells) + int(cells.offsets[-1]) - int(cells.offsets[0])
+        else:
+            size += cells.nbytes
     return size
 
 
@@ -304,21 +320,25 @@ def _decode_tablet(
     flags = payload[offset : offset + count]
     offset += count
     end = len(payload)
-    if offset + 8 * rows > end or max(flags) > 3:
+    if offset + 8 * rows > end or max(flags) > _SPARSE | _LITTLE:
         raise CorruptData(f"an insert is truncated within {rows} times, or has unknown flags")
     times = np.frombuffer(payload, _TIME_LITTLE if block_flags & _TIMES_LITTLE else _TIME_WIRE, rows, offset)
     offset += 8 * rows
+    sparse_rows, offset = _decode_sparse_rows(payload, offset, flags, rows)
     columns: list[Column] = []
     for (kind, wire, little, width), flag in zip(decoded_shape.columns, flags, strict=True):
+        present = next(sparse_rows) if flag & _SPARSE else None
+        count = rows if present is None else len(present)
+        values: Values
         if wire is None:
-            text, offset = _decode_text(payload, offset, rows)
-            column = Column(kind, text)
+            values, offset = _decode_text(payload, offset, count)
         else:
-            size = width * rows
+            size = width * count
             if offset + size > end:
-                raise CorruptData(f"an insert is truncated within {rows} values of type {kind.name}")
-            column = Column(kind, np.frombuffer(payload, little if flag & _LITTLE else wire, rows, offset))
+                raise CorruptData(f"an insert is truncated within {count} values of type {kind.name}")
+            values = np.frombuffer(payload, little if flag & _LITTLE else wire, count, offset)
             offset += size
+        column = Column(kind, values) if present is None else SparseColumn(kind, rows, present, values)
         if flag & _BITMAP:
             size = (rows + 7) // 8
             if offset + size > end:
@@ -329,6 +349,23 @@ def _decode_tablet(
             offset += size
         columns.append(column)
     return Tablet(device, decoded_shape.shape, times, columns), offset
+
+
+def _decode_sparse_rows(payload: bytes, offset: int, flags: bytes, rows: int) -> tuple[Iterator[Array], int]:
+    """Return the row numbers of each sparse column of a tablet, and the offset after them."""
+    columns = flags.count(_SPARSE) + flags.count(_SPARSE | _LITTLE)
+    if not columns:
+        return iter(()), offset
+    numbers = np.frombuffer(payload, _ROW_NUMBER, (len(payload) - offset) // _ROW_NUMBER.itemsize, offset)
+    counts = numbers[:columns]
+    bounds = offsets_of(counts)
+    if len(counts) < columns or counts.min() < 0 or columns + bounds.item(-1) > len(numbers):
+        raise CorruptData(f"an insert is truncated within the row numbers of {columns} sparse columns")
+    present = numbers[columns : columns + bounds.item(-1)]
+    cells = np.repeat(np.arange(columns) * rows, counts) + present
+    if len(present) and (present.min() < 0 or present.max() >= rows or (cells[1:] <= cells[:-1]).any()):
+        raise CorruptData(f"the row numbers of a sparse column do not ascend within {rows} rows")
+    return (present[first:end] for first, end in pairwise(bounds.tolist())), offset + counts.nbytes + present.nbytes
 
 
 def _decode_text(payload: bytes, offset: int, rows: int) -> tuple[TextColumn, int]:
@@ -376,7 +413,7 @@ def _check_rows(decoded_shape: _DecodedShape, block: RowBlock) -> None:
 def _check_cells(block: Tablet) -> None:
     """Validate a tablet. Raises CorruptData if a boolean is neither 0 nor 1, or a string is not UTF-8."""
     for name, column in zip(block.shape.measurements, block.columns, strict=True):
-        cells = column.values
+        cells = column.cells if isinstance(column, SparseColumn) else column.values
         if isinstance(cells, TextColumn):
             fault = cells.utf8_error()
             if fault:

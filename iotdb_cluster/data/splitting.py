@@ -5,6 +5,7 @@ All steps work on whole arrays. The common call (one tablet, one partition, belo
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from itertools import accumulate, chain
@@ -27,6 +28,7 @@ from iotdb_cluster.common.blocks import (
 from iotdb_cluster.common.columns import Array, BoolArray, Int64Array, TextColumn, concat_columns, factorize, offsets_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BLOCKS_MAX, ENTRY_BYTES_MAX
+from iotdb_cluster.common.sparse_columns import SparseColumn, compact, take_rows_of
 from iotdb_cluster.data.blocks import block_overhead, encoded_bytes
 from iotdb_cluster.data.entries import HEADER_BYTES
 
@@ -73,16 +75,27 @@ def nulls_in(block: Block) -> int:
     """Return how many cells hold no value."""
     if isinstance(block, RowBlock):
         return block.type_codes().tobytes().count(NULL) if block.nullable else 0
-    masks = [column.valid for column in block.columns if column.valid is not None]
-    return sum([len(mask) - int(np.count_nonzero(mask)) for mask in masks]) if masks else 0
+    return len(block.times) * len(block.columns) - sum([column.value_count for column in block.columns])
+
+
+def in_entry_form(piece: BlockPiece, *, sparse: bool) -> BlockPiece:
+    """Return a piece whose mostly null columns store only their values or, unless `sparse`, a cell for every row."""
+    block = piece.block
+    if not isinstance(block, Tablet):
+        return piece
+    columns = list(map(compact, block.columns)) if sparse else [column.dense() for column in block.columns]
+    if all(map(operator.is_, columns, block.columns)):
+        return piece
+    return BlockPiece(Tablet(block.devices, block.shape, block.times, columns, block.named), piece.origin, piece.rows)
 
 
 def take_rows(block: Block, rows: slice | Array) -> Block:
-    """Return a block with these rows: a view for a contiguous slice, a copy for row numbers."""
+    """Return a block with these rows: a view for a contiguous slice, a copy for distinct row numbers."""
     device = block.devices.take(rows)
     shape, named = block.shape, None if block.named is None else block.named[:, rows]
     if isinstance(block, Tablet):
-        return Tablet(device, shape, block.times[rows], [column[rows] for column in block.columns], named)
+        columns = [column for column in take_rows_of(block.columns, rows) if column is not None]
+        return Tablet(device, shape, block.times[rows], columns, named)
     width, strings = shape.row_bytes, _row_strings(block)[rows].packed() if block.strings else b""
     if isinstance(rows, slice):
         packed: bytes | memoryview = memoryview(block.packed)[rows.start * width : rows.stop * width]
@@ -242,7 +255,7 @@ def _apply_masks(piece: BlockPiece, tablet: Tablet, masks: list[BoolArray]) -> B
         return piece
     columns = []
     for column, mask in zip(tablet.columns, masks, strict=True):
-        columns.append(type(column)(column.type, column.values, None if bool(mask.all()) else mask))
+        columns.append(column if mask.all() else column.masked(mask))
     masked = BlockPiece(replace(tablet, columns=columns), piece.origin, piece.rows)
     has_value = table.any(axis=0)
     if bool(has_value.all()):
@@ -259,7 +272,7 @@ def oversized_rows(block: Block) -> list[tuple[int, int]]:
     bytes_max = ENTRY_BYTES_MAX - _OVERHEAD - len(block.shape)  # removing duplicates can add a mask to each column
     if encoded_bytes(block) <= bytes_max // 2:
         return []
-    sizes = _row_bytes(block) + _name_bytes(block) + block_overhead(block)
+    sizes = _row_bytes(block) + _name_bytes(block) + _fixed_bytes(block)
     return [(row, int(sizes[row])) for row in np.flatnonzero(sizes > bytes_max).tolist()]
 
 
@@ -294,7 +307,7 @@ def _split_oversized(pieces: Iterable[BlockPiece], bytes_max: int) -> Iterable[B
         if encoded_bytes(piece.block) <= bytes_max:
             yield piece
             continue
-        fixed = block_overhead(piece.block)
+        fixed = _fixed_bytes(piece.block)
         ends = np.cumsum(_row_bytes(piece.block) + _name_bytes(piece.block))
         start = 0
         while start < len(ends):
@@ -308,6 +321,14 @@ def _split_oversized(pieces: Iterable[BlockPiece], bytes_max: int) -> Iterable[B
                 )
             yield piece.take(slice(start, stop))
             start = stop
+
+
+def _fixed_bytes(block: Block) -> int:
+    """Return the bytes that any part of a block takes in an entry besides its rows."""
+    sparse_columns = (
+        sum(isinstance(column, SparseColumn) for column in block.columns) if isinstance(block, Tablet) else 0
+    )
+    return block_overhead(block) + 4 * sparse_columns
 
 
 def _name_bytes(block: Block) -> Int64Array | int:
@@ -327,6 +348,10 @@ def _row_bytes(block: Block) -> Int64Array:
     fixed = 8
     sizes = np.zeros(rows, np.int64)
     for column in block.columns:
+        if isinstance(column, SparseColumn):
+            cells = column.cells
+            sizes[column.rows] += 4 + (4 + cells.lengths if isinstance(cells, TextColumn) else column.type.width)
+            continue
         if isinstance(column.values, TextColumn):
             fixed += 4
             sizes += column.values.lengths

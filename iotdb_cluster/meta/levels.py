@@ -8,7 +8,8 @@ Every release supports a level. The level of a cluster is the highest one that a
 5. Tables, failure domains, and blocks, entries, files and requests that span many devices.
 6. Release 0.4.0: materialized views, backup repositories, table fragments, cleanup and page statistics.
 7. Release 0.5.0: corrections, MQTT rules, repairs of views, wider fields and the grace period of expiry.
-8. Release 0.6.0: comparisons of replicas, log positions in messages, receipts of corrections, and zones in fragments.
+8. Release 0.6.0: comparisons of replicas, log positions in messages, receipts of corrections, zones in fragments,
+   and sparse columns in inserts.
 
 `FEATURE_LEVELS` gives each flag its level. A flag at or below `PREVIOUS_LEVEL` is true in every running cluster, and
 remains only if it changes how a meta command is applied, because old logs must replay to the same state.
@@ -35,6 +36,7 @@ class Features(NamedTuple):
     log_positions: bool  # a batch of Raft messages says where its sender's log ends
     zone_fragments: bool  # a table fragment can convert times with the time zone rules of its coordinator
     fenced_widenings: bool  # ALTER COLUMN is refused if a node has started since it was announced
+    sparse_columns: bool  # an insert stores only the values of a column that is mostly null
 
 
 FEATURE_LEVELS: Final = {
@@ -47,6 +49,7 @@ FEATURE_LEVELS: Final = {
     "log_positions": 8,
     "zone_fragments": 8,
     "fenced_widenings": 8,
+    "sparse_columns": 8,
 }
 
 

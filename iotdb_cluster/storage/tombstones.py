@@ -192,7 +192,7 @@ class TimeRangeSet:
     def null_out(self, column: Column, times: Int64Array) -> Column:
         """Return the column with nulls at the times that are in a range."""
         deleted = self.mask(times)
-        return Column(column.type, column.values, column.mask() & ~deleted) if deleted.any() else column
+        return column.masked(~deleted) if deleted.any() else column
 
 
 NOTHING_DELETED = TimeRangeSet(())

@@ -3,8 +3,8 @@ compactions, restarts, copies, corruption with repair, and power cuts at any dis
 
     python -m tests.storage.histories --n 20000 [--seed 1] [--jobs 2]
 
-Half of the histories have power cuts, and half have several shards that share files. The last line of output is a JSON
-summary.
+Half of the histories have power cuts, half have several shards that share files, and half treat their data as wide
+and sparse. The last line of output is a JSON summary.
 """
 
 from __future__ import annotations
@@ -17,10 +17,11 @@ import sys
 import time
 import traceback
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 
-from tests.storage import test_model, test_shared_files
+from tests.storage import store_model, test_model, test_shared_files
 
 HERE = Path(__file__).parent
 LIMIT_S = 7_200
@@ -30,12 +31,13 @@ def run_one(seed: int, number: int) -> str:
     """Run one history and return a description of its failure, or an empty string."""
     rng = random.Random(f"{seed}:{number}")
     try:
-        if number % 4 > 1:
-            (test_shared_files.run_power_cuts if number % 2 else test_shared_files.run_history)(rng.getrandbits(60))
-        elif number % 2:
-            test_model.run_power_cuts(rng.getrandbits(60))
-        else:
-            test_model.run_history(test_model.random_script(rng), rng.getrandbits(32))
+        with store_model.sparse_limits() if number % 8 > 3 else nullcontext():
+            if number % 4 > 1:
+                (test_shared_files.run_power_cuts if number % 2 else test_shared_files.run_history)(rng.getrandbits(60))
+            elif number % 2:
+                test_model.run_power_cuts(rng.getrandbits(60))
+            else:
+                test_model.run_history(test_model.random_script(rng), rng.getrandbits(32))
     except Exception:
         return f"history {number} of seed {seed}: {traceback.format_exc(limit=-3)}"
     return ""

@@ -16,6 +16,7 @@ import numpy as np
 
 from iotdb_cluster.common.blocks import Block, Devices, RowBlock, Tablet, shape_of
 from iotdb_cluster.common.columns import Column, TextColumn
+from iotdb_cluster.common.sparse_columns import compact as compact_column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage import ReadInterface, ShardId, ShardReader, Store, digest_of, scan_devices
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
@@ -63,6 +64,19 @@ TINY_LIMITS = {
     "read.sources.INDEXED_ROWS_MIN": 0,
     "read.rare_values.GROUP_ROWS_MIN": 12,
     "read.rare_values.RARE_ROWS_ALLOWED": 8,
+}
+# With these, a column with a few nulls is sparse, and a device with three such columns is wide.
+SPARSE_LIMITS = {
+    "common.sparse_columns.ROWS_PER_VALUE_MIN": 1.25,
+    "common.sparse_columns.SPARSE_ROWS_MIN": 2,
+    "storage.rows.grouping.SPARSE_FACTOR": 1.2,
+    "storage.rows.grouping.NARROW_SERIES_MAX": 2,
+    "storage.rows.grouping.ROW_VALUES_MIN": 1.1,
+    "storage.read.inventory.POOLING_GAIN_MIN": 1.2,
+    "storage.read.inventory.SPARSE_SLICE_VALUES": 2,
+    "storage.chunk.multi_device_writer.SPARSE_PAGE_VALUES": 3,
+    "storage.chunk.multi_device_writer.SPARSE_PAGE_BYTES_MAX": 600,
+    "storage.memory.memtable.MIXED_BUFFERS_MIN": 1,
 }
 Series = tuple[str, str, DataType]
 
@@ -159,7 +173,7 @@ def random_blocks(rng: random.Random, spread: int) -> list[Block]:
             column = Column.of(kind, cells)
             if kind is not DataType.TEXT and rng.random() < 0.5:
                 column = Column(kind, column.values.astype(kind.wire_dtype), column.valid)
-            columns.append(column)
+            columns.append(compact_column(column))
         if DataType.TEXT not in kinds and nulls == 0.0 and rng.random() < 0.6:
             table = np.zeros(count, shape.row_dtype)
             table["time"] = times
@@ -403,6 +417,15 @@ def tiny_pages() -> Iterator[None]:
         stack.enter_context(patch(f"{base}statistics.blocks.PACKED_BLOCKS_MIN", 5))
         for name, value in TINY_LIMITS.items():
             stack.enter_context(patch(base + name, value))
+        yield
+
+
+@contextmanager
+def sparse_limits() -> Iterator[None]:
+    """Make stores treat the model's few columns and nulls as wide and sparse data."""
+    with ExitStack() as stack:
+        for name, value in SPARSE_LIMITS.items():
+            stack.enter_context(patch(f"iotdb_cluster.{name}", value))
         yield
 
 

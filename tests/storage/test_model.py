@@ -325,6 +325,13 @@ def _run_until_cut(disk: SimulatedDisk, log: Log, rng: random.Random, model: sto
             apply(store, entry)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(40))
+def test_store_matches_the_model_with_sparse_columns(seed: int) -> None:
+    with store_model.sparse_limits():
+        run_history(random_script(random.Random(f"sparse {seed}")), seed)
+
+
 def run_power_cuts(seed: int) -> None:
     """Cut the power repeatedly at random disk calls, and check that log replay restores the content."""
     rng = random.Random(seed)

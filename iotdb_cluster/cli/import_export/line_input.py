@@ -226,7 +226,7 @@ class _LineInput(PlannedInput):
             columns[key] = TableColumn(key.name, min(kinds), key.category)
         scope = table_scope("", self._plan.distinct_name(lines.measurement, batch.chunk.context))
         levels = sorted(names.tags[lines.measurement])
-        for indexes, rows in table_rows(lines, scope, columns):
+        for indexes, rows in table_rows(lines, scope, columns, sparse=False):
             for tablet, origin in tree_tablets(*_build_tablet(batch, lines, indexes, rows), self._prefix, levels):
                 batch.add(tablet, origin)
 

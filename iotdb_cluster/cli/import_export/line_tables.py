@@ -82,7 +82,7 @@ class LineTables:
                     self._targets.put(key, target)
                     rejections.extend(misfits)
                     lines.accepted[:] = attempt.accepted
-                    return table_rows(attempt, target.scope, columns)
+                    return table_rows(attempt, target.scope, columns, sparse=False)
                 target = self._declare(target, declared, origin)
             raise semantic_error(f"{target.scope} keeps changing: import these lines again")
         except CallerError as error:

@@ -23,6 +23,7 @@ from iotdb_cluster.data.splitting import (
     Batch,
     BlockPiece,
     RowSelection,
+    in_entry_form,
     oversized_rows,
     split_by_partition,
     split_into_entries,
@@ -70,12 +71,20 @@ def _bytes_of(batch: Batch) -> int:
 
 
 def cut_parts(
-    database: DatabaseRef, epoch: int, batch: Batch, span: tuple[int, int], interval: int, failures: list[WriteFailure]
+    database: DatabaseRef,
+    epoch: int,
+    batch: Batch,
+    span: tuple[int, int],
+    interval: int,
+    failures: list[WriteFailure],
+    *,
+    sparse: bool,
 ) -> list[WritePart]:
     """Cut the rows of one database, whose times are within `span`, into parts that each fit in an entry.
 
-    Rows that are too large for an entry are added to `failures`. May run on a worker.
+    Rows that are too large for an entry are added to `failures`. `sparse` allows sparse columns. May run on a worker.
     """
+    batch = [in_entry_form(piece, sparse=sparse) for piece in batch]
     first, last = span[0] // interval, span[1] // interval
     if first == last and len(batch) <= ENTRY_BLOCKS_MAX and (size := _bytes_of(batch)) <= ENTRY_POINTS_BYTES_MAX:
         return [WritePart(database, first, epoch, batch, size)]

@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 from iotdb_cluster.common import cache
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.limits import PAGE_CACHE_BYTES
+from iotdb_cluster.common.sparse_columns import SparseColumn
 
 T = TypeVar("T")
 SEEN_PAGES_MAX = 8_192  # keys of pages that were decoded once, some 200 bytes each
@@ -34,9 +35,9 @@ class PageCache(cache.Cache[Hashable, Column]):
 
     def offer(self, key: Hashable, page: Column) -> None:
         """Cache a fully decoded page, unless this is its first use."""
-        size = page.values.nbytes + (0 if page.valid is None else len(page.valid)) + PAGE_OVERHEAD_BYTES
         if self.record_use(key):
-            self.put(key, page, size)
+            mask_bytes = 0 if isinstance(page, SparseColumn) or page.valid is None else len(page)
+            self.put(key, page, page.nbytes + mask_bytes + PAGE_OVERHEAD_BYTES)
 
 
 class FileCache:

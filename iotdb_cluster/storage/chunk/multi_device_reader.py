@@ -13,6 +13,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, concat_values, offsets_of
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation
+from iotdb_cluster.common.sparse_columns import SparseColumn, concat_optional, is_sparse
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.chunk import layout
@@ -22,7 +23,7 @@ from iotdb_cluster.storage.chunk.multi_device_statistics import MultiDeviceStati
 from iotdb_cluster.storage.chunk.pages import NO_BITMAP, FieldReader, PageReader, PageRecord
 from iotdb_cluster.storage.rows.device_set import RowIndex, row_count
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.rows.row_set import RowSet, concat_optional
+from iotdb_cluster.storage.rows.row_set import RowSet
 from iotdb_cluster.storage.rows.time_index import TimeIndex
 from iotdb_cluster.storage.statistics.blocks import unpack_blocks
 from iotdb_cluster.storage.tombstones import TimeRangeSet
@@ -146,10 +147,12 @@ class MultiDeviceGroup:
             interruption_point()
             ((page, size, part),) = plan
             cells = self.page_cells(kind, number, page, size)
-            if isinstance(part, slice) and 4 * row_count(part) < size:  # a view would keep the whole page in memory
+            is_small = isinstance(part, slice) and 4 * row_count(part) < size
+            if isinstance(part, slice) and is_small and not isinstance(cells, SparseColumn):
+                # A view would keep the whole page in memory.
                 part = np.arange(part.start, part.stop)
             column = None if cells is None else cells[part]
-        elif kind.is_numeric:
+        elif kind.is_numeric and not self._is_sparse(number):
             column = self._read_numbers(kind, number, plan)
         else:
             pieces = []
@@ -159,6 +162,9 @@ class MultiDeviceGroup:
                 pieces.append((row_count(part), None if cells is None else cells[part]))
             column = concat_optional(pieces)
         return column if column is None or restore is None else column[restore]
+
+    def _is_sparse(self, number: int) -> bool:
+        return number != _TIMES and is_sparse(self.head.cell_counts[number], self.head.page_starts[-1])
 
     def _read_numbers(self, kind: DataType, number: int, plan: list[_PagePart]) -> Column:
         """Read parts of several pages into one array."""
@@ -174,7 +180,7 @@ class MultiDeviceGroup:
                 self._count_page(number)
                 self.pages.numbers_into(record, part, values[begin:end])
                 continue
-            cells = self.page_cells(kind, number, page, size) or Column.nulls(kind, size)
+            cells = (self.page_cells(kind, number, page, size) or Column.nulls(kind, size)).dense()
             if isinstance(part, slice):
                 values[begin:end] = cells.values[part]
             else:
@@ -198,6 +204,8 @@ class MultiDeviceGroup:
             self.counters.pages_read += len(plan) - is_continued
         if recent is not None:
             recent[number] = plan[-1][0], pages[-1]
+        if SparseColumn in map(type, pages):
+            pages = [cells.dense() for cells in pages]
         values = concat_values([cells.values[part] for cells, (_, _, part) in zip(pages, plan, strict=True)])
         if number == _TIMES or self.head.cell_counts[number] == self.head.page_starts[-1]:
             return Column(kind, values)

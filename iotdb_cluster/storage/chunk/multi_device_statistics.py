@@ -40,7 +40,7 @@ class MultiDeviceStatistics(NamedTuple):
         return cls(times, values, fields.array(layout.SECTION, 1 + len(keys) if fields.take(1)[0] else 0))
 
 
-def are_totals_worthwhile(row_counts: Int64Array) -> bool:
+def are_totals_worthwhile(row_counts: Array) -> bool:
     """Return whether totals are worth computing for devices with these numbers of rows."""
     return int(row_counts.sum()) >= max(TOTALS_GROUP_ROWS_MIN, TOTALS_DEVICE_ROWS_MIN * len(row_counts))
 
@@ -50,10 +50,10 @@ def column_totals(column: Column | None, times: Int64Array, starts: Int64Array) 
     blocks = np.zeros(len(starts) - 1, BLOCK)
     if column is None:
         return blocks
-    values = None if isinstance(column.values, TextColumn) else np.asarray(native(column.values))
-    if column.valid is not None:
-        (rows,) = column.valid.nonzero()
-        values, times, starts = None if values is None else values[rows], times[rows], rows.searchsorted(starts)
+    rows, cells = column.present()
+    values = None if isinstance(cells, TextColumn) else np.asarray(native(cells))
+    if rows is not None:
+        times, starts = times[rows], rows.searchsorted(starts)
     (used,) = np.diff(starts).nonzero()
     if len(used):
         blocks[used] = block_statistics(column.type, None if values is None else values[None], times, starts[used])[0]

@@ -9,6 +9,7 @@ import numpy as np
 from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Column, Int64Array, TextColumn, native
+from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
@@ -20,6 +21,10 @@ from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets
 
 PAGE_BYTES_MAX = 4 << 20  # a page of all columns ends early at this size in memory
+# The pages of a wide and sparse group have more rows, so that each column has enough values to compress.
+SPARSE_PAGE_VALUES = 1_024
+SPARSE_PAGE_ROWS_MAX = 1 << 17
+SPARSE_PAGE_BYTES_MAX = 32 << 20
 SMALL_BITMAP_SHARE = 0.1  # a bitmap below this share of its values' size is not worth a slower codec
 NO_PAGE: PageRecord = (0, 0, 0, 0, 0, CODEC_VERSION, 0)
 
@@ -34,9 +39,15 @@ class MultiDeviceWriter:
         level: int,
         hints: EncodingHints,
         statistics: StatisticsWriter | None,
+        density: float,
     ) -> None:
         """Start an empty group. Without `statistics`, it is written in the format of file version 3."""
         self._statistics = statistics
+        self._page_rows_max = layout.MULTI_DEVICE_PAGE_ROWS
+        self._page_bytes_max = PAGE_BYTES_MAX
+        if density < 1:
+            self._page_rows_max = max(self._page_rows_max, min(int(SPARSE_PAGE_VALUES / density), SPARSE_PAGE_ROWS_MAX))
+            self._page_bytes_max = SPARSE_PAGE_BYTES_MAX
         self._page_bytes = 0
         self.rows = 0
         self._write = write
@@ -70,7 +81,7 @@ class MultiDeviceWriter:
         self._pending.append(rows)
         self._pending_rows += len(rows)
         self._pending_bytes += rows.nbytes
-        if self._pending_rows >= layout.MULTI_DEVICE_PAGE_ROWS or self._pending_bytes >= PAGE_BYTES_MAX:
+        if self._pending_rows >= self._page_rows_max or self._pending_bytes >= self._page_bytes_max:
             self._write_pages(final=False)
 
     def continues(self, device: int) -> bool:
@@ -82,7 +93,7 @@ class MultiDeviceWriter:
         ends = _row_ends(rows)
         while begin < len(rows):
             before = int(ends[begin - 1]) if begin else 0
-            end = min(begin + layout.MULTI_DEVICE_PAGE_ROWS, int(ends.searchsorted(before + PAGE_BYTES_MAX)) + 1)
+            end = min(begin + self._page_rows_max, int(ends.searchsorted(before + self._page_bytes_max)) + 1)
             if end > len(rows) and not final:
                 break
             self._write_page(rows[begin:end])
@@ -104,15 +115,16 @@ class MultiDeviceWriter:
 
     def _write_column_page(self, number: int, column: Column | None) -> tuple[PageRecord, PageRecord, int]:
         """Write a page of one column; return the records of its values and its bitmap, and its size in memory."""
-        if column is None or (column.valid is not None and not column.valid.any()):
+        if column is None:
             return NO_PAGE, NO_PAGE, 0
-        valid = None if column.valid is None or column.valid.all() else column.valid
-        values, bitmap = column.values if valid is None else column.values[valid], NO_PAGE
+        _, values = column.present()
+        if not len(values):
+            return NO_PAGE, NO_PAGE, 0
         codec, data = self._encoders[number].encode(native(values))
-        if valid is not None:
-            bitmap = self._write_encoded(
-                len(values), *encode_bits(valid, self._level, int(SMALL_BITMAP_SHARE * len(data)))
-            )
+        bitmap = NO_PAGE
+        if len(values) < len(column):
+            small_bytes = int(SMALL_BITMAP_SHARE * len(data))
+            bitmap = self._write_encoded(len(values), *encode_bits(column.mask(), self._level, small_bytes))
         if self._statistics is not None and column.type.is_numeric:
             self._statistics.add_value_page(number, np.asarray(values))
         return self._write_encoded(len(values), codec, data), bitmap, values.nbytes
@@ -152,9 +164,14 @@ class MultiDeviceWriter:
 
 def _row_ends(rows: RowSet) -> Int64Array:
     """Return the cumulative memory size of the rows, in bytes, at the end of each row."""
-    columns = [column for column in rows.columns if column is not None]
-    ends = np.arange(1, len(rows) + 1) * (8 + sum(column.type.width or 8 for column in columns))
-    for column in columns:
-        if isinstance(column.values, TextColumn):
-            ends += column.values.offsets[1:] - column.values.offsets[0]
-    return ends
+    sizes = np.full(len(rows), 8)
+    row_bytes = 0
+    for column in rows.columns:
+        if isinstance(column, SparseColumn):
+            lengths = column.cells.lengths if isinstance(column.cells, TextColumn) else 0
+            sizes[column.rows] += 8 + (column.type.width or 8) + lengths
+        elif column is not None:
+            row_bytes += column.type.width or 8
+            if isinstance(column.values, TextColumn):
+                sizes += column.values.lengths
+    return np.cumsum(sizes + row_bytes)

@@ -11,6 +11,7 @@ from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, spread
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.sparse_columns import SparseColumn, is_sparse
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import File, FileSystem
 from iotdb_cluster.storage.chunk.caches import FileCache
@@ -121,7 +122,7 @@ class PageReader:
         column = pages.get(key)
         if column is None:
             column = self._decode(kind, record, bitmap, rows)
-            if column.valid is not None or not _is_cheap(record, column.values.nbytes):
+            if record[3] < rows or not _is_cheap(record, column.nbytes):
                 pages.offer(key, column)
         return column
 
@@ -134,6 +135,8 @@ class PageReader:
             raise CorruptData(f"{self.path}: the page at {offset}: {error}") from error
         if valid is None:
             return Column(kind, values)
+        if is_sparse(count, rows):
+            return SparseColumn(kind, rows, np.flatnonzero(valid), values)
         valid.flags.writeable = False
         return Column(kind, spread(values, valid, rows), valid)
 

@@ -121,11 +121,12 @@ class ChunkWriter:
         slices: Iterable[tuple[Int64Array, Int64Array, RowSet]],
         *,
         with_totals: bool,
+        density: float = 1.0,
     ) -> Iterator[None]:
         """Write rows of many devices as multi-device groups. Yields after each slice.
 
         `names` are sorted, and the same in every call. A slice is (devices as ascending indexes into `names`, their
-        row counts, the rows).
+        row counts, the rows). `density` is the share of the cells that have a value, if pages should grow with it.
         """
         self._directory_names = names
         group: MultiDeviceWriter | None = None
@@ -135,7 +136,7 @@ class ChunkWriter:
                 group = None
             if group is None:
                 statistics = StatisticsWriter(series, with_totals=with_totals) if self.page_statistics else None
-                group = MultiDeviceWriter(self._append, series, self._level, self.hints, statistics)
+                group = MultiDeviceWriter(self._append, series, self._level, self.hints, statistics, density)
             group.append(devices, counts, rows)
             yield
         if group is not None:
@@ -224,7 +225,7 @@ class RowGroupWriter:
         without_nulls: dict[DataType, list[tuple[int, Array]]] = {}
         for index, column in enumerate(rows.columns):
             kind = self._series[index][1]
-            if column is None or (column.valid is not None and not column.valid.all()):
+            if column is None or column.value_count < count:
                 self._append_sparse(index, kind, column, times, starts)
                 continue
             values = native(column.values)
@@ -261,14 +262,14 @@ class RowGroupWriter:
         """Write a page of a column with nulls, as its non-null values and a bitmap."""
         blocks = np.zeros(len(starts), BLOCK)
         self._blocks[index].append(blocks)
-        if column is None or column.valid is None or not column.valid.any():
+        present, cells = (None, times) if column is None else column.present()
+        if column is None or present is None or not len(present):
             self._bitmaps[index].append((0, 0, 0, 0, 0, CODEC_VERSION, 0))
             self._pages[index].append((0, 0, 0, 0, 0, CODEC_VERSION, 0))
             return
-        present = np.flatnonzero(column.valid)
-        values = native(column.values[present])
+        values = native(cells)
         self._append_page(index, values)
-        codec, data = encode_bits(column.valid, self._level)
+        codec, data = encode_bits(column.mask(), self._level)
         self._bitmaps[index].append(self._writer.write_page(len(present), codec, data))
         begins = np.searchsorted(present, starts)
         used = np.flatnonzero(np.diff(begins, append=len(present)))

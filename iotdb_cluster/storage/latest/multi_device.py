@@ -15,8 +15,9 @@ from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.latest.bounds import SearchBounds
 from iotdb_cluster.storage.read.device_scan import SLICE_CELLS
 from iotdb_cluster.storage.read.latest_cache import ENTRY_BYTES, LatestCache
+from iotdb_cluster.storage.read.selection import LocatedDevices
 from iotdb_cluster.storage.read.skipping import statistics_enabled
-from iotdb_cluster.storage.read.sources import LocatedDevices, ScanPiece
+from iotdb_cluster.storage.read.sources import ScanPiece
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows, group_starts, row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.statistics.blocks import from_bits

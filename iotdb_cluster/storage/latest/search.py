@@ -24,7 +24,8 @@ from iotdb_cluster.storage.latest.multi_device import PointCandidates, offer_sou
 from iotdb_cluster.storage.latest.series import has_device, series_point
 from iotdb_cluster.storage.read.latest_cache import ENTRY_BYTES
 from iotdb_cluster.storage.read.reader import ShardReader
-from iotdb_cluster.storage.read.sources import LocatedDevices, ScanSelection, ScanSource, file_uses, scan_sources
+from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
+from iotdb_cluster.storage.read.sources import ScanSource, file_uses, scan_sources
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 
 SCALAR_DEVICES_MAX = 8  # up to this many devices are looked up series by series

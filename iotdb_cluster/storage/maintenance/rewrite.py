@@ -54,13 +54,15 @@ def rewrite(
 
     row_counts = inventory.row_counts()
     in_row_groups = gets_row_groups(row_counts)
+    if in_row_groups.any():  # they would have too few values in each page and block of statistics
+        in_row_groups &= ~inventory.wide_and_sparse(in_row_groups)
     for device in map(inventory.names.__getitem__, np.flatnonzero(in_row_groups).tolist()):
-        for keys in inventory.key_groups(device):
+        for keys, _ in inventory.key_groups(device):
             yield from writer.write_row_groups(device, keys, device_rows(device, keys), *positions)
     for group in () if in_row_groups.all() else inventory.groups(~in_row_groups):
-        with_totals = are_totals_worthwhile(row_counts[group.positions])
+        with_totals = are_totals_worthwhile(row_counts[group.positions] * group.density)
         yield from writer.write_multi_device_groups(
-            inventory.names, group.keys, group_rows(group), with_totals=with_totals
+            inventory.names, group.keys, group_rows(group), with_totals=with_totals, density=group.density
         )
 
 

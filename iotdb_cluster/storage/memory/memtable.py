@@ -16,9 +16,10 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 import numpy as np
 
 from iotdb_cluster.common.blocks import Block, Devices, RowBlock, Shape, span_of, times_of
-from iotdb_cluster.common.columns import Column, Int64Array
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SHARED_MEMTABLE_BYTES
+from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.runtime.cancellation import InlineAwareLock, interruption_point
 from iotdb_cluster.storage.memory.buffers import READ_COST_ROWS, WriteBuffer
 from iotdb_cluster.storage.memory.newest_times import NewestTimes
@@ -36,11 +37,13 @@ TABLET_OVERHEAD_BYTES = 400
 DEVICE_OVERHEAD_BYTES = 160
 SHAPE_OVERHEAD_BYTES = 600
 COLUMN_OVERHEAD_BYTES = 250
+SPARSE_COLUMN_OVERHEAD_BYTES = 300
 ROW_OVERHEAD_BYTES = 16  # its sequence number, and its device or its position in a run
 
 OWN_BUFFER_ROWS_MIN = 64  # a device that sends tablets of this size gets its own buffer, which rarely needs sorting
 OWN_BUFFERS_MAX = 256  # per-device buffers in one memtable
 BUFFERS_TRIED_MAX = 32  # existing buffers that are tried for a new shape
+MIXED_BUFFERS_MIN = 2  # a shape whose every column is already in this many unsuitable buffers gets no further one
 
 
 class Memtable:
@@ -59,6 +62,7 @@ class Memtable:
         # For writes:
         self._by_shape: dict[Shape, WriteBuffer] = {}
         self._by_key: dict[SeriesKey, list[WriteBuffer]] = {}
+        self._mixed: WriteBuffer | None = None  # takes the rows of shapes that do not recur, such as changes of value
         self._device_buffers: dict[tuple[int, Shape], WriteBuffer] = {}
         # For reads; each buffer is in one of them:
         self._of_device: dict[int, list[WriteBuffer]] = {}
@@ -155,7 +159,10 @@ class Memtable:
             buffer.tablets.append(WrittenRows(block, devices, sequence))
             self.bytes += TABLET_OVERHEAD_BYTES + (ROW_OVERHEAD_BYTES + (0 if device is not None else 8)) * count
             for column in block.columns:
-                self.bytes += column.values.nbytes + (0 if column.valid is None else count)
+                if isinstance(column, SparseColumn):
+                    self.bytes += column.nbytes + SPARSE_COLUMN_OVERHEAD_BYTES
+                else:
+                    self.bytes += column.values.nbytes + (0 if column.valid is None else count)
         buffer.unsorted += count
         if self.newest is not None:
             self.newest.add(devices, times_of(block), len(self.names))
@@ -191,13 +198,21 @@ class Memtable:
         """Return a buffer for a new shape, by widening a similar one or creating one."""
         related = next(filter(None, map(self._by_key.get, shape.column_indexes)), [])
         buffer = next((buffer for buffer in related[-BUFFERS_TRIED_MAX:] if buffer.accepts(shape)), None)
+        is_mixed = buffer is None and all(
+            len(self._by_key.get(key, ())) >= MIXED_BUFFERS_MIN for key in shape.column_indexes
+        )
+        if is_mixed:
+            buffer = self._mixed
         if buffer is None:
             buffer, added = WriteBuffer(shape, device, sequence), list(shape.column_indexes)
+            if is_mixed:
+                self._mixed = buffer
             if device is not None:
                 self._of_device.setdefault(device, []).append(buffer)
         else:
             added = [key for key in shape.column_indexes if key not in buffer.keys]
-            buffer.keys = buffer.keys | dict.fromkeys(added)
+            if added:
+                buffer.keys = buffer.keys | dict.fromkeys(added)
             buffer.narrowest = min(buffer.narrowest, len(shape))
         self._index(self._by_key, buffer, added)
         if buffer.device is None:
@@ -365,8 +380,10 @@ def _delete(device: str, rows: RowSet, columns: Sequence[int], sequences: Int64A
     survives = sequences[within] >= tombstone.sequence
     if tombstone.rows is not None:
         survives |= ~np.isin(rows.times[within], tombstone.rows.times_of(device))
-    for number in () if survives.all() else columns:
+    if survives.all():
+        return
+    keep = np.ones(len(rows), np.bool_)
+    keep[within] = survives
+    for number in columns:
         if (column := rows.columns[number]) is not None:
-            valid = column.mask().copy()
-            valid[within] &= survives
-            rows.columns[number] = Column(column.type, column.values, valid)
+            rows.columns[number] = column.masked(keep)

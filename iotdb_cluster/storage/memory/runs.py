@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Mapping, Sequence
+from itertools import accumulate
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from iotdb_cluster.common.blocks import Shape, Tablet, shape_of
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, concat_columns
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
+from iotdb_cluster.common.sparse_columns import SparseColumn, join_columns, take_rows_of
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.device_set import RowIndex, group_starts, sort_rows
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.rows.row_set import concat_optional
 from iotdb_cluster.storage.rows.time_index import TimeIndex
 from iotdb_cluster.storage.statistics.blocks import SeriesTotal, total_of_points
 
@@ -45,7 +46,7 @@ class SortedRun:
     Implements `DeviceSetRows`. A device may have duplicate timestamps unless the run is `distinct`.
 
     Only times and sequence numbers are moved by sorting. Cells are gathered when they are read, because most readers
-    need few of them.
+    need few of them. A run with sparse columns is the exception: they can only be searched in the order of its rows.
     """
 
     __slots__ = (
@@ -63,6 +64,8 @@ class SortedRun:
         self.newest = int(rows.sequences.max())
         self._columns = rows.columns
         self._order = order if rows.order is None else rows.order if order is None else rows.order[order]
+        if any(isinstance(column, SparseColumn) for column in rows.columns.values()):
+            self._move_cells()
         self._totals: dict[tuple[int, SeriesKey], SeriesTotal | None] = {}
         self._indexes: dict[Hashable, Any] = {}
         if owners is None:
@@ -88,10 +91,15 @@ class SortedRun:
         """Merge runs of one memtable. `move_cells` also sorts the cells if there are no strings, for faster reads."""
         parts = [_RunInput(run.owners(), run.all_times, run.all_sequences, run._columns, run._order) for run in runs]
         merged = cls(runs[0].names, _concat(parts))
-        if move_cells and merged._order is not None and all(kind is not DataType.TEXT for _, kind in merged.keys):
-            merged._columns = {key: column[merged._order] for key, column in merged._columns.items()}
-            merged._order = None
+        if move_cells and all(kind is not DataType.TEXT for _, kind in merged.keys):
+            merged._move_cells()
         return merged
+
+    def _move_cells(self) -> None:
+        if self._order is not None:
+            moved = zip(self._columns, take_rows_of(list(self._columns.values()), self._order), strict=True)
+            self._columns = {key: column for key, column in moved if column is not None}
+            self._order = None
 
     def __len__(self) -> int:
         return len(self.all_times)
@@ -141,13 +149,17 @@ class SortedRun:
         return self._columns.keys()
 
     def cell_count(self, key: SeriesKey) -> int:
-        valid = self._columns[key].valid
-        return len(self) if valid is None else int(np.count_nonzero(valid))
+        return self._columns[key].value_count
+
+    def cell_counts(self, key: SeriesKey) -> Int64Array:
+        column = self._columns[key]
+        if isinstance(column, SparseColumn):
+            return np.diff(column.rows.searchsorted(self.starts))
+        valid = self.presence(key, slice(0, len(self)))
+        return np.diff(self.starts) if valid is None else np.add.reduceat(valid, self.starts[:-1], dtype=np.int64)
 
     def text_bytes(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array | None:
-        size = sum(
-            self._columns[key].values.nbytes for key in wanted if key[1] is DataType.TEXT and key in self._columns
-        )
+        size = sum(self._columns[key].nbytes for key in wanted if key[1] is DataType.TEXT and key in self._columns)
         return rows * size // len(self) if size else None
 
     def times(self, rows: RowIndex) -> Int64Array:
@@ -158,14 +170,16 @@ class SortedRun:
         return None if column is None else column[rows if self._order is None else self._order[rows]]
 
     def columns(self, keys: Sequence[SeriesKey], rows: RowIndex) -> list[Column | None]:
-        cells = rows if self._order is None else self._order[rows]
-        return [None if column is None else column[cells] for column in map(self._columns.get, keys)]
+        return take_rows_of(list(map(self._columns.get, keys)), rows if self._order is None else self._order[rows])
 
     def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
         return self.all_times[self.starts[indexes]], self.all_times[self.starts[indexes + 1] - 1]
 
     def presence(self, key: SeriesKey, rows: RowIndex) -> BoolArray | None:
-        valid = self._columns[key].valid
+        column = self._columns[key]
+        if isinstance(column, SparseColumn) and isinstance(rows, slice):
+            return column[rows].valid
+        valid = column.valid
         return None if valid is None else valid[rows if self._order is None else self._order[rows]]
 
     def sequences(self, rows: RowIndex) -> Int64Array:
@@ -207,11 +221,12 @@ def _concat_tablets(shape: Shape, written: Sequence[WrittenRows]) -> _RunInput:
     """Concatenate tablets in native byte order."""
     tablets = [item.tablet for item in written]
     lengths = [len(tablet.times) for tablet in tablets]
+    *firsts, count = accumulate(lengths, initial=0)
     columns = {}
     for key, index in shape.column_indexes.items():
         kind, pieces = key[1], [tablet.columns[index] for tablet in tablets]
-        if kind is DataType.TEXT:
-            columns[key] = concat_columns(pieces)
+        if kind is DataType.TEXT or SparseColumn in map(type, pieces):
+            columns[key] = join_columns(count, list(zip(firsts, pieces, strict=True)))
             continue
         values = np.concatenate([np.asarray(piece.values) for piece in pieces], dtype=kind.dtype)
         valid = None
@@ -231,18 +246,18 @@ def _concat(parts: Sequence[_RunInput]) -> _RunInput:
     if len(parts) == 1:
         return parts[0]
     lengths = [len(part.times) for part in parts]
-    columns = {}
-    for key in dict.fromkeys(key for part in parts for key in part.columns):
-        column = concat_optional([(length, part.columns.get(key)) for length, part in zip(lengths, parts, strict=True)])
-        if column is not None:
-            columns[key] = column
+    *firsts, count = accumulate(lengths, initial=0)
+    placed: dict[SeriesKey, list[tuple[int, Column]]] = {}
+    for first, part in zip(firsts, parts, strict=True):
+        for key, column in part.columns.items():
+            placed.setdefault(key, []).append((first, column))
+    columns = {key: join_columns(count, pieces) for key, pieces in placed.items()}
     order = None
     if any(part.order is not None for part in parts):
-        order, begin = np.arange(sum(lengths)), 0
-        for length, part in zip(lengths, parts, strict=True):
+        order = np.arange(count)
+        for first, length, part in zip(firsts, lengths, parts, strict=True):
             if part.order is not None:
-                order[begin : begin + length] = part.order + begin
-            begin += length
+                order[first : first + length] = part.order + first
     return _RunInput(
         _owners([part.owners for part in parts], lengths),
         np.concatenate([part.times for part in parts]),

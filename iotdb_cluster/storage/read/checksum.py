@@ -13,6 +13,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Array, TextColumn, Values, native, pick
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.storage.read.inventory import Inventory
 from iotdb_cluster.storage.read.shard_scan import scan_shards
 from iotdb_cluster.storage.read.sources import ScanPiece
@@ -28,6 +29,9 @@ def shard_checksum(reader: SnapshotReader) -> int:
     """Return the checksum of a shard's live points."""
     inventory, total = Inventory([reader]), 0
     for group in inventory.groups():
+        if group.density < 1:  # this scan keeps the columns sparse
+            total += sum(piece_checksum(inventory.names, group.keys, piece) for piece in inventory.scan(group))
+            continue
         devices = pick(inventory.names, group.positions)
         for rows in scan_shards([reader], devices, group.keys, INT64_MIN, INT64_MAX):
             piece = ScanPiece(rows.devices.astype(np.int64), np.diff(rows.starts), rows.times, [*rows.columns], 0)
@@ -38,11 +42,14 @@ def shard_checksum(reader: SnapshotReader) -> int:
 def piece_checksum(devices: Sequence[str], keys: Sequence[SeriesKey], piece: ScanPiece) -> int:
     """Return the checksum of scanned rows, whose positions index `devices`."""
     owners, times, total = _hashes(pick(devices, piece.positions)).repeat(piece.counts), _bits(piece.times), 0
-    columns = [
-        (mmh3.hash64(name, int(kind), signed=False)[0] | 1, _bits(column.values), column.valid)
-        for (name, kind), column in zip(keys, piece.columns, strict=True)
-        if column is not None
-    ]
+    columns = []
+    for (name, kind), column in zip(keys, piece.columns, strict=True):
+        factor = mmh3.hash64(name, int(kind), signed=False)[0] | 1
+        if isinstance(column, SparseColumn):
+            rows = _fold((owners[column.rows] + times[column.rows]) * _FACTOR)
+            total += factor * int(_fold(rows ^ _bits(column.cells)) @ (rows | _ONE))
+        elif column is not None:
+            columns.append((factor, _bits(column.values), column.valid))
     for begin in range(0, len(times), BLOCK_ROWS):
         block = slice(begin, begin + BLOCK_ROWS)
         rows = _fold((owners[block] + times[block]) * _FACTOR)

@@ -12,7 +12,8 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
 from iotdb_cluster.storage.chunk.multi_device_statistics import column_totals
-from iotdb_cluster.storage.read.sources import LocatedDevices, ScanSource
+from iotdb_cluster.storage.read.selection import LocatedDevices
+from iotdb_cluster.storage.read.sources import ScanSource
 from iotdb_cluster.storage.rows.device_set import group_starts
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.statistics.blocks import BLOCK

@@ -15,7 +15,8 @@ import numpy as np
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
-from iotdb_cluster.storage.read.sources import LiveRowMask, LocatedDevices, reporting_corruption
+from iotdb_cluster.storage.read.selection import LocatedDevices
+from iotdb_cluster.storage.read.sources import LiveRowMask, reporting_corruption
 from iotdb_cluster.storage.rows.device_set import row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.tombstones import TimeRangeSet

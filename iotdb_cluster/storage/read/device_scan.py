@@ -6,6 +6,7 @@ overlap. A device that has row groups, or more rows than a slice holds, is merge
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
@@ -14,17 +15,17 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int32Array, Int64Array, TextColumn, offsets_of
+from iotdb_cluster.common.sparse_columns import concat_optional, take_rows_of
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.read.overlap import overlap_groups
+from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.skipping import PageSkipper
 from iotdb_cluster.storage.read.sources import (
     FileUse,
-    LocatedDevices,
     ScanPiece,
-    ScanSelection,
     file_uses,
     reporting_corruption,
     scan_sources,
@@ -34,7 +35,7 @@ from iotdb_cluster.storage.read.sparse_shards import SparseShards, join_sparse_s
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows, group_starts, row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.rows.row_set import RowSet, concat_optional, concat_row_sets, merge_rows, output_column
+from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets, merge_rows, output_column
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 SLICE_CELLS = 1 << 19  # times and values that a scan holds at a time; 8 bytes of strings count as a value
@@ -74,7 +75,8 @@ class DeviceRows:
 class MultiDeviceScan(NamedTuple):
     """The sources, columns and time range of a multi-device scan.
 
-    For the `presence_only` columns, only the null masks are read.
+    For the `presence_only` columns, only the null masks are read. A `density` below 1 promises that the caller keeps
+    sparse columns as they are, and that they take that share of the memory of full ones; slices then have more rows.
     """
 
     readers: Sequence[SnapshotReader]
@@ -87,6 +89,7 @@ class MultiDeviceScan(NamedTuple):
     presence_only: Collection[SeriesKey] = ()
     slice_cells: int = SLICE_CELLS
     skipper: PageSkipper | None = None
+    density: float = 1.0
 
     @classmethod
     def of(
@@ -106,7 +109,7 @@ class MultiDeviceScan(NamedTuple):
         """Yield, for each source, the estimated size of each device's rows in 8-byte cells."""
         decoded = [key for key in self.wanted if key not in self.presence_only]
         strings = [key for key in decoded if key[1] is DataType.TEXT]
-        row_cells = 1 + len(decoded) + (len(self.wanted) - len(decoded)) // 8
+        row_cells = 1 + math.ceil(self.density * len(decoded)) + (len(self.wanted) - len(decoded)) // 8
         for source, _, indexes in located:
             begins, ends = source.device_set.starts[indexes], source.device_set.starts[1:][indexes]
             cells = (ends - begins) * row_cells
@@ -332,7 +335,7 @@ def _device_pages(
                 if skipper is not None:
                     skipper.counters.pages_read += sum(column is not None for column in rows.columns)
                 row_set = _without_values(rows, scan) if scan.presence_only else rows
-                cells = max(len(row_set) * (len(scan.wanted) + 1), row_set.nbytes // 8)
+                cells = max(len(row_set) * (math.ceil(scan.density * len(scan.wanted)) + 1), row_set.nbytes // 8)
                 step = max(1, len(row_set) * scan.slice_cells // cells)
                 for begin in range(0, len(row_set), step):
                     yield (
@@ -384,8 +387,7 @@ def in_device_order(pieces: Sequence[ScanPiece], *, with_times: bool = True) -> 
     rows, firsts = row_ranges(begins, counts), group_starts(positions)[:-1]
     times = times[rows] if with_times else zero_times(int(counts.sum()))
     lengths, by_column = [len(piece.times) for piece in pieces], zip(*(piece.columns for piece in pieces), strict=True)
-    joined = (concat_optional(list(zip(lengths, parts, strict=True))) for parts in by_column)
-    columns = [None if column is None else column[rows] for column in joined]
+    columns = take_rows_of([concat_optional(list(zip(lengths, parts, strict=True))) for parts in by_column], rows)
     return ScanPiece(positions[firsts], np.add.reduceat(counts, firsts), times, columns, 0)
 
 

@@ -13,7 +13,8 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
 from iotdb_cluster.storage.read.computed_totals import computed_totals
-from iotdb_cluster.storage.read.sources import LocatedDevices, ScanSource, reporting_corruption
+from iotdb_cluster.storage.read.selection import LocatedDevices
+from iotdb_cluster.storage.read.sources import ScanSource, reporting_corruption
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.statistics.blocks import BLOCK

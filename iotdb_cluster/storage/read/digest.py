@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from hashlib import blake2b
 from itertools import groupby
 from operator import itemgetter
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, Int64Array, TextColumn, native, offsets_of
+from iotdb_cluster.common.columns import Array, Column, Int64Array, TextColumn, native, offsets_of
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.read.inventory import Inventory, InventoryGroup
@@ -32,7 +33,7 @@ def series_of(readers: Sequence[SnapshotReader]) -> list[Series]:
             for piece in inventory.scan(group, presence_only=True):
                 for key, column in zip(group.keys, piece.columns, strict=True):
                     if column is not None:
-                        positions = piece.positions[np.diff(_cell_starts(piece, column)) > 0]
+                        positions = piece.positions[np.diff(_cell_starts(piece, column.present()[0])) > 0]
                         step.update((inventory.names[position], *key) for position in positions.tolist())
         series += sorted(step)
     return series
@@ -95,24 +96,23 @@ def _in_steps(inventory: Inventory, first: int = 0, step: int = 0) -> Iterator[l
     for begin in range(first, len(inventory.names), step):
         parts = [slice(*group.positions.searchsorted((begin, begin + step))) for group in groups]
         yield [
-            InventoryGroup(group.keys, group.positions[part], group.located)
+            replace(group, positions=group.positions[part])
             for group, part in zip(groups, parts, strict=True)
             if part.start < part.stop
         ]
 
 
-def _cell_starts(piece: ScanPiece, column: Column) -> Int64Array:
-    """Return each device's offset among a column's non-null values, followed by the total number of values."""
+def _cell_starts(piece: ScanPiece, rows: Array | None) -> Int64Array:
+    """Return each device's offset among the `rows` that have a value (None: all), followed by their number."""
     starts = offsets_of(piece.counts)
-    return starts if column.valid is None else offsets_of(column.valid)[starts]
+    return starts if rows is None else rows.searchsorted(starts)
 
 
 def _buffers(piece: ScanPiece, column: Column) -> Iterator[tuple[int, tuple[memoryview, memoryview, memoryview]]]:
     """Yield each device that has values, with its times, its value bits or string lengths, and its strings."""
-    times, values = piece.times, column.values
-    if column.valid is not None:
-        times, values = times[column.valid], values[column.valid]
-    starts = _cell_starts(piece, column)
+    rows, values = column.present()
+    times = piece.times if rows is None else piece.times[rows]
+    starts = _cell_starts(piece, rows)
     if isinstance(values, TextColumn):
         numbers, text, offsets = values.lengths, memoryview(values.packed()), values.offsets[starts] - values.offsets[0]
     else:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import compress
+from typing import NamedTuple
 
 import numpy as np
 
@@ -13,20 +14,19 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.reader import RowGroup
 from iotdb_cluster.storage.read.device_scan import MultiDeviceScan, scan_pieces
-from iotdb_cluster.storage.read.sources import (
-    LocatedDevices,
-    ScanPiece,
-    ScanSelection,
-    file_uses,
-    reporting_corruption,
-    scan_sources,
-)
+from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
+from iotdb_cluster.storage.read.sources import ScanPiece, file_uses, reporting_corruption, scan_sources
+from iotdb_cluster.storage.rows import grouping
 from iotdb_cluster.storage.rows.device_names import sorted_union
 from iotdb_cluster.storage.rows.device_set import device_shape, group_starts, intersection
-from iotdb_cluster.storage.rows.grouping import SPARSE_FACTOR, SeriesKey, cluster_series_sets, time_column_groups
+from iotdb_cluster.storage.rows.grouping import SeriesKey, SharedTimes, cluster_series_sets, time_column_groups
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 GROUP_SLICE_CELLS = 1 << 20
+SPARSE_SLICE_VALUES = 512  # for each column of a wide and sparse group, because each costs Python time in every slice
+SPARSE_VALUE_CELLS = 2  # the memory of a value with its row number
+SMALL_GROUP_ROWS = 256  # groups with fewer values per series are pooled, ...
+POOLING_GAIN_MIN = 4  # ... if that divides their number of columns by this
 
 
 @dataclass(slots=True)
@@ -36,18 +36,29 @@ class _Census:
     rows: Int64Array
     cells: Int64Array
     devices_by_series: dict[SeriesKey, list[Int64Array]] = field(default_factory=dict)
+    in_all_rows: set[SeriesKey] | None = None  # such as the marker of a table's rows; None before the first source
 
     def add_source(self, located: LocatedDevices) -> None:
         source, positions, indexes = located
         device_set = source.device_set
         counts = np.diff(device_set.starts)[indexes]
         self.rows[positions] += counts
+        complete = set()
         for key in interruptible(device_set.keys):
-            with reporting_corruption(source.readers):
-                valid = device_set.presence(key, slice(0, device_set.starts.item(-1)))
-            cells = counts if valid is None else np.add.reduceat(valid, device_set.starts[:-1], dtype=np.int64)[indexes]
-            self.cells[positions] += cells
-            self.devices_by_series.setdefault(key, []).append(positions if cells.all() else positions[cells > 0])
+            with_values = positions
+            if device_set.cell_count(key) == device_set.starts.item(-1):
+                complete.add(key)
+            else:
+                with reporting_corruption(source.readers):
+                    cells = device_set.cell_counts(key)[indexes]
+                self.cells[positions] += cells
+                with_values = positions if cells.all() else positions[cells > 0]
+            self.devices_by_series.setdefault(key, []).append(with_values)
+        self.cells[positions] += counts * len(complete)
+        self._note_complete(complete)
+
+    def _note_complete(self, keys: set[SeriesKey]) -> None:
+        self.in_all_rows = keys if self.in_all_rows is None else self.in_all_rows & keys
 
     def add_row_group(self, position: int, group: RowGroup) -> None:
         self.rows[position] += group.rows
@@ -55,6 +66,11 @@ class _Census:
         positions = np.array([position])
         for key in compress(group.column_indexes, group.columns["count"].tolist()):
             self.devices_by_series.setdefault(key, []).append(positions)
+        self._note_complete(set(compress(group.column_indexes, (group.columns["count"] == group.rows).tolist())))
+
+    def shared_times(self, keys: Sequence[SeriesKey], positions: Int64Array) -> SharedTimes:
+        """Describe the group that some devices would form if all their series, `keys`, shared a time column."""
+        return SharedTimes.of(keys, int(self.rows[positions].sum()), int(self.cells[positions].sum()))
 
     def series_sets(self, selected: BoolArray) -> Iterator[tuple[list[SeriesKey], Int64Array]]:
         """Yield each distinct set of series, and the selected devices that have values of exactly those."""
@@ -86,6 +102,32 @@ class InventoryGroup:
     keys: Sequence[SeriesKey]
     positions: Int64Array
     located: Sequence[LocatedDevices]
+    density: float = 1.0  # the share of the cells that have a value, if the group is wide and sparse
+
+
+class _PlannedGroup(NamedTuple):
+    """Series that will share a time column, their devices, and estimates of their rows and values."""
+
+    keys: Sequence[SeriesKey]
+    positions: Sequence[Int64Array]
+    rows: int
+    values: int
+
+    @classmethod
+    def union(cls, keys: Sequence[SeriesKey], groups: Sequence[_PlannedGroup]) -> _PlannedGroup:
+        positions = [part for group in groups for part in group.positions]
+        return cls(keys, positions, sum(group.rows for group in groups), sum(group.values for group in groups))
+
+
+def _pool_small_groups(groups: list[_PlannedGroup]) -> list[_PlannedGroup]:
+    """Combine groups of different devices if they have few rows each, and random subsets of the same many series."""
+    small = [group for group in groups if group.values < SMALL_GROUP_ROWS * len(group.keys)]
+    keys = sorted(set().union(*(group.keys for group in small)))
+    pool = _PlannedGroup.union(keys, small)
+    is_worthwhile = sum(len(group.keys) for group in small) >= POOLING_GAIN_MIN * len(keys)
+    if not is_worthwhile or not SharedTimes.of(keys, pool.rows, pool.values).is_wide_and_sparse:
+        return groups
+    return [pool, *(group for group in groups if group.values >= SMALL_GROUP_ROWS * len(group.keys))]
 
 
 class Inventory:
@@ -117,7 +159,7 @@ class Inventory:
                     rows[position] += int(use.file.index.groups["rows"][numbers].sum()) * use.share
         return np.ceil(rows).astype(np.int64)
 
-    def key_groups(self, device: str) -> Iterator[list[SeriesKey]]:
+    def key_groups(self, device: str) -> Iterator[SharedTimes]:
         """Yield the series of one device in groups that are to share a time column."""
         shapes: list[tuple[Collection[SeriesKey], int, int]] = []
         for use in self._uses:
@@ -128,30 +170,51 @@ class Inventory:
                 shapes += [device_shape(*item) for item in memtable.device_runs(device, None, reader.snapshot.sequence)]
         return time_column_groups([shape for shape in shapes if shape[0]])
 
+    def _divide(self, census: _Census, keys: Sequence[SeriesKey], positions: Int64Array) -> list[SharedTimes]:
+        """Divide the series of devices that all have the same ones into groups that share a time column."""
+        whole = census.shared_times(keys, positions)
+        if whole.is_dense or (whole.is_wide_and_sparse and census.in_all_rows):
+            return [whole]
+        return list(self.key_groups(self.names[positions[0]]))  # what suits one of these devices suits the others too
+
+    def wide_and_sparse(self, selected: BoolArray) -> BoolArray:
+        """Return which of the selected devices have series that form a wide and sparse group."""
+        census = self._census(selected)
+        result = np.zeros_like(selected)
+        for keys, positions in census.series_sets(selected):
+            if len(keys) > grouping.NARROW_SERIES_MAX:
+                result[positions] = any(part.is_wide_and_sparse for part in self._divide(census, keys, positions))
+        return result
+
+    def _plan_groups(self, selected: BoolArray) -> list[_PlannedGroup]:
+        census = self._census(selected)
+        whole: list[_PlannedGroup] = []  # these have all series of their devices
+        divided: dict[tuple[SeriesKey, ...], list[_PlannedGroup]] = {}
+        for keys, positions in census.series_sets(selected):
+            rows = int(census.rows[positions].sum())
+            parts = self._divide(census, keys, positions)
+            for part in parts:
+                group = _PlannedGroup(part.keys, [positions], rows, round(part.density * rows * len(part.keys)))
+                (whole if len(parts) == 1 else divided.setdefault(tuple(sorted(part.keys)), [])).append(group)
+        clusters = cluster_series_sets([(group.keys, len(group.positions[0])) for group in whole])
+        clustered = [_PlannedGroup.union(keys, [whole[index] for index in indexes]) for keys, indexes in clusters]
+        return _pool_small_groups(clustered) + [_PlannedGroup.union(*item) for item in divided.items()]
+
     def groups(self, selected: BoolArray | None = None) -> list[InventoryGroup]:
         """Group the selected devices (None for all) by similar columns. Each series is in exactly one group."""
-        selected = np.ones(len(self.names), np.bool_) if selected is None else selected
-        census = self._census(selected)
-        dense: list[tuple[list[SeriesKey], Int64Array]] = []
-        sparse: dict[tuple[SeriesKey, ...], list[Int64Array]] = {}
-        for keys, positions in census.series_sets(selected):
-            if census.rows[positions].sum() * len(keys) <= SPARSE_FACTOR * census.cells[positions].sum():
-                dense.append((keys, positions))
-            else:  # any way to divide the series of one of these devices suits the others too
-                for part in self.key_groups(self.names[positions[0]]):
-                    sparse.setdefault(tuple(sorted(part)), []).append(positions)
-        clusters = cluster_series_sets([(keys, len(positions)) for keys, positions in dense])
-        members = [(tuple(keys), [dense[index][1] for index in indexes]) for keys, indexes in clusters]
+        planned = self._plan_groups(np.ones(len(self.names), np.bool_) if selected is None else selected)
         sources_by_key: dict[SeriesKey, list[int]] = {}
         for number, item in enumerate(self._located):
             for key in item.source.device_set.keys:
                 sources_by_key.setdefault(key, []).append(number)
         groups = []
-        for columns, parts in interruptible([*members, *sparse.items()]):
+        for columns, parts, rows, values in interruptible(planned):
             positions = np.sort(np.concatenate(parts))
             numbers = sorted(set().union(*(sources_by_key.get(key, ()) for key in columns)))
             numbers = self._overlapping_sources(numbers, positions)
-            groups.append(InventoryGroup(columns, positions, [self._located[number] for number in numbers]))
+            located = [self._located[number] for number in numbers]
+            times = SharedTimes.of(columns, rows, values)
+            groups.append(InventoryGroup(columns, positions, located, times.density if times.is_wide_and_sparse else 1))
         return groups
 
     def _overlapping_sources(self, numbers: list[int], positions: Int64Array) -> list[int]:
@@ -195,6 +258,9 @@ class Inventory:
             undecoded,
             GROUP_SLICE_CELLS,
         )
+        if group.density < 1 and not presence_only:
+            slice_cells = max(GROUP_SLICE_CELLS, SPARSE_VALUE_CELLS * SPARSE_SLICE_VALUES * len(group.keys))
+            scan = scan._replace(slice_cells=slice_cells, density=min(1, SPARSE_VALUE_CELLS * group.density))
         for piece in scan_pieces(scan):
             piece.positions = group.positions[piece.positions]
             yield piece

@@ -17,7 +17,8 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
 from iotdb_cluster.storage.chunk.multi_device_statistics import are_totals_worthwhile
-from iotdb_cluster.storage.read.sources import LocatedDevices, ScanSource, reporting_corruption
+from iotdb_cluster.storage.read.selection import LocatedDevices
+from iotdb_cluster.storage.read.sources import ScanSource, reporting_corruption
 from iotdb_cluster.storage.rows.device_set import group_starts, intersection, row_ranges
 
 COMPARED_SOURCES_MAX = 12  # up to this many overlapping sources are compared pair by pair

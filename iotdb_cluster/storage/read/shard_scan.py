@@ -26,16 +26,9 @@ from iotdb_cluster.storage.read.device_scan import (
 )
 from iotdb_cluster.storage.read.device_totals import DeviceTotals, Summarizer
 from iotdb_cluster.storage.read.overlap import OverlapGroup, overlap_groups
+from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.skipping import PageSkipper, statistics_enabled
-from iotdb_cluster.storage.read.sources import (
-    LocatedDevices,
-    ScanPiece,
-    ScanSelection,
-    file_uses,
-    reporting_corruption,
-    scan_sources,
-    shard_batches,
-)
+from iotdb_cluster.storage.read.sources import ScanPiece, file_uses, reporting_corruption, scan_sources, shard_batches
 from iotdb_cluster.storage.read.sparse_shards import join_sparse_shards
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.rows.grouping import SeriesKey

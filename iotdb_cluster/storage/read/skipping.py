@@ -14,7 +14,8 @@ from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.reader import ChunkFile, RowGroup
 from iotdb_cluster.storage.read.overlap import OverlapGroup
 from iotdb_cluster.storage.read.rare_values import rare_rows
-from iotdb_cluster.storage.read.sources import LocatedDevices, reporting_corruption
+from iotdb_cluster.storage.read.selection import LocatedDevices
+from iotdb_cluster.storage.read.sources import reporting_corruption
 from iotdb_cluster.storage.read.value_bounds import ColumnFilter, ValueBounds, column_filters
 from iotdb_cluster.storage.rows.device_set import row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, Protocol, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array
 from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.time_index import TimeIndex
@@ -35,6 +35,10 @@ class DeviceSetRows(Protocol):
 
     def cell_count(self, key: SeriesKey) -> int:
         """Return the number of non-null values in a column."""
+        ...
+
+    def cell_counts(self, key: SeriesKey) -> Array:
+        """Return each device's number of non-null values in a column."""
         ...
 
     def text_bytes(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array | None:

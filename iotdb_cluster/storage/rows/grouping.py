@@ -3,14 +3,38 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
 
 from iotdb_cluster.common.value_types import DataType
 
 SeriesKey = tuple[str, DataType]  # (measurement, type)
 
-SPARSE_FACTOR = 3  # series share a time column only if at least one in this many cells has a value
+SPARSE_FACTOR = 3  # series are dense if at least one in this many of their cells has a value
+NARROW_SERIES_MAX = 32  # up to this many sparse series are read and written faster with a time column each
+ROW_VALUES_MIN = 1.5  # a shared time column saves nothing if each row has one value
 SMALL_GROUP_DEVICES = 64  # fewer devices cost less as nulls in another group than as a group of their own
 CLUSTERS_TRIED_MAX = 32
+
+
+class SharedTimes(NamedTuple):
+    """Series that share a time column, and the share of their cells that have a value."""
+
+    keys: Sequence[SeriesKey]
+    density: float
+
+    @classmethod
+    def of(cls, keys: Sequence[SeriesKey], rows: int, values: int) -> SharedTimes:
+        return cls(keys, values / max(1, rows * len(keys)))
+
+    @property
+    def is_dense(self) -> bool:
+        return self.density * SPARSE_FACTOR >= 1
+
+    @property
+    def is_wide_and_sparse(self) -> bool:
+        """Whether there are many series, of which each row has several but not most, as on a vehicle's bus."""
+        width = len(self.keys)
+        return width > NARROW_SERIES_MAX and not self.is_dense and self.density * width >= ROW_VALUES_MIN
 
 
 def cluster_series_sets(
@@ -48,11 +72,11 @@ def cluster_series_sets(
     return [(sorted(keys), numbers) for keys, numbers in zip(columns, indexes, strict=True)]
 
 
-def time_column_groups(parts: Sequence[tuple[Collection[SeriesKey], int, int]]) -> Iterator[list[SeriesKey]]:
+def time_column_groups(parts: Sequence[tuple[Collection[SeriesKey], int, int]]) -> Iterator[SharedTimes]:
     """Divide a device's series into groups that will each share a time column.
 
     `parts` are the (series, rows, cells) that are stored together now. Parts with a series in common form one group. If
-    that group would be mostly nulls, each of its series gets its own group.
+    that group would be mostly nulls, each of its series gets its own group, unless it is wide and sparse.
     """
     group_of: dict[SeriesKey, int] = {}
     members: dict[int, list[int]] = {}
@@ -69,8 +93,9 @@ def time_column_groups(parts: Sequence[tuple[Collection[SeriesKey], int, int]]) 
         union = list(dict.fromkeys(key for number in sorted(numbers) for key in parts[number][0]))
         rows = sum(parts[number][1] for number in numbers)
         cells = sum(parts[number][2] for number in numbers)
-        if rows * len(union) <= SPARSE_FACTOR * cells:
-            yield union
+        group = SharedTimes.of(union, rows, cells)
+        if group.is_dense or group.is_wide_and_sparse:
+            yield group
         else:
             for key in union:
-                yield [key]
+                yield SharedTimes([key], 1.0)

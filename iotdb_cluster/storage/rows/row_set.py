@@ -7,7 +7,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, concat_columns, native
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, native, offsets_of
+from iotdb_cluster.common.sparse_columns import SparseColumn, concat_optional, take_rows_of
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.rows.device_set import sort_rows
 
@@ -25,23 +26,24 @@ class RowSet:
     @property
     def nbytes(self) -> int:
         """The approximate size of the times and values in bytes."""
-        return self.times.nbytes + sum(column.values.nbytes for column in self.columns if column is not None)
+        return self.times.nbytes + sum(column.nbytes for column in self.columns if column is not None)
 
     def __getitem__(self, index: slice | BoolArray) -> RowSet:
-        return RowSet(self.times[index], [None if column is None else column[index] for column in self.columns])
+        return RowSet(self.times[index], take_rows_of(self.columns, index))
 
 
 def live_rows(row_set: RowSet) -> BoolArray | None:
     """Return a mask of the rows that have a value in any column, or None if all rows do."""
-    live: BoolArray | None = None
-    for column in row_set.columns:
-        if column is not None:
-            if column.valid is None:
-                return None
-            live = column.valid if live is None else live | column.valid
-    if live is None:
-        return np.zeros(len(row_set), np.bool_)
-    return None if live.all() else live
+    columns = [column for column in row_set.columns if column is not None]
+    if any(not isinstance(column, SparseColumn) and column.valid is None for column in reversed(columns)):
+        return None
+    live = np.zeros(len(row_set), np.bool_)
+    for column in columns:
+        if isinstance(column, SparseColumn):
+            live[column.rows] = True
+        else:
+            live |= column.mask()
+    return None if columns and live.all() else live
 
 
 def without_empty_rows(row_sets: Iterable[RowSet]) -> Iterator[RowSet]:
@@ -66,7 +68,13 @@ def collapse_duplicates(times: Int64Array, columns: list[Column | None], changes
     starts = np.flatnonzero(np.concatenate(([True], changes)))
     lasts = np.append(starts[1:], len(times)) - 1
     merged: list[Column | None] = []
+    row_after_merge = offsets_of(changes) if any(isinstance(column, SparseColumn) for column in columns) else starts
     for column in columns:
+        if isinstance(column, SparseColumn):
+            rows = row_after_merge[column.rows]
+            (kept,) = np.diff(rows, append=-1).nonzero()
+            merged.append(SparseColumn(column.type, len(starts), rows[kept], column.cells[kept]))
+            continue
         if column is None or column.valid is None:
             merged.append(None if column is None else column[lasts])
             continue
@@ -75,14 +83,6 @@ def collapse_duplicates(times: Int64Array, columns: list[Column | None], changes
         source = np.where(valid, source, lasts)  # a null keeps its own cell: any other may be a long string
         merged.append(Column(column.type, column.values[source], None if valid.all() else valid))
     return RowSet(times[starts], merged)
-
-
-def concat_optional(parts: Sequence[tuple[int, Column | None]]) -> Column | None:
-    """Concatenate (row count, column) pairs, filling in nulls for None. Return None if all columns are None."""
-    kind = next((column.type for _, column in parts if column is not None), None)
-    if kind is None:
-        return None
-    return concat_columns([Column.nulls(kind, count) if column is None else column for count, column in parts])
 
 
 def concat_row_sets(row_sets: Sequence[RowSet]) -> RowSet:
@@ -115,7 +115,7 @@ def merge_rows(
 
     rows = concat_row_sets(row_sets)
     order, owners, times, changes = sort_rows(owners, rows.times, row_ranks)
-    columns = [column if column is None or order is None else column[order] for column in rows.columns]
+    columns = rows.columns if order is None else take_rows_of(rows.columns, order)
     if changes is None:
         return RowSet(times, columns), owners
     return collapse_duplicates(times, columns, changes), None if owners is None else owners[np.append(True, changes)]
@@ -133,6 +133,7 @@ def output_column(kind: DataType, column: Column | None, count: int) -> Column:
     """Return a column in the form that readers get: native and contiguous, and all nulls in place of None."""
     if column is None:
         return Column.nulls(kind, count)
+    column = column.dense()
     values = column.values if isinstance(column.values, TextColumn) else native(column.values)
     valid = column.valid
     if valid is not None:

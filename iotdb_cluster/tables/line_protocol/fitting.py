@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import ChainMap
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 import numpy as np
@@ -11,10 +12,11 @@ from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.blocks import client_shape
-from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, Values, offsets_of
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, TABLE_COLUMNS_MAX, TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.sparse_columns import column_of_values, is_sparse
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded
@@ -248,11 +250,16 @@ class _Fitter:
 
 
 def table_rows(
-    lines: Lines, table: GrantScope, columns: Mapping[LineKey, TableColumn]
+    lines: Lines, table: GrantScope, columns: Mapping[LineKey, TableColumn], *, sparse: bool = True
 ) -> Iterator[tuple[Array, TableRows]]:
-    """Yield the accepted lines as rows, with their indexes in `lines`. `columns` are those of `fit`."""
+    """Yield the accepted lines as rows, with their indexes in `lines`. `columns` are those of `fit`.
+
+    Unless the caller keeps `sparse` columns as they are, the nulls count towards the size of each item.
+    """
     accepted = np.flatnonzero(lines.accepted)
     step = max(CELLS_MAX // min(len(lines.keys), TABLE_COLUMNS_MAX), 1)
+    if sparse and is_sparse(len(lines.values), len(lines.numbers) * len(lines.keys)):
+        step = len(lines.numbers)
     for start in range(0, len(accepted), step):
         indexes = accepted[start : start + step]
         yield indexes, _pivot(lines, indexes, table, columns)
@@ -267,34 +274,63 @@ def _pivot(lines: Lines, indexes: Int64Array, table: GrantScope, columns: Mappin
         kept = np.flatnonzero(position.take(rows) >= 0)
         rows, keys, values = position.take(rows[kept]), keys[kept], values[kept]
     positions: dict[TableColumn, int] = {}
-    offsets = np.zeros(len(lines.keys), np.int64)
+    position_of = np.zeros(len(lines.keys), np.int16)
     for index in np.flatnonzero(np.bincount(keys)).tolist():
         key = lines.keys[index]
-        offsets[index] = positions.setdefault(columns[key], len(positions)) * len(indexes)
+        position_of[index] = positions.setdefault(columns[key], len(positions))
         if key.type is ClientType.INT64 and columns[key].type in (ClientType.DOUBLE, ClientType.FLOAT):
             values = np.where(keys == index, values.astype(np.float64).view(np.int64), values)
         elif key.type is ClientType.DOUBLE and columns[key].type in (ClientType.INT32, ClientType.INT64):
             values = values.copy()
             values[keys == index] = values[keys == index].view(np.float64)
-    cells, valid = (
-        np.zeros((len(positions), len(indexes)), np.int64),
-        np.zeros((len(positions), len(indexes)), np.bool_),
-    )
-    targets = offsets.take(keys) + rows
-    cells.ravel()[targets], valid.ravel()[targets] = values, True
     used = list(positions)
     types = tuple([ClientType.STRING if column.type is ClientType.BLOB else column.type for column in used])
-    arranged = [
-        _column(lines, kind, cells[index], None if is_full else valid[index])
-        for index, (kind, is_full) in enumerate(zip(types, np.asarray(valid.all(axis=1)).tolist(), strict=True))
-    ]
+    arrange = _sparse_columns if is_sparse(len(values), len(used) * len(indexes)) else _dense_columns
+    arranged = arrange(lines, types, _Cells(position_of.take(keys), rows, values, len(indexes)))
     categories = tuple([column.category for column in used])
     names = tuple([column.name for column in used])
     return TableRows(table, client_shape(names, types), categories, lines.times[indexes], arranged)
 
 
-def _column(lines: Lines, kind: ClientType, cells: Int64Array, valid: Array | None) -> Column:
+class _Cells(NamedTuple):
+    """The column, row and value of each cell in a table of `row_count` rows. Of two for one cell, the later wins."""
+
+    columns: Array
+    rows: Array
+    values: Int64Array
+    row_count: int
+
+
+def _dense_columns(lines: Lines, types: Sequence[ClientType], cells: _Cells) -> list[Column]:
+    values = np.zeros((len(types), cells.row_count), np.int64)
+    valid = np.zeros(values.shape, np.bool_)
+    targets = cells.columns * np.int64(cells.row_count) + cells.rows
+    values.ravel()[targets] = cells.values
+    valid.ravel()[targets] = True
+    return [
+        Column(kind.stored_type, _typed(lines, kind, values[index]), None if is_full else valid[index])
+        for index, (kind, is_full) in enumerate(zip(types, np.asarray(valid.all(axis=1)).tolist(), strict=True))
+    ]
+
+
+def _sparse_columns(lines: Lines, types: Sequence[ClientType], cells: _Cells) -> list[Column]:
+    order = cells.columns.argsort(kind="stable")
+    targets = (cells.columns * np.int64(cells.row_count) + cells.rows).take(order)
+    if (targets[1:] <= targets[:-1]).any():  # irregular lines come last, and a line may have two keys for one column
+        by_cell = targets.argsort(kind="stable")
+        order = order[by_cell][np.diff(targets[by_cell], append=-1) != 0]
+    rows = cells.rows.take(order)
+    values = cells.values.take(order)
+    bounds = offsets_of(np.bincount(cells.columns.take(order))).tolist()
+    return [
+        column_of_values(kind.stored_type, cells.row_count, rows[first:end], _typed(lines, kind, values[first:end]))
+        for kind, (first, end) in zip(types, pairwise(bounds), strict=True)
+    ]
+
+
+def _typed(lines: Lines, kind: ClientType, cells: Int64Array) -> Values:
+    """Convert values from the form of `Lines.values` to the type of their column."""
     if not kind.stored_type.width:
-        return Column(kind.stored_type, lines.strings(cells), valid)
+        return lines.strings(cells)
     values = cells.view(np.float64) if kind in (ClientType.DOUBLE, ClientType.FLOAT) else cells
-    return Column(kind.stored_type, values.astype(kind.stored_type.dtype, copy=False), valid)
+    return values.astype(kind.stored_type.dtype, copy=False)

@@ -11,9 +11,17 @@ import pytest
 from iotdb_cluster.common.blocks import Devices, RowBlock, Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks, encoded_bytes
-from iotdb_cluster.data.splitting import coalesce_row_blocks, nulls_in, take_rows
+from iotdb_cluster.data.splitting import (
+    batch_of,
+    coalesce_row_blocks,
+    in_entry_form,
+    nulls_in,
+    split_into_entries,
+    take_rows,
+)
 
 SHAPE = shape_of(("s",), (DataType.INT32,))
 PACKED = bytes.fromhex("0000000000000007 01 00000001  0000000000000008 01 00000002")
@@ -109,3 +117,74 @@ def test_block_decoder_rejects_every_truncated_entry(entry: bytes) -> None:
     for length in range(len(entry)):
         with pytest.raises(CorruptData):
             decode_blocks(entry[:length], 0, strict=False)
+
+
+SPARSE = bytes.fromhex(
+    "0001 00000001  0000000e 0003 01 05 01 0001 61 0001 62 0001 63"  # INT32, TEXT, INT32
+    "00 0001 0000 00000003 64  05 04 00"  # a tablet of one device; two columns are sparse
+    "0000000000000001 0000000000000002 0000000000000003"
+    "02000000 01000000  00000000 02000000  01000000"  # the number of values of each, and their rows
+    "04000000 06000000  00000002 7879  00000007 00000008 00000009"
+)
+
+
+def test_sparse_columns_are_encoded_without_their_nulls() -> None:
+    (tablet,) = decode_blocks(SPARSE, 0, strict=True)
+    assert [column.tolist() for column in tablet.columns] == [[4, None, 6], [None, b"xy", None], [7, 8, 9]]
+    assert nulls_in(tablet) == 3
+    parts: list[Any] = []
+    encode_blocks([tablet], parts)
+    assert b"".join(parts) == SPARSE
+    assert encoded_bytes(tablet) >= len(SPARSE) - 6
+
+
+@pytest.mark.parametrize(
+    ("valid", "invalid"),
+    [
+        ("00000000 02000000  01000000", "02000000 00000000  01000000"),  # descending rows
+        ("00000000 02000000  01000000", "02000000 02000000  01000000"),
+        ("00000000 02000000  01000000", "00000000 03000000  01000000"),  # beyond the tablet
+        ("00000000 02000000  01000000", "00000000 02000000  ffffffff"),
+        ("02000000 01000000  00000000", "ffffffff 01000000  00000000"),  # a negative count
+        ("02000000 01000000  00000000", "02000000 ffffff7f  00000000"),
+        ("64  05 04 00", "64  05 06 00"),  # sparse with a bitmap
+        ("7879", "78c3"),  # not UTF-8
+    ],
+)
+def test_block_decoder_rejects_invalid_sparse_columns(valid: str, invalid: str) -> None:
+    assert SPARSE.count(bytes.fromhex(valid)) == 1
+    with pytest.raises(CorruptData):
+        decode_blocks(SPARSE.replace(bytes.fromhex(valid), bytes.fromhex(invalid)), 0, strict=True)
+
+
+def test_block_decoder_rejects_every_truncation_of_sparse_columns() -> None:
+    for length in range(len(SPARSE)):
+        with pytest.raises(CorruptData):
+            decode_blocks(SPARSE[:length], 0, strict=False)
+
+
+@pytest.mark.parametrize("sparse", [False, True])
+def test_entries_of_a_mostly_null_tablet_fit_and_have_the_last_value_of_each_cell(sparse: bool) -> None:
+    rng = np.random.default_rng(1)
+    kinds = (DataType.INT64, DataType.TEXT) * 10
+    times = rng.integers(300, size=400)
+    cells = [[None] * len(times) for _ in kinds]
+    expected = {}
+    for row, time in enumerate(times.tolist()):
+        number = int(rng.integers(len(kinds)))
+        cells[number][row] = expected[number, time] = b"%d" % row if number % 2 else row
+    shape = shape_of(tuple(f"s{number}" for number in range(len(kinds))), kinds)
+    (piece,) = batch_of([Tablet("d", shape, times, list(map(Column.of, kinds, cells)))])
+    piece = in_entry_form(in_entry_form(piece, sparse=True), sparse=sparse)
+    written = []
+    for entry in split_into_entries([piece], 3_000):
+        parts: list[Any] = []
+        encode_blocks([piece.block for piece in entry], parts)
+        payload = b"".join(parts)
+        assert len(payload) <= 3_000
+        for tablet in decode_blocks(payload, 0, strict=True):
+            for number, column in enumerate(tablet.columns):
+                assert isinstance(column, SparseColumn) is sparse
+                pairs = zip(tablet.times.tolist(), column.tolist(), strict=True)
+                written += [((number, time), value) for time, value in pairs if value is not None]
+    assert sorted(written) == sorted(expected.items())
