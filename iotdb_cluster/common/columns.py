@@ -329,7 +329,7 @@ class RowBatch:
     @property
     def nbytes(self) -> int:
         """The approximate size of the times and values. A view counts only the cells that it covers."""
-        return 8 * len(self.times) + sum([column.values.nbytes for column in self.columns])
+        return 8 * len(self.times) + sum([column.nbytes for column in self.columns])
 
 
 def concat_rows(parts: Sequence[RowBatch]) -> RowBatch:

@@ -24,6 +24,7 @@ from iotdb_cluster.common.value_types import DataType
 
 ROWS_PER_VALUE_MIN = 8  # a fuller column is handled faster with a cell for every row
 SPARSE_ROWS_MIN = 32  # a shorter one is, too
+SPARSE_VALUE_CELLS = 2  # the memory of a value with its row number, in cells of eight bytes
 
 
 def is_sparse(values: int, rows: int) -> bool:

@@ -22,7 +22,7 @@ from iotdb_cluster.storage.disk.move_stage import MoveStage, StagedShard
 from iotdb_cluster.storage.latest.search import latest_points
 from iotdb_cluster.storage.maintenance.compaction_policy import expired_up_to
 from iotdb_cluster.storage.maintenance.shared_jobs import AnyCompactionJob, AnyFlushJob
-from iotdb_cluster.storage.read.device_scan import DeviceRows, has_long_history, scan_devices
+from iotdb_cluster.storage.read.device_scan import DeviceRows, has_long_history, has_many_cells, scan_devices
 from iotdb_cluster.storage.read.device_totals import DeviceTotals
 from iotdb_cluster.storage.read.digest import digest_of
 from iotdb_cluster.storage.read.interface import ReadInterface
@@ -59,6 +59,7 @@ __all__ = [
     "digest_of",
     "expired_up_to",
     "has_long_history",
+    "has_many_cells",
     "latest_points",
     "round_values",
     "scan_cost",

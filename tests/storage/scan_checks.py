@@ -97,7 +97,8 @@ class ScanCheck:
         starts = [self.low, *sorted(rng.sample(times, min(len(times), rng.choice([0, 0, 2]))))]
         ends = np.array([*(start - 1 for start in starts[1:]), self.high])
         counts_only = rng.random() < 0.3
-        results = list(summarize_shards(*self.arguments[:3], np.array(starts), ends, counts_only=counts_only))
+        options = {"counts_only": counts_only, "slice_cells": 30 if len(starts) % 2 else 1 << 20}
+        results = list(summarize_shards(*self.arguments[:3], np.array(starts), ends, **options))
         actual = cells_of(rows for rows in results if isinstance(rows, DeviceRows))
         assert repr(actual) == repr({key: expected.get(key) for key in actual})
         others: dict[tuple[int, int], dict[int, list[Any]]] = {}

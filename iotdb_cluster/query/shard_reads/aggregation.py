@@ -12,17 +12,18 @@ from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, segments_of, sort_by_group
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
+from iotdb_cluster.query.devices.pages import batch_of
 from iotdb_cluster.query.devices.sets import names_at
 from iotdb_cluster.query.expressions.serialization import expression_from_json
 from iotdb_cluster.query.requests import Aggregate, AggregateOutput, DevicePart
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
 from iotdb_cluster.query.shard_reads.rows import (
+    SLICE_COPIES,
     columns_of,
     computed_columns,
     groups_of,
     part_rows,
     round_rows,
-    slice_bytes,
     slice_cells_max,
 )
 from iotdb_cluster.runtime.cancellation import interruptible
@@ -190,7 +191,7 @@ class _Aggregation:
             for piece in interruptible(summary):
                 self._counters.rows_read += _row_count(piece)
                 if not isinstance(piece, DeviceTotals):
-                    reservation.resize(slice_bytes(piece))
+                    reservation.resize(SLICE_COPIES * batch_of(piece).nbytes)
                     self._reduce(part, groups, round_rows(piece, part, presence_only))
                     continue
                 keys = groups[piece.devices] * self._window_count + piece.windows + expired

@@ -30,7 +30,10 @@ from iotdb_cluster.storage import (
     DeviceRows,
     ScanCounters,
     has_long_history,
+    has_many_cells,
 )
+
+NARROW_COLUMNS_MAX = 32  # with more, a device with a few thousand rows is already long
 
 
 def execute(
@@ -72,7 +75,11 @@ def _read_page(
     if request.rows_per_device and done == 1 and not is_filtered:
         long = [0]
     elif request.rows_per_device:  # a few rows of a long history are found faster by a scan of that device
-        long = np.flatnonzero(has_long_history(readers_within(shards, *request.span), part.devices)).tolist()
+        readers = readers_within(shards, *request.span)
+        is_long = has_long_history(readers, part.devices)
+        if len(part.measurements) > NARROW_COLUMNS_MAX and not is_filtered:
+            is_long |= has_many_cells(readers, part.devices, len(part.measurements), 2 * abs(request.rows_per_device))
+        long = np.flatnonzero(is_long).tolist()
         if long and is_filtered:  # the coordinator streams and filters it
             done = long[0]
             long = []

@@ -13,7 +13,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, concat_values, offsets_of
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation
-from iotdb_cluster.common.sparse_columns import SparseColumn, concat_optional, is_sparse
+from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS, SparseColumn, concat_optional, is_sparse
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.chunk import layout
@@ -128,6 +128,13 @@ class MultiDeviceGroup:
     def text_bytes(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array | None:
         totals = [self.head.text_bytes[key] for key in wanted if key in self.head.text_bytes]
         return np.interp(rows, self.head.page_starts, np.sum(totals, axis=0)).astype(np.int64) if totals else None
+
+    def held_cells(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array:
+        head = self.head
+        numbers = [head.columns[key] for key in wanted if key in head.columns]
+        values = head.values["count"][numbers]
+        by_page = np.minimum(SPARSE_VALUE_CELLS * values.astype(np.int64), np.diff(head.page_offsets)).sum(axis=0)
+        return np.interp(rows, head.page_offsets, offsets_of(by_page)).astype(np.int64)
 
     def times(self, rows: RowIndex) -> Int64Array:
         column = self._read(DataType.INT64, _TIMES, *self._plan(rows))
@@ -373,17 +380,31 @@ class DeviceSource:
         self,
         group: MultiDeviceGroup,
         rows: slice,
-        times: Int64Array,
         wanted: Sequence[SeriesKey],
         hidden: Sequence[TimeRangeSet],
+        span: tuple[int, int],
     ) -> None:
-        self._group, self._first_row, self._times = group, rows.start, times
-        self._wanted, self._hidden = wanted, hidden
+        self._low, self._high = span
+        self._group = group
+        self._wanted = wanted
+        self._hidden = hidden
         starts = group.head.page_starts
-        inner = starts[bisect_right(starts, rows.start) : bisect_right(starts, rows.stop - 1)]
-        self._bounds = [0, *(start - rows.start for start in inner), len(times)]
-        self.firsts = times[self._bounds[:-1]] if inner else times[:1]
-        self.lasts = times[np.array(self._bounds[1:]) - 1] if inner else times[-1:]
+        first_page = bisect_right(starts, rows.start) - 1
+        inner = starts[first_page + 1 : bisect_right(starts, rows.stop - 1)]
+        self._bounds = [rows.start, *inner, rows.stop]
+        statistics = group.head.statistics
+        # Only the first and the last page can have rows of other devices, which their stored time bounds include.
+        decoded = range(len(inner) + 1) if statistics is None or len(inner) < 2 else (0, len(inner))
+        self._times = {page: group.times(self._rows_of(page)) for page in decoded}
+        if not inner:
+            self.firsts, self.lasts = self._times[0][:1], self._times[0][-1:]
+            return
+        spans = np.empty((2, len(inner) + 1), np.int64)
+        if statistics is not None:
+            spans[:] = statistics.time_bounds[:, first_page : first_page + len(inner) + 1]
+        for page, times in self._times.items():
+            spans[:, page] = times[0], times[-1]
+        self.firsts, self.lasts = spans
 
     @classmethod
     def of(
@@ -395,19 +416,24 @@ class DeviceSource:
         low: int,
         high: int,
     ) -> DeviceSource | None:
-        """Create a source for a device's rows in a time range. Return None if there are no such rows or columns."""
+        """Create a source for a device's rows in a time range. Return None if it cannot have any."""
         if group.head.columns.keys().isdisjoint(wanted):
             return None
-        rows = group.rows_of(device)
-        times = group.times(rows)
-        begin, end = int(times.searchsorted(low, "left")), int(times.searchsorted(high, "right"))
-        if begin >= end:
-            return None
-        return cls(group, slice(rows.start + begin, rows.start + end), times[begin:end].copy(), wanted, hidden)
+        source = cls(group, group.rows_of(device), wanted, hidden, (low, high))
+        return source if source.firsts.item(0) <= high and source.lasts.item(-1) >= low else None
+
+    def _rows_of(self, page: int) -> slice:
+        return slice(*self._bounds[page : page + 2])
 
     def load(self, page: int) -> RowSet:
-        begin, end = self._bounds[page : page + 2]
-        times, rows = self._times[begin:end], slice(self._first_row + begin, self._first_row + end)
+        rows = self._rows_of(page)
+        times = self._times[page] if page in self._times else self._group.times(rows)
+        begin = int(times.searchsorted(self._low, "left"))
+        end = int(times.searchsorted(self._high, "right"))
+        if begin >= end:
+            return RowSet(times[:0], [None] * len(self._wanted))
+        times = times[begin:end]
+        rows = slice(rows.start + begin, rows.start + end)
         columns = [
             hidden.null_out(column, times) if hidden and column is not None else column
             for column, hidden in zip(self._group.columns(self._wanted, rows), self._hidden, strict=True)

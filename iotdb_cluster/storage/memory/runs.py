@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from iotdb_cluster.common.blocks import Shape, Tablet, shape_of
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
-from iotdb_cluster.common.sparse_columns import SparseColumn, join_columns, take_rows_of
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, offsets_of
+from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS, SparseColumn, join_columns, take_rows_of
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.device_set import RowIndex, group_starts, sort_rows
@@ -161,6 +161,17 @@ class SortedRun:
     def text_bytes(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array | None:
         size = sum(self._columns[key].nbytes for key in wanted if key[1] is DataType.TEXT and key in self._columns)
         return rows * size // len(self) if size else None
+
+    def held_cells(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array:
+        columns = [self._columns[key] for key in wanted if key in self._columns]
+        sparse = [column.rows for column in columns if isinstance(column, SparseColumn)]
+        cells = rows * (len(columns) - len(sparse))
+        if sparse:
+            if (before := self.cached_index(index_key := ("values", *wanted))) is None:
+                before = offsets_of(np.bincount(np.concatenate(sparse), minlength=len(self)))
+                self.cache_index(index_key, before, before.nbytes)
+            cells += SPARSE_VALUE_CELLS * before[rows]
+        return cells
 
     def times(self, rows: RowIndex) -> Int64Array:
         return self.all_times[rows]

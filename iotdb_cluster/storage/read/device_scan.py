@@ -6,7 +6,6 @@ overlap. A device that has row groups, or more rows than a slice holds, is merge
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
@@ -15,7 +14,7 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int32Array, Int64Array, TextColumn, offsets_of
-from iotdb_cluster.common.sparse_columns import concat_optional, take_rows_of
+from iotdb_cluster.common.sparse_columns import SparseColumn, concat_optional, take_rows_of
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.chunk.counters import ScanCounters
@@ -64,9 +63,10 @@ class DeviceRows:
         return len(self.times)
 
     @classmethod
-    def of(cls, piece: ScanPiece, wanted: Sequence[SeriesKey]) -> DeviceRows:
+    def of(cls, piece: ScanPiece, wanted: Sequence[SeriesKey], *, keeps_sparse: bool = False) -> DeviceRows:
         count = len(piece.times)
-        columns = [_output_column(kind, column, count) for (_, kind), column in zip(wanted, piece.columns, strict=True)]
+        convert = _sparse_output_column if keeps_sparse else _output_column
+        columns = [convert(kind, column, count) for (_, kind), column in zip(wanted, piece.columns, strict=True)]
         return cls(
             piece.positions.astype(np.int32), offsets_of(piece.counts), np.ascontiguousarray(piece.times), columns
         )
@@ -75,8 +75,8 @@ class DeviceRows:
 class MultiDeviceScan(NamedTuple):
     """The sources, columns and time range of a multi-device scan.
 
-    For the `presence_only` columns, only the null masks are read. A `density` below 1 promises that the caller keeps
-    sparse columns as they are, and that they take that share of the memory of full ones; slices then have more rows.
+    For the `presence_only` columns, only the null masks are read. With `keeps_sparse`, the caller takes sparse
+    columns as they are, so the nulls in them do not count towards the size of a slice.
     """
 
     readers: Sequence[SnapshotReader]
@@ -89,7 +89,7 @@ class MultiDeviceScan(NamedTuple):
     presence_only: Collection[SeriesKey] = ()
     slice_cells: int = SLICE_CELLS
     skipper: PageSkipper | None = None
-    density: float = 1.0
+    keeps_sparse: bool = False
 
     @classmethod
     def of(
@@ -109,10 +109,13 @@ class MultiDeviceScan(NamedTuple):
         """Yield, for each source, the estimated size of each device's rows in 8-byte cells."""
         decoded = [key for key in self.wanted if key not in self.presence_only]
         strings = [key for key in decoded if key[1] is DataType.TEXT]
-        row_cells = 1 + math.ceil(self.density * len(decoded)) + (len(self.wanted) - len(decoded)) // 8
+        row_cells = 1 + (0 if self.keeps_sparse else len(decoded)) + (len(self.wanted) - len(decoded)) // 8
         for source, _, indexes in located:
             begins, ends = source.device_set.starts[indexes], source.device_set.starts[1:][indexes]
             cells = (ends - begins) * row_cells
+            if self.keeps_sparse:
+                held = source.device_set.held_cells(decoded, np.stack((begins, ends)))
+                cells += held[1] - held[0]
             if strings:
                 before, after = (
                     source.device_set.text_bytes(strings, begins),
@@ -225,6 +228,17 @@ def has_long_history(
     return is_long
 
 
+def has_many_cells(readers: Sequence[SnapshotReader], devices: Sequence[str], columns: int, rows_min: int) -> BoolArray:
+    """Return for each device whether it has at least `rows_min` rows, and more than a slice of that many columns."""
+    rows = np.zeros(len(devices), np.int64)
+    for source, positions, indexes in ScanSelection(devices).locate(
+        scan_sources(readers, file_uses(readers), devices, None)
+    ):
+        starts = source.device_set.starts
+        rows[positions] += starts[indexes + 1] - starts[indexes]
+    return rows >= max(rows_min, SLICE_CELLS // columns)
+
+
 def _has_full_windows(use: FileUse, device: str, low: int, high: int, width: float) -> bool:
     """Return whether a device has a row group within [low, high] that puts many rows into a window of this width."""
     with reporting_corruption(use.readers):
@@ -335,7 +349,8 @@ def _device_pages(
                 if skipper is not None:
                     skipper.counters.pages_read += sum(column is not None for column in rows.columns)
                 row_set = _without_values(rows, scan) if scan.presence_only else rows
-                cells = max(len(row_set) * (math.ceil(scan.density * len(scan.wanted)) + 1), row_set.nbytes // 8)
+                width = len(scan.presence_only) // 8 if scan.keeps_sparse else len(scan.wanted)
+                cells = max(len(row_set) * (width + 1), row_set.nbytes // 8)
                 step = max(1, len(row_set) * scan.slice_cells // cells)
                 for begin in range(0, len(row_set), step):
                     yield (
@@ -398,3 +413,9 @@ def _output_column(kind: DataType, column: Column | None, count: int) -> Column:
         valid = None if column.valid is None or column.valid.all() else column.valid
         return Column(kind, values, valid)
     return output_column(kind, column, count)
+
+
+def _sparse_output_column(kind: DataType, column: Column | None, count: int) -> Column:
+    if column is None:
+        return SparseColumn(kind, count, np.empty(0, np.int64), Column.nulls(kind, 0).values)
+    return column if isinstance(column, SparseColumn) and column.type is kind else _output_column(kind, column, count)

@@ -11,6 +11,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.reader import RowGroup
 from iotdb_cluster.storage.read.device_scan import MultiDeviceScan, scan_pieces
@@ -24,7 +25,6 @@ from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 GROUP_SLICE_CELLS = 1 << 20
 SPARSE_SLICE_VALUES = 512  # for each column of a wide and sparse group, because each costs Python time in every slice
-SPARSE_VALUE_CELLS = 2  # the memory of a value with its row number
 SMALL_GROUP_ROWS = 256  # groups with fewer values per series are pooled, ...
 POOLING_GAIN_MIN = 4  # ... if that divides their number of columns by this
 
@@ -260,7 +260,7 @@ class Inventory:
         )
         if group.density < 1 and not presence_only:
             slice_cells = max(GROUP_SLICE_CELLS, SPARSE_VALUE_CELLS * SPARSE_SLICE_VALUES * len(group.keys))
-            scan = scan._replace(slice_cells=slice_cells, density=min(1, SPARSE_VALUE_CELLS * group.density))
+            scan = scan._replace(slice_cells=slice_cells, keeps_sparse=True)
         for piece in scan_pieces(scan):
             piece.positions = group.positions[piece.positions]
             yield piece

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
 
 import numpy as np
 
 from iotdb_cluster.common.cache import grown
-from iotdb_cluster.common.columns import Int64Array, offsets_of
+from iotdb_cluster.common.columns import BoolArray, Int64Array, offsets_of
 from iotdb_cluster.common.limits import PAGE_CACHE_BYTES
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.chunk.counters import ScanCounters
@@ -28,9 +29,17 @@ from iotdb_cluster.storage.read.device_totals import DeviceTotals, Summarizer
 from iotdb_cluster.storage.read.overlap import OverlapGroup, overlap_groups
 from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.skipping import PageSkipper, statistics_enabled
-from iotdb_cluster.storage.read.sources import ScanPiece, file_uses, reporting_corruption, scan_sources, shard_batches
+from iotdb_cluster.storage.read.sources import (
+    ScanPiece,
+    ScanSource,
+    file_uses,
+    reporting_corruption,
+    scan_sources,
+    shard_batches,
+)
 from iotdb_cluster.storage.read.sparse_shards import join_sparse_shards
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
+from iotdb_cluster.storage.rows import grouping
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
@@ -76,7 +85,8 @@ def summarize_shards(
     """Yield each live point from `starts[0]` to `ends[-1]` once: in totals if possible, otherwise as a row.
 
     The windows `starts[i] <= time <= ends[i]` are disjoint and ascending. Totals have unrounded sums and no strings.
-    With `counts_only` they have neither values nor times, and are available for every multi-device group.
+    With `counts_only` they have neither values nor times, and are available for every multi-device group. If there are
+    many columns, those that are mostly null may be sparse.
     """
     skipper = PageSkipper.of(wanted, int(starts[0]), int(ends[-1]), presence_only, (), counters)
     summarizer = Summarizer(wanted, starts, ends, counts_only, skipper.counters)
@@ -114,34 +124,62 @@ def _edge_cells(scan: MultiDeviceScan) -> int:
     return rows * (1 + len(scan.wanted) - len(scan.presence_only))
 
 
+def _without(located: Sequence[LocatedDevices], is_left_out: BoolArray) -> list[LocatedDevices]:
+    """Remove the devices at the marked positions from each source, and the sources that have no others."""
+    if not is_left_out.any():
+        return list(located)
+    return [part for item in located for part in item.where(~is_left_out[item.positions])]
+
+
+def _in_row_ranges(source: ScanSource, index: int, count: int) -> Iterator[ScanSource]:
+    """Divide the rows of the device `index` of a source into `count` sources."""
+    if count == 1 or source.rare is not None:
+        yield source
+        return
+    first, end = source.device_set.starts[index : index + 2].tolist()
+    begins, ends = source.kept_rows or (np.array([first]), np.array([end]))
+    step = -(-(end - first) // count)
+    for low in range(first, end, step):
+        lows = np.maximum(begins, low)
+        highs = np.minimum(ends, low + step)
+        if (is_kept := lows < highs).any():
+            yield replace(source, kept_rows=(lows[is_kept], highs[is_kept]))
+
+
 class _ShardScan:
     def __init__(self, skipper: PageSkipper, summarizer: Summarizer | None, slice_cells: int, with_times: bool) -> None:
         self._skipper, self._summarizer = skipper, summarizer
         self._slice_cells, self._with_times = slice_cells, with_times
+        self._keeps_sparse = summarizer is not None and len(skipper.wanted) > grouping.NARROW_SERIES_MAX
         self._small: list[ScanPiece] = []
         self._small_cells = 0
 
     def run(self, readers: Sequence[SnapshotReader], devices: Sequence[str]) -> Iterator[DeviceTotals | DeviceRows]:
-        if len(devices) == 1:  # its rows are stored in order, and planning each shard would cost more than it saves
+        # One device is stored in order, and planning each shard pays only if that saves reading many columns.
+        if len(devices) == 1 and not self._keeps_sparse:
             yield from ordered_rows(readers, devices, self._skipper, self._slice_cells)
             return
         selection, batches = ScanSelection(devices), shard_batches(readers)
         for batch in interruptible(batches):
             scan = MultiDeviceScan.of(batch, selection, self._skipper, self._slice_cells)
-            cells, located = scan.device_cells(), scan.located
-            is_streamed = scan.has_row_groups | (cells > self._slice_cells)
+            scan = scan._replace(keeps_sparse=self._keeps_sparse)
+            cells = scan.device_cells()
+            total = int(cells.sum())
+            located = _without(scan.located, scan.has_row_groups)
+            groups = [OverlapGroup([], located)] if self._merges_all(located, total) else list(overlap_groups(located))
+            is_streamed = scan.has_row_groups.copy()
+            if (is_long := cells > self._slice_cells).any():  # their rows are too many to be merged in a slice
+                for _, positions, _ in (item for group in groups for item in group.overlapping):
+                    is_streamed[positions] |= is_long[positions]
+                groups = [OverlapGroup(*(_without(items, is_streamed) for items in group)) for group in groups]
             if streamed := is_streamed.nonzero()[0].tolist():
                 shards = join_sparse_shards(batch)
                 for piece in (piece for position in streamed for piece in device_pieces(scan, shards, position)):
                     yield from self._emit(piece)
-                located = [part for item in located for part in item.where(~is_streamed[item.positions])]
                 scan = scan._replace(has_row_groups=np.zeros_like(is_streamed))
             # A scan that exceeds the page cache would only evict the pages of other queries.
-            total = int(cells.sum())
             cached = 8 * (total + _edge_cells(scan)) * len(batches) <= grown(PAGE_CACHE_BYTES)
-            for overlap_group in (
-                [OverlapGroup([], list(located))] if self._merges_all(located, total) else overlap_groups(located)
-            ):
+            for overlap_group in groups:
                 yield from self._read_overlap_group(scan, overlap_group, cached)
         yield from self._flush()
 
@@ -191,21 +229,23 @@ class _ShardScan:
         ):
             while (begin := end) < len(indexes):
                 interruption_point()
-                end = int(cells.searchsorted(cells.item(begin) + self._slice_cells, "right")) - 1
+                end = max(begin + 1, int(cells.searchsorted(cells.item(begin) + self._slice_cells, "right")) - 1)
                 selected = positions[begin:end], indexes[begin:end]
-                piece = source.read(
-                    *selected, scan.wanted, scan.low, scan.high, scan.presence_only, with_times=self._with_times
-                )
-                if piece is not None and is_shuffled:
-                    piece = in_device_order([piece], with_times=self._with_times)
-                if piece is not None:
-                    yield from self._emit(piece)
+                slices = -(-(cells.item(end) - cells.item(begin)) // self._slice_cells)
+                for part in interruptible(_in_row_ranges(source, indexes.item(begin), slices)):
+                    piece = part.read(
+                        *selected, scan.wanted, scan.low, scan.high, scan.presence_only, with_times=self._with_times
+                    )
+                    if piece is not None and is_shuffled:
+                        piece = in_device_order([piece], with_times=self._with_times)
+                    if piece is not None:
+                        yield from self._emit(piece)
 
     def _emit(self, piece: ScanPiece) -> Iterator[DeviceRows]:
         """Yield a batch of scanned rows or, if it is small, buffer it to be combined with other small batches."""
-        cells = max(len(piece.times) * (1 + len(piece.columns)), piece.rows.nbytes // 8)
+        cells = max(len(piece.times) * (1 if self._keeps_sparse else 1 + len(piece.columns)), piece.rows.nbytes // 8)
         if cells >= SMALL_PIECE_CELLS:
-            yield DeviceRows.of(piece, self._skipper.wanted)
+            yield DeviceRows.of(piece, self._skipper.wanted, keeps_sparse=self._keeps_sparse)
             return
         if self._small_cells + cells > self._slice_cells or len(self._small) == COMBINED_PIECES_MAX:
             yield from self._flush()
@@ -215,4 +255,5 @@ class _ShardScan:
     def _flush(self) -> Iterator[DeviceRows]:
         pieces, self._small, self._small_cells = self._small, [], 0
         if pieces:
-            yield DeviceRows.of(merge_pieces(pieces, with_times=self._with_times), self._skipper.wanted)
+            merged = merge_pieces(pieces, with_times=self._with_times)
+            yield DeviceRows.of(merged, self._skipper.wanted, keeps_sparse=self._keeps_sparse)

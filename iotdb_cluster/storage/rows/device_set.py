@@ -45,6 +45,10 @@ class DeviceSetRows(Protocol):
         """Estimate the bytes of strings that precede each of these rows; None if no wanted column holds strings."""
         ...
 
+    def held_cells(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array:
+        """Estimate the cells that the wanted columns take before each of these rows, if sparse ones stay sparse."""
+        ...
+
     def times(self, rows: RowIndex) -> Int64Array: ...
 
     def column(self, key: SeriesKey, rows: RowIndex) -> Column | None:

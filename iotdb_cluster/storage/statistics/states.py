@@ -25,6 +25,7 @@ from iotdb_cluster.common.columns import (
     spread,
 )
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.statistics.extremes import segment_bounds, segment_maximums, segment_minimums
 from iotdb_cluster.storage.statistics.sums import exact_sums, merged_sums
@@ -165,8 +166,13 @@ def reduce_points(
     The runs must cover the column, be non-empty and ascend in time. Runs of nulls get no state. Without `times`, the
     first and last times are 0.
     """
-    values, valid = column.values, column.valid
-    if valid is None or not len(keys):
+    values, valid = (column.cells, None) if isinstance(column, SparseColumn) else (column.values, column.valid)
+    if isinstance(column, SparseColumn):
+        counts = np.diff(column.rows.searchsorted(bounds))
+        keys, counts = keys[counts > 0], counts[counts > 0]
+        bounds = offsets_of(counts)
+        times = None if times is None else times[column.rows]
+    elif valid is None or not len(keys):
         counts = bounds[1:] - bounds[:-1]
     else:
         single = len(keys) == 1

@@ -25,7 +25,8 @@ from iotdb_cluster.tables.scans.interface import DeviceList, RowScan
 from iotdb_cluster.tables.views import source_types
 
 FIRST_DEVICES = 4_096  # devices in the first request; later requests adapt to the response size
-FIRST_DEVICES_LIMITED = 8  # the same if the scan needs only a few rows
+FIRST_DEVICES_LIMITED = 8  # the same if the scan needs only a few rows, ...
+FIRST_SERIES_LIMITED = 256  # ... but only as many as have this many series
 GROWTH = 4
 BOUNDED_REQUEST_BYTES = 4 * SCAN_RESPONSE_BYTES_MAX  # the data groups share it evenly, but one may have most rows
 FieldKey = tuple[str, str]  # a measurement and its declared type
@@ -84,7 +85,8 @@ class TableRowFetcher:
         self._devices, self._wanted = scan.devices, wanted
         self._span, self._rows_each = (scan.low, scan.high), scan.rows_each
         self._unread = order_by_set(scan.devices.selection)[: None if scan.low <= scan.high else 0]
-        self._chunk = FIRST_DEVICES_LIMITED if scan.rows_max else FIRST_DEVICES  # 0: the next device is streamed
+        limited = max(1, min(FIRST_DEVICES_LIMITED, FIRST_SERIES_LIMITED // max(1, len(wanted))))
+        self._chunk = limited if scan.rows_max else FIRST_DEVICES  # 0: the next device is streamed
         self._is_bounded = scan.is_bounded
         self._stream: SeriesScan | None = None
         self._streamed_rows = self._streamed_bytes = 0
