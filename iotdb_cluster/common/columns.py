@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from operator import itemgetter
 from typing import Any, TypeAlias, TypeVar, overload
 
@@ -106,6 +106,8 @@ class TextColumn:
                 data = b"".join((data, bytes(width)))
             if int(starts.max()) + width <= len(data):  # copy all cells at the greatest width, then drop the excess
                 cells = np.ndarray(len(data) - width + 1, f"V{width}", data, strides=1)[starts].view(np.uint8)
+                if width * len(lengths) == size:
+                    return cls(offsets, cells.tobytes())
                 masks = (np.arange(width) < np.arange(width + 1)[:, None]).view(f"V{width}").ravel()
                 return cls(offsets, cells[masks[lengths].view(np.bool_)].tobytes())
         sources = (starts - offsets[:-1]).repeat(lengths) + np.arange(size)
@@ -150,6 +152,84 @@ class TextColumn:
         return same
 
 
+class DictionaryText(TextColumn):
+    """A `TextColumn` whose cell i is `dictionary[codes[i]]`. Its bytes are copied only when they are first read.
+
+    Create it with `coded_text`. Selecting and concatenating cells handles only their codes.
+    """
+
+    __slots__ = ("_expanded", "_size", "codes", "dictionary")
+
+    def __init__(self, dictionary: TextColumn, codes: Array) -> None:
+        self.dictionary = dictionary
+        self.codes = codes
+        self._expanded: TextColumn | None = None
+        self._size: int | None = None
+
+    def _expand(self) -> TextColumn:
+        if self._expanded is None:
+            self._expanded = self.dictionary[self.codes.astype(np.intp)]
+        return self._expanded
+
+    @property
+    def offsets(self) -> Int64Array:  # type: ignore[override]
+        return self._expand().offsets
+
+    @property
+    def data(self) -> bytes | bytearray | memoryview:  # type: ignore[override]
+        return self._expand().data
+
+    def __len__(self) -> int:
+        return len(self.codes)
+
+    @property
+    def lengths(self) -> Int64Array:
+        return self.dictionary.lengths.take(self.codes)
+
+    @property
+    def nbytes(self) -> int:
+        """The memory of the expanded column."""
+        if self._size is None:
+            self._size = int(self.lengths.sum()) + 8 * (len(self) + 1)
+        return self._size
+
+    @overload
+    def __getitem__(self, index: int) -> bytes: ...
+    @overload
+    def __getitem__(self, index: slice | Array) -> TextColumn: ...
+    def __getitem__(self, index: int | slice | Array) -> bytes | TextColumn:
+        if isinstance(index, int | np.integer):
+            return self.dictionary[int(self.codes[index])]
+        if isinstance(index, slice) and self._expanded is not None:
+            return self._expanded[index]
+        return coded_text(self.dictionary, self.codes[index])
+
+    def equal_to(self, text: bytes) -> BoolArray:
+        return self.dictionary.equal_to(text).take(self.codes)
+
+
+def coded_text(dictionary: TextColumn, codes: Array) -> TextColumn:
+    """Return the strings `dictionary[codes]`. They keep the dictionary only if it is small beside them."""
+    return DictionaryText(dictionary, codes) if dictionary.nbytes <= 4 * len(codes) else dictionary[codes]
+
+
+def _concat_text(parts: Sequence[TextColumn]) -> TextColumn:
+    """Concatenate strings, as codes if nearly all have a dictionary. Any other part serves as its own dictionary."""
+    dictionaries = [part.dictionary if isinstance(part, DictionaryText) else part for part in parts]
+    joined = TextColumn(
+        offsets_of(np.concatenate([part.lengths for part in dictionaries])),
+        b"".join(part.packed() for part in dictionaries),
+    )
+    if DictionaryText not in map(type, parts):
+        return joined
+    firsts = accumulate(map(len, dictionaries), initial=0)
+    codes = [
+        (part.codes if isinstance(part, DictionaryText) else np.arange(len(part), dtype=np.int32)) + first
+        for part, first in zip(parts, firsts, strict=False)
+    ]
+    return coded_text(joined, np.concatenate(codes))
+
+
 def encode_blobs(column: TextColumn) -> TextColumn:
     """Encode BLOB cells in their stored form: UTF-8 strings with one character per byte."""
     data = column.packed()
@@ -191,9 +271,7 @@ def native(values: Values) -> Values:
 def concat_values(parts: Sequence[Values]) -> Values:
     """Concatenate one or more value arrays of the same type."""
     if isinstance(parts[0], TextColumn):
-        strings = [part for part in parts if isinstance(part, TextColumn)]
-        offsets = offsets_of(np.concatenate([part.lengths for part in strings]))
-        return TextColumn(offsets, b"".join(part.packed() for part in strings))
+        return _concat_text([part for part in parts if isinstance(part, TextColumn)])
     return np.concatenate(list(parts))
 
 
@@ -203,6 +281,11 @@ def spread(values: Array, indexes: Array, count: int) -> Array: ...
 def spread(values: Values, indexes: Array, count: int) -> Values: ...
 def spread(values: Values, indexes: Array, count: int) -> Values:
     """Return `count` cells with `values` at the ascending `indexes`. The other cells are arbitrary."""
+    if isinstance(values, DictionaryText):
+        codes = np.full(count, len(values.dictionary), np.int32)  # an empty string, which is added
+        codes[indexes] = values.codes
+        offsets = values.dictionary.offsets
+        return coded_text(TextColumn(np.append(offsets, offsets[-1]), values.dictionary.data), codes)
     if isinstance(values, TextColumn):
         lengths = np.zeros(count, np.int64)
         lengths[indexes] = values.lengths

@@ -116,7 +116,7 @@ def _generate(
         columns=[(label, client_type(kind)) for label, kind in zip(labels, types, strict=True)],
         types=types,
         parameter_types=workspace.rules.parameter_types,
-        scans=late_tuple(_finished_scan(scan, used, workspace.statement) for scan in plan.scans()),
+        scans=late_tuple(_finished_scan(scan, used, workspace) for scan in plan.scans()),
         probes=late_dict({probe: probe_sql(plan, probe) for probe in plan.probes}),
         staged=staged_sql(plan),
         tables=tables,
@@ -129,15 +129,17 @@ def _generate(
     )
 
 
-def _finished_scan(scan: ScanPlan, used: Collection[str], statement: QueryText) -> Late[ScanPlan]:
+def _finished_scan(scan: ScanPlan, used: Collection[str], workspace: Workspace) -> Late[ScanPlan]:
     """Return a scan with only the `used` columns, its generated SQL, and values in place of its variables."""
     columns = {name: column for name, column in scan.columns.items() if name in used}
     tests = (late_record(replace, test, sql=expression_sql(test.condition.sql)) for test in scan.device_tests)
+    scan = scan if workspace.fragments_have_patterns else scan.changed(patterns={})
     finished = scan.changed(
         columns=columns,
         device_tests=late_tuple(tests),
         bounds=late_dict(scan.bounds),
-        fragment=fragment_of(scan, columns, statement),
+        patterns=late_dict(scan.patterns),
+        fragment=fragment_of(scan, columns, workspace.statement),
     )
     variables = {name: value for name, value in vars(finished).items() if isinstance(value, Variable)}
     return late_record(finished.changed, **variables)

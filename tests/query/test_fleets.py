@@ -37,6 +37,8 @@ SELECT * FROM root.**
 SELECT alpha, b FROM root.a.*, root.b.north.*, root.a.d1*
 SELECT a + b, note, a FROM root.** WHERE time > 20 AND time != 100 AND (a > 0 OR b IS NULL)
 SELECT b FROM root.** WHERE note LIKE 'o%' OR r BETWEEN 1 AND 5 OR time < 30
+SELECT a, note FROM root.** WHERE note LIKE 'o%' OR note = '' OR note LIKE '%a_%'
+SELECT count(b) FROM root.** WHERE note IN ('ok', 'hot') AND note LIKE '_%'
 SELECT r FROM root.** WHERE r IN (1.25, 2) OR CASE WHEN flag THEN r ELSE 0 END > CAST(b AS DOUBLE)
 SELECT a FROM root.** WHERE time > 50 AND time < 20
 SELECT * FROM root.** LIMIT 7 OFFSET 30 SLIMIT 3 SOFFSET 1

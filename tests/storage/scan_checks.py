@@ -22,6 +22,7 @@ from iotdb_cluster.storage import (
     summarize_shards,
 )
 from iotdb_cluster.storage.statistics.blocks import from_bits
+from tests.support.text_conditions import random_text_condition
 
 Cells = dict[tuple[int, int], list[Any]]  # by device position and time
 
@@ -66,14 +67,24 @@ class ScanCheck:
         return self.readers, self.devices, self.wanted, self.low, self.high
 
     def check_bounds(self, expected: Cells) -> None:
-        rng, bounds = self.rng, []
+        rng, bounds, text_tests = self.rng, [], []
         for number in rng.choices(range(len(self.wanted)), k=rng.randint(1, 2)):
+            if self.wanted[number][1] is DataType.TEXT:
+                strings = [row[number].decode() for row in expected.values() if row[number] is not None]
+                patterns, holds = random_text_condition(rng, strings or [""])
+                bounds.append(ValueBounds(number, patterns=patterns))
+                text_tests.append((number, holds))
+                continue
             values = [row[number] for row in expected.values() if isinstance(row[number], int | float)]
             value = rng.choice(values or [0])
             bounds.append(ValueBounds(number, *rng.choice([(value, value), (-math.inf, value), (value, math.inf)])))
 
         def is_required(row: list[Any]) -> bool:
-            numeric = [(row[column], low, high) for column, low, high, _ in bounds if self.wanted[column][1].is_numeric]
+            if not all(row[number] is not None and holds(row[number].decode()) for number, holds in text_tests):
+                return False
+            numeric = [
+                (row[column], low, high) for column, low, high, *_ in bounds if self.wanted[column][1].is_numeric
+            ]
             return not any(cell is None or cell < low or cell > high for cell, low, high in numeric)
 
         scan, slice_cells = rng.choice([scan_devices, scan_shards]), rng.choice([60, 300, 1 << 20])

@@ -64,6 +64,8 @@ TINY_LIMITS = {
     "read.sources.INDEXED_ROWS_MIN": 0,
     "read.rare_values.GROUP_ROWS_MIN": 12,
     "read.rare_values.RARE_ROWS_ALLOWED": 8,
+    "read.text_matching.STEP_BYTES": 7,
+    "codecs.strings.DICTIONARY_CELLS_MIN": 2,
 }
 # With these, a column with a few nulls is sparse, and a device with three such columns is wide.
 SPARSE_LIMITS = {

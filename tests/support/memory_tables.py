@@ -9,17 +9,18 @@ from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC
 from functools import cache
-from itertools import cycle, groupby, islice
+from itertools import compress, cycle, groupby, islice
 
 import numpy as np
 import pyarrow as pa
 
-from iotdb_cluster.common.columns import TextColumn, decode_blobs
+from iotdb_cluster.common.columns import Column, TextColumn, decode_blobs
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresSession
-from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.storage.read.value_bounds import TextFilter
 from iotdb_cluster.table_sql.execute.engine import Engine, EngineInput, EngineLimits
 from iotdb_cluster.table_sql.execute.execution import Execution, TableQueryOptions
 from iotdb_cluster.table_sql.execute.neighbor_input import DeviceRuns, NeighborInput
@@ -217,7 +218,7 @@ class MemoryTables:
 
 
 def fragment_results(scan):
-    """Run a fragment on two interleaved halves of the rows, without those that its bounds allow to skip."""
+    """Run a fragment on two interleaved halves of the rows, without those that bounds and patterns exclude."""
     if scan.conditions.cost_max is not None:  # all tables here are small, but early stops must be tested too
         raise FragmentDeclinedError
     fragment = scan.fragment
@@ -230,6 +231,9 @@ def fragment_results(scan):
     ]
     for name, (low, high) in fragment.bounds.items():
         rows = [row for row in rows if row[name] is not None and not (row[name] < low or row[name] > high)]
+    for name, patterns in (fragment.patterns or {}).items():
+        column = Column.of(DataType.TEXT, [row[name] for row in rows])
+        rows = list(compress(rows, TextFilter((name, DataType.TEXT), patterns).matches(column)))
     schema = pa.schema(
         {"device": pa.int32()} | {name: ARROW_TYPES[column.type] for name, column in fragment.inputs.items()}
     )

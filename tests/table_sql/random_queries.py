@@ -12,6 +12,11 @@ HOUR = 3_600_000
 FIRST_TIME, HOURS = -30 * 24 * HOUR, 120 * 24  # from before 1970, over many time partitions
 NUMBERS = ("i", "l", "f", "d")
 FIELDS = (*NUMBERS, "b", "s", "dt")
+TEXT_TESTS = (
+    *("@s = 'ok'", "@s = ''", "@s IN ('hot', 'ünï')", "@s LIKE '%o%'", "@s LIKE '_n_'", "@s NOT LIKE 'h%'"),
+    *("@s LIKE '!ok' ESCAPE '!'", "strpos(@s, 'ï') > 0", "strpos(@s, 'o') < 2", "starts_with(@s, 'ho')"),
+    *("(@s = '' OR ends_with(@s, 'k'))", "regexp_like(@s, 'h?o.')"),
+)
 
 
 def random_rows(rng: random.Random, count: int) -> list[tuple]:
@@ -70,7 +75,16 @@ class Queries:
             pick(("@site = 'north'", "@site = '*'", "@site = ''", "@unit = 'it''s'", "@model = 'A1'")),
             pick(("@site IN ('north', 'south')", "@unit IN ('u1', NULL)", "@unit NOT IN ('u1')", "@site > @unit")),
             pick(("@unit IS NULL", "@model IS NOT NULL", "@site LIKE '%th'", "upper(@unit) = 'U2'")),
-            pick(("@i > 0", "@d <= @f", "@b", "@s = 'ok'", "@l IS NULL", "@site || @unit = 'northu1'")),
+            pick(
+                (
+                    "@i > 0",
+                    "@d <= @f",
+                    "@b",
+                    TEXT_TESTS[time // HOUR % len(TEXT_TESTS)],
+                    "@l IS NULL",
+                    "@site || @unit = 'northu1'",
+                )
+            ),
             pick(("@i * @f > -9", "@d BETWEEN -50 AND 0", "(@i = 3 OR @i > 12)", "@time % 2 = 0")),
         )
         return pick(tests).replace("@", prefix)

@@ -201,6 +201,7 @@ class TableQueries:
             call.session.database,
             settings.table_query_pushdown,
             fragments_convert_times=self._node.meta.state.features.zone_fragments,
+            fragments_have_patterns=self._node.meta.state.features.text_patterns,
             **specific,
         )
 

@@ -21,7 +21,7 @@ from iotdb_cluster.query.planner.compiler import ExpressionCompiler
 from iotdb_cluster.query.planner.conditions import compile_condition
 from iotdb_cluster.query.requests import DevicePart
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
-from iotdb_cluster.query.shard_reads.value_bounds import value_bounds
+from iotdb_cluster.query.shard_reads.value_bounds import text_bounds, value_bounds
 from iotdb_cluster.runtime.cancellation import interruptible, is_inline
 from iotdb_cluster.sql.ast.expressions import reads_time
 from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds, scan_devices, scan_shards
@@ -69,7 +69,8 @@ def part_rows(
         series = [series_of("", item, "", part.database_id, part.visible_from) for item in part.measurements]
         condition = compile_condition(where, lambda path: [(series[position], path) for position in part.paths[path]])
         test, intervals = condition.value, intersect([intervals, condition.intervals])
-        bounds, with_times = [*bounds, *value_bounds(where, part)], with_times or reads_time(where)
+        bounds = [*bounds, *value_bounds(where, part), *text_bounds(where, part)]
+        with_times = with_times or reads_time(where)
     if not intervals:
         return
     low, high = max(intervals[0][0], part.visible_from), intervals[-1][1]

@@ -1,12 +1,23 @@
-"""Derives ranges of values from a condition, so that a scan can skip the pages in which no row passes it."""
+"""Derives ranges of numbers and patterns of strings from a condition, so that a scan can skip rows that fail it."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from math import inf, isfinite
 
+from iotdb_cluster.common.text_patterns import TextPatterns, either, like_patterns, one_of, stricter
 from iotdb_cluster.query.requests import DevicePart
-from iotdb_cluster.sql.ast.expressions import Between, Binary, Constant, ConstantKind, Expression, Member, Path, Untyped
+from iotdb_cluster.sql.ast.expressions import (
+    Between,
+    Binary,
+    Constant,
+    ConstantKind,
+    Expression,
+    Match,
+    Member,
+    Path,
+    Untyped,
+)
 from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.storage import ValueBounds
 
@@ -20,6 +31,33 @@ def value_bounds(condition: Expression, part: DevicePart) -> Iterator[ValueBound
         positions = part.paths.get(path, ())
         if len(positions) == 1 and (measurement := part.measurements[positions[0]]).type.is_numeric:
             yield ValueBounds(positions[0], low, high, measurement.decimals)
+
+
+def text_bounds(condition: Expression, part: DevicePart) -> Iterator[ValueBounds]:
+    """Yield the patterns that the strings match in every row that passes the condition."""
+    for path, patterns in _patterns(condition).items():
+        positions = part.paths.get(path, ())
+        if len(positions) == 1 and part.measurements[positions[0]].declared_type in ("TEXT", "STRING"):
+            yield ValueBounds(positions[0], patterns=patterns)
+
+
+def _patterns(node: Expression) -> dict[str, TextPatterns]:
+    """Return the patterns that a condition implies for each path that it compares with strings."""
+    patterns: dict[str, TextPatterns] = {}
+    match node:
+        case Untyped(child):
+            patterns = _patterns(child)
+        case Binary("&" | "|" as op, left, right):
+            first, second, combine = _patterns(left), _patterns(right), stricter if op == "&" else either
+            patterns = first | second if op == "&" else {}
+            patterns |= {path: combine(first[path], second[path]) for path in first if path in second}
+        case Binary("=", Path(path), Constant(ConstantKind.STRING, text)):
+            patterns[path] = one_of([text])
+        case Member(Path(path), constants, False) if all(each.kind is ConstantKind.STRING for each in constants):
+            patterns[path] = one_of(each.text for each in constants)
+        case Match(Path(path), pattern, True, False, escape):
+            patterns[path] = like_patterns(pattern, escape or "\\")
+    return patterns
 
 
 def _ranges(node: Expression) -> _Ranges:

@@ -11,7 +11,7 @@ import struct
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Int64Array, TextColumn, offsets_of
+from iotdb_cluster.common.columns import Int64Array, TextColumn, coded_text, offsets_of
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL, decode_bytes, encode_bytes
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, Encoded, pack_nested, take_nested
@@ -114,9 +114,9 @@ def _decode_dictionary(data: bytes, count: int) -> TextColumn:
     numbers = decode_numbers(INT32, codec, version, inner, count)
     if end != len(data) or not size or int(numbers.min()) < 0 or int(numbers.max()) >= size:
         raise CorruptData(f"a page of {count} strings has a dictionary of {size} that does not fit")
-    if int(dictionary.lengths[numbers].sum()) > TEXT_BYTES_MAX:
+    if count * dictionary.nbytes > TEXT_BYTES_MAX and int(dictionary.lengths[numbers].sum()) > TEXT_BYTES_MAX:
         raise CorruptData(f"a page of {count} strings declares more than {TEXT_BYTES_MAX} bytes")
-    return dictionary[numbers]
+    return coded_text(dictionary, numbers)
 
 
 def decode_strings(codec: int, version: int, data: bytes, count: int) -> TextColumn:

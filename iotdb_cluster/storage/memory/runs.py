@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from itertools import accumulate
 from typing import Any, NamedTuple
 
@@ -141,6 +141,11 @@ class SortedRun:
         if len(self._totals) < TOTALS_CACHED_MAX:
             self._totals[cache_key] = total
         return total
+
+    def rows_passing(self, key: SeriesKey, test: Callable[[Column], BoolArray]) -> BoolArray:
+        """Return which rows pass a test of a column's cells, which are not gathered for it."""
+        passes = test(self._columns[key])
+        return passes if self._order is None else passes[self._order]
 
     # --- DeviceSetRows ------------------------------------------------------------------------------------------------
 

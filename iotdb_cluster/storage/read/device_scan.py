@@ -345,9 +345,8 @@ def _device_pages(
             ranges = [(scan.low, scan.high)]
             if skipper is not None and not isinstance(reader, SparseShards):
                 ranges = skipper.time_ranges(reader.snapshot, device)
-            for rows in (rows for span in ranges for rows in reader.rows(device, scan.wanted, *span)):
-                if skipper is not None:
-                    skipper.counters.pages_read += sum(column is not None for column in rows.columns)
+            pages = (rows for span in ranges for rows in reader.rows(device, scan.wanted, *span))
+            for rows in pages if skipper is None else skipper.count_and_filter(pages):
                 row_set = _without_values(rows, scan) if scan.presence_only else rows
                 width = len(scan.presence_only) // 8 if scan.keeps_sparse else len(scan.wanted)
                 cells = max(len(row_set) * (width + 1), row_set.nbytes // 8)

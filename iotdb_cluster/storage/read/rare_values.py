@@ -1,4 +1,4 @@
-"""Indexes the few rows of a source whose values are in a rarely met range, such as those above an alarm threshold.
+"""Indexes the few rows of a source whose values are in a rarely met range or match rare text.
 
 The first scan that looks for such values builds the index from the pages that it must read anyway. It then serves any
 devices, time range and narrower range of values. Sources are immutable, and deletions are applied afterwards.
@@ -7,20 +7,26 @@ devices, time range and narrower range of values. Sources are immutable, and del
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
+from crc32c import crc32c
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, concat_columns
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
-from iotdb_cluster.storage.read.value_bounds import ColumnFilter
+from iotdb_cluster.storage.memory.runs import SortedRun
+from iotdb_cluster.storage.read.value_bounds import ColumnFilter, RangeFilter, admitted_pages
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows
 
 RARE_SHARE_MAX = 1 / 512  # of a source's rows ...
 RARE_ROWS_ALLOWED = 16  # ... plus this many
 GROUP_ROWS_MIN = 32_768  # smaller groups of files are not indexed
+TEXT_INDEXES_MAX = 4  # of one column
+RARE_TEXT_BYTES_MAX = 256 << 10  # of the strings in one index
 
 
 class RareRows(NamedTuple):
@@ -40,8 +46,8 @@ def rare_rows(device_set: DeviceSetRows, condition: ColumnFilter, *, may_build: 
     is_small_group = isinstance(device_set, MultiDeviceGroup) and device_set.starts.item(-1) < GROUP_ROWS_MIN
     if is_small_group or condition.key not in device_set.keys:
         return None
-    # A column has an index for high values, one for low values and one for a closed range.
-    kind: Hashable = condition.key, condition.low == -math.inf, condition.high == math.inf
+    kind = _kind_of_index(condition)
+    pattern_bytes = 0 if isinstance(condition, RangeFilter) else condition.patterns.nbytes
     indexed: RareRows | None = device_set.cached_index(("rare", kind))
     if indexed is not None and indexed.condition.includes(condition):
         return indexed if indexed.condition == condition else indexed.where(condition.matches(indexed.column))
@@ -49,38 +55,55 @@ def rare_rows(device_set: DeviceSetRows, condition: ColumnFilter, *, may_build: 
     if not may_build or (frequent is not None and condition.includes(frequent)):
         return None
     if (indexed := _find_rows(device_set, condition)) is None:
-        device_set.cache_index(("frequent", kind), condition, ENTRY_BYTES)
+        device_set.cache_index(("frequent", kind), condition, ENTRY_BYTES + pattern_bytes)
     else:
-        device_set.cache_index(("rare", kind), indexed, 3 * (ENTRY_BYTES + indexed.rows.nbytes))
+        size = 3 * ENTRY_BYTES + 2 * indexed.rows.nbytes + indexed.column.nbytes + pattern_bytes
+        device_set.cache_index(("rare", kind), indexed, size)
     return indexed
+
+
+def _kind_of_index(condition: ColumnFilter) -> Hashable:
+    """Return the key under which a source keeps the index for a filter, in place of any other with that key."""
+    if isinstance(condition, RangeFilter):  # one for high values, one for low values and one for a closed range
+        return condition.key, condition.low == -math.inf, condition.high == math.inf
+    return condition.key, crc32c(b"".join(map(b"".join, condition.patterns.alternatives))) % TEXT_INDEXES_MAX
 
 
 def _find_rows(device_set: DeviceSetRows, condition: ColumnFilter) -> RareRows | None:
     """Return the rows that pass a filter, or None as soon as they are too many."""
-    allowed = RARE_SHARE_MAX * device_set.starts.item(-1) + RARE_ROWS_ALLOWED
+    allowed_rows = RARE_SHARE_MAX * device_set.starts.item(-1) + RARE_ROWS_ALLOWED
+    allowed_bytes = RARE_TEXT_BYTES_MAX if condition.key[1] is DataType.TEXT else math.inf
     numbers = [np.empty(0, np.int64)]
     cells = [Column.of(condition.key[1], [])]
-    for first_row, column in interruptible(_candidate_pages(device_set, condition)):
-        if column is not None:
-            (matches,) = condition.matches(column).nonzero()
-            if (allowed := allowed - len(matches)) < 0:
+    for matches, read in _matches(device_set, condition):
+        if (allowed_rows := allowed_rows - len(matches)) < 0:
+            return None
+        if len(matches) and (column := read()) is not None:
+            if (allowed_bytes := allowed_bytes - column.nbytes) < 0:
                 return None
-            numbers.append(matches + first_row)
-            cells.append(Column(column.type, column.values[matches]))
+            numbers.append(matches)
+            cells.append(Column(column.type, column.values))
     rows = np.concatenate(numbers)
     return RareRows(condition, rows, device_set.times(rows).copy() if len(rows) else rows, concat_columns(cells))
 
 
-def _candidate_pages(device_set: DeviceSetRows, condition: ColumnFilter) -> Iterator[tuple[int, Column | None]]:
-    """Yield the first row and the cells of each page whose bounds admit a match. A run is one page."""
+def _matches(
+    device_set: DeviceSetRows, condition: ColumnFilter
+) -> Iterator[tuple[Int64Array, Callable[[], Column | None]]]:
+    """Yield the matching rows of each page that may have any, and a function that copies their cells.
+
+    A run is one page.
+    """
     key = condition.key
-    if not isinstance(device_set, MultiDeviceGroup):
-        yield 0, device_set.column(key, slice(0, device_set.starts.item(-1)))
+    if isinstance(device_set, SortedRun):
+        (rows,) = device_set.rows_passing(key, condition.matches).nonzero()
+        yield rows, partial(device_set.column, key, rows)
         return
+    assert isinstance(device_set, MultiDeviceGroup)
     head = device_set.head
-    admitted = head.values["count"][head.columns[key]] > 0
-    if head.statistics is not None:
-        admitted &= condition.admits(*head.statistics.value_bounds[key])
-    for page in admitted.nonzero()[0].tolist():
+    admitted = admitted_pages(device_set, condition, np.ones(len(head.times), np.bool_))
+    for page in interruptible(admitted.nonzero()[0].tolist()):
         begin, end = head.page_starts[page : page + 2]
-        yield begin, device_set.page_cells(key[1], head.columns[key], page, end - begin)
+        if (column := device_set.page_cells(key[1], head.columns[key], page, end - begin)) is not None:
+            (rows,) = condition.matches(column).nonzero()
+            yield rows + begin, partial(column.__getitem__, rows)

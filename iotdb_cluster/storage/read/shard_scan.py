@@ -207,7 +207,9 @@ class _ShardScan:
                 else:
                     yield from self._read_independent(scan, part, cached)
         for piece in scan_pieces(scan._replace(located=overlapping)) if overlapping else ():
-            yield from self._emit(piece)
+            matches = self._skipper.text_matches(piece.columns)
+            if (kept := piece if matches is None else piece.where(matches)) is not None:
+                yield from self._emit(kept)
 
     def _read_independent(self, scan: MultiDeviceScan, located: LocatedDevices, cached: bool) -> Iterator[DeviceRows]:
         """Yield the rows of one source that need no merge.

@@ -1,4 +1,4 @@
-"""Rules out pages by their time and value bounds."""
+"""Rules out pages and rows by their times, their value bounds and their text."""
 
 from __future__ import annotations
 
@@ -8,17 +8,27 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
+from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.reader import ChunkFile, RowGroup
 from iotdb_cluster.storage.read.overlap import OverlapGroup
 from iotdb_cluster.storage.read.rare_values import rare_rows
 from iotdb_cluster.storage.read.selection import LocatedDevices
-from iotdb_cluster.storage.read.sources import reporting_corruption
-from iotdb_cluster.storage.read.value_bounds import ColumnFilter, ValueBounds, column_filters
+from iotdb_cluster.storage.read.sources import SELECTIVE_TEXT_SHARE, reporting_corruption
+from iotdb_cluster.storage.read.value_bounds import (
+    ColumnFilter,
+    RangeFilter,
+    TextFilter,
+    ValueBounds,
+    admitted_pages,
+    column_filters,
+)
 from iotdb_cluster.storage.rows.device_set import row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.row_set import RowSet
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
 from iotdb_cluster.storage.shared.parts import whole_file
 from iotdb_cluster.storage.statistics.blocks import from_bits
@@ -95,7 +105,7 @@ class PageSkipper:
             )
             if (
                 not isinstance(device_set, MultiDeviceGroup)
-                or (pages := self._candidate_pages(device_set, filters)) is None
+                or (pages := self._candidate_pages(item, device_set, filters)) is None
                 or pages.all()
             ):
                 result.append(LocatedDevices(source, item.positions, item.indexes))
@@ -112,10 +122,14 @@ class PageSkipper:
         """Restrict a source to the indexed rows that pass one of the filters. Return None if there is no index."""
         source, device_set = item.source, item.source.device_set
         reads_most = 2 * source.share * len(item.indexes) > len(device_set.devices)
+        span = device_set.last_time - device_set.first_time
+        reads_most_times = 2 * (min(self.high, device_set.last_time) - max(self.low, device_set.first_time)) >= span
         pages_read = self.counters.pages_read
         for condition in filters:
+            # An index of strings serves only its own patterns, so it must not cost much more than this scan.
+            may_build = reads_most and (reads_most_times or isinstance(condition, RangeFilter))
             with reporting_corruption(source.readers):
-                rare = rare_rows(device_set, condition, may_build=reads_most)
+                rare = rare_rows(device_set, condition, may_build=may_build)
             if rare is None:
                 continue
             if len(rare.rows) and (self.low > device_set.first_time or self.high < device_set.last_time):
@@ -134,17 +148,21 @@ class PageSkipper:
             return LocatedDevices(source, item.positions, item.indexes).where(has_match[item.indexes])
         return None
 
-    def _candidate_pages(self, group: MultiDeviceGroup, filters: Sequence[ColumnFilter]) -> BoolArray | None:
-        """Return which pages may have a matching row; None if all may."""
+    def _candidate_pages(
+        self, item: LocatedDevices, group: MultiDeviceGroup, filters: Sequence[ColumnFilter]
+    ) -> BoolArray | None:
+        """Return which pages of a source's group may have a matching row of its located devices; None if all may."""
         head, is_inside = group.head, self.low <= group.first_time and group.last_time <= self.high
         if head.statistics is None or (is_inside and not filters) or not statistics_enabled():
             return None
         pages: BoolArray = (head.statistics.time_bounds[0] <= self.high) & (head.statistics.time_bounds[1] >= self.low)
         for condition in filters:
-            if condition.key not in head.columns:
-                return np.zeros_like(pages)
-            pages &= head.values["count"][head.columns[condition.key]] > 0
-            pages &= condition.admits(*head.statistics.value_bounds[condition.key])
+            if isinstance(condition, RangeFilter):
+                pages = admitted_pages(group, condition, pages)
+                continue
+            tested = group.pages_with(item.indexes)  # testing a page of strings reads from the file
+            with reporting_corruption(item.source.readers):
+                pages = admitted_pages(group, condition, pages & tested) | (pages & ~tested)
         return pages
 
     def _count_skipped(self, group: MultiDeviceGroup, skipped: BoolArray) -> None:
@@ -160,7 +178,7 @@ class PageSkipper:
             device_set = item.source.device_set
             if (
                 isinstance(device_set, MultiDeviceGroup)
-                and (pages := self._candidate_pages(device_set, [condition])) is not None
+                and (pages := self._candidate_pages(item, device_set, [condition])) is not None
             ):
                 matches[item.positions] |= _has_rows(item, *_page_rows(device_set, pages))
             elif isinstance(device_set, MultiDeviceGroup):
@@ -185,7 +203,7 @@ class PageSkipper:
         groups, other_ranges = self._sources(snapshot, device)
         for condition in self.filters:
             matching = TimeRangeSet(
-                [*other_ranges, *(span for group in groups for span in _matching_spans(*group, condition))]
+                [*other_ranges, *(span for group in groups for span in self._matching_spans(*group, condition))]
             )
             ranges = [part for low, high in ranges for part in matching.within(low, high)]
         kept = TimeRangeSet(ranges)
@@ -193,6 +211,54 @@ class PageSkipper:
             skipped = int(np.count_nonzero(~kept.overlaps_each(*group.page_spans())))
             self.counters.pages_skipped += skipped * len(group.column_indexes.keys() & self.wanted)
         return ranges
+
+    def count_and_filter(self, pages: Iterator[RowSet]) -> Iterator[RowSet]:
+        """Count the merged pages of a device as read, and yield their rows that may pass the filters on strings."""
+        for rows in interruptible(pages):
+            self.counters.pages_read += sum(column is not None for column in rows.columns)
+            if (matches := self.text_matches(rows.columns)) is None:
+                yield rows
+            elif matches.any():
+                yield rows[matches]
+
+    def text_matches(self, columns: Sequence[Column | None]) -> BoolArray | None:
+        """Return which merged rows pass the filters on strings, or None if dropping the others is not worthwhile."""
+        masks = [
+            condition.matches(column)
+            for condition in self.filters
+            if isinstance(condition, TextFilter) and (column := columns[self.wanted.index(condition.key)]) is not None
+        ]
+        if not masks:
+            return None
+        matches: BoolArray = np.logical_and.reduce(masks)
+        return matches if np.count_nonzero(matches) <= SELECTIVE_TEXT_SHARE * len(matches) else None
+
+    def _matching_spans(self, file: ChunkFile, group: RowGroup, condition: ColumnFilter) -> list[tuple[int, int]]:
+        """Return the time range of each run of pages of a row group that may have a match."""
+        if condition.key not in group.column_indexes:
+            return []
+        firsts, lasts = group.page_spans()
+        if isinstance(condition, RangeFilter):
+            pages = _pages_in_range(file, group, condition)
+        else:
+            pages = self._pages_with_text(file, group, condition, (firsts <= self.high) & (lasts >= self.low))
+        begins, ends = _marked_runs(pages)
+        return list(zip(firsts[begins].tolist(), lasts[ends - 1].tolist(), strict=True))
+
+    def _pages_with_text(self, file: ChunkFile, group: RowGroup, condition: TextFilter, pages: BoolArray) -> BoolArray:
+        """Unmark the pages of a row group that have no match.
+
+        The scan decodes the others again, so the search ends once most pages have had a match.
+        """
+        column_index, matched = group.column_indexes[condition.key], 0
+        for tested, page in enumerate(interruptible(pages.nonzero()[0].tolist())):
+            if 2 * matched > tested + 1:
+                break
+            cells = file.cells(group, column_index, DataType.TEXT, page)
+            pages[page] = cells is not None and condition.matches(cells).any()
+            matched += pages.item(page)
+            self.counters.pages_read += cells is not None and not pages.item(page)  # the scan counts the others
+        return pages
 
     def _sources(
         self, snapshot: ShardSnapshot, device: str
@@ -243,12 +309,8 @@ def _has_match(located: LocatedDevices, condition: ColumnFilter) -> BoolArray:
     return np.logical_or.reduceat(condition.matches(column), counts.cumsum() - counts)
 
 
-def _matching_spans(file: ChunkFile, group: RowGroup, condition: ColumnFilter) -> list[tuple[int, int]]:
-    """Return the time range of each run of pages of a row group that may have a match."""
-    if condition.key not in group.column_indexes:
-        return []
+def _pages_in_range(file: ChunkFile, group: RowGroup, condition: RangeFilter) -> BoolArray:
+    """Return which pages of a row group have statistics that admit a match."""
     blocks, kind = file.blocks(group, group.column_indexes[condition.key], evict_first=True), condition.key[1]
     admitted = (blocks["count"] > 0) & condition.admits(from_bits(kind, blocks["min"]), from_bits(kind, blocks["max"]))
-    begins, ends = _marked_runs(np.logical_or.reduceat(admitted, np.arange(0, len(blocks), group.blocks_per_page)))
-    firsts, lasts = group.page_spans()
-    return list(zip(firsts[begins].tolist(), lasts[ends - 1].tolist(), strict=True))
+    return np.logical_or.reduceat(admitted, np.arange(0, len(blocks), group.blocks_per_page))

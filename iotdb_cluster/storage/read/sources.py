@@ -28,6 +28,7 @@ from iotdb_cluster.storage.tombstones import TimeRangeSet, Tombstone
 
 FIRST_FILE_RANK = -(1 << 32)  # rows of files rank below all sequence numbers of memtables
 SELECTIVE_SHARE = 0.2  # rows are filtered by value only if at most this share remains; otherwise copying costs more
+SELECTIVE_TEXT_SHARE = 0.5  # the same for strings, which cost more to pass on and to test
 DENSE_SHARE = 0.7  # if this share of the rows remains, decoding all and masking them is faster than listing them
 
 INDEXED_ROWS_MIN = 48  # rows per device outside a time range from which the time index saves work
@@ -254,7 +255,8 @@ class ScanSource:
             if column is None:
                 return False
             rows.columns[condition.key], matches = column, condition.matches(column)
-            if np.count_nonzero(matches) <= SELECTIVE_SHARE * len(matches) and not rows.keep(matches):
+            share = SELECTIVE_TEXT_SHARE if column.type is DataType.TEXT else SELECTIVE_SHARE
+            if np.count_nonzero(matches) <= share * len(matches) and not rows.keep(matches):
                 return False
         return True
 

@@ -4,27 +4,34 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column
+from iotdb_cluster.common.columns import Array, BoolArray, Column, TextColumn, spread
+from iotdb_cluster.common.sparse_columns import SparseColumn
+from iotdb_cluster.common.text_patterns import ANY_TEXT, TextPatterns
+from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
+from iotdb_cluster.storage.read.text_matching import may_match
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 
 
 class ValueBounds(NamedTuple):
     """Permits a scan to drop the rows in which a column is null, below `low` or above `high`. NaN is never dropped.
 
-    `column` is an index into the scan's columns. With `decimals`, the bounds apply to the rounded values.
+    `column` is an index into the scan's columns. With `decimals`, the bounds apply to the rounded values. For a
+    column of strings, the rows may be dropped in which it is null or matches none of the `patterns`.
     """
 
     column: int
     low: float = -math.inf
     high: float = math.inf
     decimals: int | None = None
+    patterns: TextPatterns = ANY_TEXT
 
 
-class ColumnFilter(NamedTuple):
+class RangeFilter(NamedTuple):
     """Bounds on the stored values of a numeric column."""
 
     key: SeriesKey
@@ -38,7 +45,7 @@ class ColumnFilter(NamedTuple):
 
     def includes(self, other: ColumnFilter) -> bool:
         """Return whether this filter passes all values that another one of the same column does."""
-        return bool(self.low <= other.low and other.high <= self.high)
+        return isinstance(other, RangeFilter) and bool(self.low <= other.low and other.high <= self.high)
 
     def matches(self, column: Column) -> BoolArray:
         """Return a mask of the non-null cells that are within the bounds or NaN."""
@@ -49,17 +56,53 @@ class ColumnFilter(NamedTuple):
         return ~outside if column.valid is None else column.valid & ~outside
 
 
+class TextFilter(NamedTuple):
+    """Patterns for the stored bytes of a column of strings."""
+
+    key: SeriesKey
+    patterns: TextPatterns
+
+    def includes(self, other: ColumnFilter) -> bool:
+        """Return whether this filter is known to pass all values that another one does."""
+        return isinstance(other, TextFilter) and self.patterns == other.patterns
+
+    def matches(self, column: Column) -> BoolArray:
+        """Return a mask of non-null cells that includes all that match."""
+        strings = column.cells if isinstance(column, SparseColumn) else column.values
+        assert isinstance(strings, TextColumn)
+        matches = may_match(strings, self.patterns)
+        if isinstance(column, SparseColumn):
+            return spread(matches, column.rows, len(column))
+        return matches if column.valid is None else matches & column.valid
+
+
+ColumnFilter: TypeAlias = RangeFilter | TextFilter
+
+
+def admitted_pages(group: MultiDeviceGroup, condition: ColumnFilter, pages: BoolArray) -> BoolArray:
+    """Return which of the marked pages of a group may have a value that passes a filter, without decoding them."""
+    head = group.head
+    if condition.key not in head.columns:
+        return np.zeros_like(pages)
+    admitted: BoolArray = pages & (head.values["count"][head.columns[condition.key]] > 0)
+    if isinstance(condition, RangeFilter) and head.statistics is not None:
+        admitted &= condition.admits(*head.statistics.value_bounds[condition.key])
+    return admitted
+
+
 def column_filters(
     bounds: Sequence[ValueBounds], wanted: Sequence[SeriesKey], presence_only: Collection[SeriesKey]
 ) -> list[ColumnFilter]:
-    """Convert value bounds to filters on stored numeric columns, widened for rounding and FLOAT comparisons."""
-    filters = []
-    for column, low, high, decimals in bounds:
+    """Convert value bounds to filters on stored columns. Ranges are widened for rounding and FLOAT comparisons."""
+    filters: list[ColumnFilter] = []
+    for column, low, high, decimals, patterns in bounds:
+        if wanted[column][1] is DataType.TEXT and wanted[column] not in presence_only and patterns != ANY_TEXT:
+            filters.append(TextFilter(wanted[column], patterns))
         if wanted[column][1].is_numeric and wanted[column] not in presence_only:
             with np.errstate(all="ignore"):
                 outer = np.nextafter(np.array([low, high], np.float32), np.array([-math.inf, math.inf], np.float32))
             rounding = 0.0 if decimals is None else 10.0**-decimals
             filters.append(
-                ColumnFilter(wanted[column], np.float64(outer[0]) - rounding, np.float64(outer[1]) + rounding)
+                RangeFilter(wanted[column], np.float64(outer[0]) - rounding, np.float64(outer[1]) + rounding)
             )
     return filters

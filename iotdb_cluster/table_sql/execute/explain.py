@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import assert_never
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.text_patterns import ANY_TEXT
 from iotdb_cluster.query.explain import counter_lines
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.table_sql.errors import shorten
@@ -89,6 +90,9 @@ def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[
     if scan.fragment is not None and scan.fragment.bounds:
         ranges = ("{} [{:g}, {:g}]".format(name, *pinned(span)) for name, span in scan.bounds.items())
         yield "Pushed value ranges: " + ", ".join(ranges)
+    texts = [shorten(f"{name} {patterns}") for name, patterns in scan.patterns.items() if patterns != ANY_TEXT]
+    if scan.fragment is not None and scan.fragment.patterns and texts:
+        yield "Pushed text patterns: " + ", ".join(texts)
     yield from _form_lines(scan, scan.form, precision)
 
 

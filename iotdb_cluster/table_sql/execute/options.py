@@ -36,6 +36,7 @@ class TableQueryOptions:
     extension: PlanExtension | None = None
     is_describing: bool = False  # the parameters have no values
     fragments_convert_times: bool = True  # see `Features.zone_fragments`
+    fragments_have_patterns: bool = True  # see `Features.text_patterns`
 
     @property
     def calendar(self) -> Calendar:
@@ -68,4 +69,5 @@ class TableQueryOptions:
             parameters=self.parameters,
             is_describing=self.is_describing,
             transaction_start_ms=transaction_start_ms,
+            fragments_have_patterns=self.fragments_have_patterns,
         )

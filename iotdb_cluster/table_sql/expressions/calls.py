@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, Flag, auto
 from typing import Any, Literal, Protocol
 
+from iotdb_cluster.common.text_patterns import TextPatterns
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
@@ -26,7 +27,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     common_type,
     type_name,
 )
-from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value, evaluate_once, widen
+from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value, evaluate_once, pattern_facts, widen
 from iotdb_cluster.tables.errors import semantic_error
 
 
@@ -289,6 +290,15 @@ class SqlScalarFunction(TableSqlFunction):
     reads_previous_row: bool = False
     fills_gaps: bool = False
     expands_columns: bool = False
+    # What the first argument matches, given the second, if the result is true or positive.
+    implies: Callable[[str], TextPatterns] | None = None
+
+    def translate(self, call: SqlCall) -> SqlValue:
+        value = super().translate(call)
+        if self.implies is None:
+            return value
+        facts = pattern_facts(call.values[0], self.implies, call.values[1])
+        return replace(value, facts=facts) if self.returns is BOOLEAN else replace(value, facts_if_positive=facts)
 
     def check_count(self, count: int) -> None:
         if self.has_longer_forms and count > len(self.parameters):

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Any, Protocol, TypeVar
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.text_patterns import TextPatterns, either, like_patterns, regex_patterns, stricter
 from iotdb_cluster.table_sql.expressions.casts import coerce_to_time
 from iotdb_cluster.table_sql.expressions.nodes import And, Compare, Not, Or
 from iotdb_cluster.table_sql.expressions.times import Calendar
@@ -41,12 +42,14 @@ from iotdb_cluster.table_sql.expressions.values import (
     constant,
     evaluate_once,
     failure,
+    pattern_facts,
     unify,
     widen,
 )
 from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive
 from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.scans.value_tests import COMPARISONS
 
 T = TypeVar("T")
 Bound = TypeVar("Bound", int, float)
@@ -181,12 +184,23 @@ def narrow_bounds(bounds: dict[str, Late[tuple[Bound, Bound]]], name: str, span:
     bounds[name] = derive(common_range, span, bounds[name]) if name in bounds else span
 
 
+def narrow_patterns(patterns: dict[str, Late[TextPatterns]], name: str, others: Late[TextPatterns]) -> None:
+    patterns[name] = derive(stricter, patterns[name], others) if name in patterns else others
+
+
+def _excludes_zero(symbol: str, bound: object) -> bool:
+    """Return whether a position in a string must be positive to satisfy a comparison with a constant."""
+    return isinstance(bound, int) and not COMPARISONS[symbol](0, bound)
+
+
 def comparison_facts(symbol: str, sides: Sequence[SqlValue], converted: Sequence[SqlValue]) -> ConditionFacts:
     """Return the facts of a comparison whose `sides` were `converted` to one type. A constant must be on the right."""
     column, other = converted
     if not other.is_constant:
         mirrored = _column_comparisons(sides[1], other, MIRRORED[symbol], column)
         return ConditionFacts(comparisons=(*_column_comparisons(sides[0], column, symbol, other), *mirrored))
+    if sides[0].facts_if_positive is not NO_FACTS and assume(_excludes_zero, symbol, other.known):
+        return sides[0].facts_if_positive
     if not column.is_column or symbol == "<>":
         return NO_FACTS
     bound = other.known
@@ -270,7 +284,10 @@ def _facts_of_all(parts: Sequence[ConditionFacts]) -> ConditionFacts:
     ranges: dict[str, Late[tuple[int, int]]] = {}
     choices: dict[str, Late[frozenset[str]]] = {}
     bounds: dict[str, Late[tuple[float, float]]] = {}
+    patterns: dict[str, Late[TextPatterns]] = {}
     for facts in parts:
+        for name, implied in facts.patterns.items():
+            narrow_patterns(patterns, name, implied)
         for name, pair in facts.bounds.items():
             narrow_bounds(bounds, name, pair)
         for name, span in facts.ranges.items():
@@ -280,14 +297,19 @@ def _facts_of_all(parts: Sequence[ConditionFacts]) -> ConditionFacts:
     exact = all(facts.exact for facts in parts)
     comparisons = tuple(each._replace(is_whole=False) for facts in parts for each in facts.comparisons)
     disjunctions = tuple(branches for facts in parts for branches in facts.disjunctions)
-    return ConditionFacts(ranges, choices, exact, comparisons, bounds, disjunctions=disjunctions)
+    return ConditionFacts(ranges, choices, exact, comparisons, bounds, disjunctions=disjunctions, patterns=patterns)
 
 
 def _facts_of_any(branches: Sequence[ConditionFacts]) -> ConditionFacts:
     ranges = _united([facts.ranges for facts in branches], _enclosing_range)
     choices = _united([facts.choices for facts in branches], frozenset[str]().union)
     bounds = _united([facts.bounds for facts in branches], _enclosing_range)
-    return ConditionFacts(ranges, choices, bounds=bounds, disjunctions=(branches,))
+    patterns = {
+        name: derive(either, *(facts.patterns_of(name) for facts in branches))
+        for name in dict.fromkeys((*branches[0].choices, *branches[0].patterns))
+        if name not in choices and all(name in facts.choices or name in facts.patterns for facts in branches)
+    }
+    return ConditionFacts(ranges, choices, bounds=bounds, disjunctions=(branches,), patterns=patterns)
 
 
 def _united(branches: Sequence[Mapping[str, Late[T]]], union: Callable[..., T]) -> dict[str, Late[T]]:
@@ -313,7 +335,8 @@ def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None, *, ignores
         expression = _like_expression_sql(widen(pattern, STRING).sql, escape.constant if escape else "")
     if ignores_case:
         text, expression = Sql("lower({})", text), Sql("lower({})", expression)
-    return computed_value(Sql("regexp_full_match({}, {})", text, expression), BOOLEAN)
+    facts = pattern_facts(value, like_patterns, pattern, escape.constant if escape else "", ignores_case)
+    return computed_value(Sql("regexp_full_match({}, {})", text, expression), BOOLEAN, facts)
 
 
 def regex_search(symbol: str, value: SqlValue, pattern: SqlValue) -> SqlValue:
@@ -321,7 +344,8 @@ def regex_search(symbol: str, value: SqlValue, pattern: SqlValue) -> SqlValue:
     if not {value.type, pattern.type} <= {*STRING_TYPES, None}:
         raise semantic_error(f"{symbol} needs strings, not {type_name(value.type)} and {type_name(pattern.type)}")
     arguments = Sql("{}, {}", widen(value, STRING), widen(pattern, STRING)) + ", 'i'" * ("*" in symbol)
-    return computed_value(Sql("{}regexp_matches({})", "NOT " * ("!" in symbol), arguments), BOOLEAN)
+    facts = NO_FACTS if "!" in symbol else pattern_facts(value, regex_patterns, pattern, "*" in symbol)
+    return computed_value(Sql("{}regexp_matches({})", "NOT " * ("!" in symbol), arguments), BOOLEAN, facts)
 
 
 def _like_expression_sql(pattern: Sql, escape: str) -> Sql:

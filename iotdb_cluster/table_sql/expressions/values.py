@@ -15,6 +15,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple, TypeVar
 
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.text_patterns import TextPatterns, one_of
 from iotdb_cluster.table_sql.errors import too_complex
 from iotdb_cluster.table_sql.expressions.decimals import sortable_text
 from iotdb_cluster.table_sql.expressions.nodes import Cast
@@ -36,6 +37,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     JSON_TYPES,
     NUMERIC,
     SQL_TYPES,
+    STRING_TYPES,
     TIMESTAMP,
     ArrayType,
     Interval,
@@ -73,8 +75,9 @@ class ConditionFacts:
     """The constraints on columns that a condition implies, keyed by column name.
 
     `ranges` are inclusive. If `exact`, the ranges and choices are equivalent to the condition. `bounds` are inclusive
-    limits of numeric columns, which may be wider than the condition's. If the condition is a BETWEEN, `between` is the
-    column that it tests. `disjunctions` has the facts of the branches of each OR that must be true.
+    limits of numeric columns, which may be wider than the condition's, as may the `patterns` of strings. If the
+    condition is a BETWEEN, `between` is the column that it tests. `disjunctions` has the facts of the branches of each
+    OR that must be true.
     """
 
     ranges: Mapping[str, Late[tuple[int, int]]] = field(default_factory=dict)
@@ -84,6 +87,11 @@ class ConditionFacts:
     bounds: Mapping[str, Late[tuple[float, float]]] = field(default_factory=dict)
     between: str = ""
     disjunctions: tuple[Sequence[ConditionFacts], ...] = ()
+    patterns: Mapping[str, Late[TextPatterns]] = field(default_factory=dict)
+
+    def patterns_of(self, column: str) -> Late[TextPatterns]:
+        """Return the patterns of a column that has `choices` or `patterns`."""
+        return derive(one_of, self.choices[column]) if column in self.choices else self.patterns[column]
 
     def equivalent_comparisons(self, column: str) -> list[ColumnComparison]:
         """Return the comparisons of a column that together are the whole condition, or an empty list."""
@@ -105,12 +113,12 @@ class ConditionFacts:
             for each in self.comparisons
             if each.column in columns
         )
-        return ConditionFacts(ranges, choices, is_exact, comparisons, kept(self.bounds))
+        return ConditionFacts(ranges, choices, is_exact, comparisons, kept(self.bounds), patterns=kept(self.patterns))
 
     @property
     def columns(self) -> set[str]:
         """The constrained columns, none of which is null if the condition is true."""
-        return {*self.ranges, *self.choices, *self.bounds, *(each.column for each in self.comparisons)}
+        return {*self.ranges, *self.choices, *self.bounds, *self.patterns, *(each.column for each in self.comparisons)}
 
 
 NO_FACTS = ConditionFacts()
@@ -151,6 +159,7 @@ class SqlValue:
     placeholder: int = 0
     literal: SqlValue | None = None  # the untyped string in a result column, to which a UNION may still give a type
     derivation: NumericDerivation | None = None
+    facts_if_positive: ConditionFacts = NO_FACTS  # of a position in a string
 
     def __post_init__(self) -> None:
         if self.sql.size > SQL_CHARS_MAX:
@@ -180,6 +189,15 @@ NULL = SqlValue(Sql("(NULL)"), None, is_repeatable=True)
 
 def column_value(name: str, kind: Type) -> SqlValue:
     return SqlValue(ColumnRef(name), kind, is_column=True, is_repeatable=True)
+
+
+def pattern_facts(
+    value: SqlValue, build: Callable[..., TextPatterns], text: SqlValue, *options: object
+) -> ConditionFacts:
+    """Return the fact that a value matches `build(text, *options)`, if it is a column and the text is constant."""
+    if value.is_column and value.type in STRING_TYPES and text.is_constant and text.type in STRING_TYPES:
+        return ConditionFacts(patterns={value.name: derive(build, text.known, *options)})
+    return NO_FACTS
 
 
 class ColumnNames:

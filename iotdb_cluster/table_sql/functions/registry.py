@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from iotdb_cluster.common.errors import check
+from iotdb_cluster.common.text_patterns import containing, ending_with, regex_patterns, starting_with
 from iotdb_cluster.table_sql.expressions.calls import (
     NUMBER,
     REAL,
@@ -269,17 +270,17 @@ _STRINGS = (
         repeats=True, result_size=replaced_size),
     SqlScalarFunction("strpos", (S, string_parameter("part")), INT32, "CAST(strpos({0}, {1}) AS INTEGER)",
         "Position of the first occurrence, or 0. Also `position(part IN s)`.", "strpos(s, 'm') -> 3, 0, null",
-        result_size=no_size),
+        result_size=no_size, implies=containing),
     SqlScalarFunction("strcmp", (S, string_parameter("other")), INT32,
         "CAST({0} > {1} AS INTEGER) - CAST({0} < {1} AS INTEGER)", "-1, 0 or 1, in the order of code points.",
         "strcmp(s, 'pump') -> 0, -1, null", repeats=True, dialects=Dialects.TABLE),
     SqlScalarFunction("starts_with", (S, string_parameter("prefix")), BOOLEAN, "starts_with", "Tests the start.",
-        "starts_with(s, 'pu') -> true, false, null", result_size=no_size),
+        "starts_with(s, 'pu') -> true, false, null", result_size=no_size, implies=starting_with),
     SqlScalarFunction("ends_with", (S, string_parameter("suffix")), BOOLEAN, "ends_with", "Tests the end.",
-        "ends_with(s, 'an') -> false, true, null", dialects=Dialects.TABLE, result_size=no_size),
+        "ends_with(s, 'an') -> false, true, null", dialects=Dialects.TABLE, result_size=no_size, implies=ending_with),
     SqlScalarFunction("regexp_like", (S, string_parameter("pattern")), BOOLEAN, "regexp_full_match",
         "Whether the whole string matches. The syntax is RE2's: no lookaround or backreferences.",
-        "regexp_like(s, '[a-z]+') -> true, false, null", result_size=no_size),
+        "regexp_like(s, '[a-z]+') -> true, false, null", result_size=no_size, implies=regex_patterns),
     SqlScalarFunction("regexp_extract", (S, string_parameter("pattern"), Parameter("group", (INT32,), optional=True)),
         STRING, "regexp_extract", "The first match, or a constant group of it; empty if there is none.",
         "regexp_extract(s, 'u(.)', 1) -> 'm', '', null", fallible=True, dialects=Dialects.TABLE),

@@ -57,6 +57,7 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Quer
         neighbors, read = _neighbors(scan, scan.neighbors, read, writer)
     inputs = {name: scan.columns[name] for name in read}
     bounds = {name: scan.bounds[column.name] for name, column in inputs.items() if column.name in scan.bounds}
+    patterns = {name: scan.patterns[column.name] for name, column in inputs.items() if column.name in scan.patterns}
     strings, sizes = (
         [column.name for column in inputs.values() if not column.type.stored_type.width],
         StringSizes(statement, len(inputs)),
@@ -77,6 +78,7 @@ def fragment_of(scan: ScanPlan, used: Mapping[str, TableColumn], statement: Quer
         UNSET if row_filter is None else row_filter,
         neighbors,
         {name: rules_of(name) for name in sorted(writer.regions)} or UNSET,
+        late_dict(patterns) if patterns else UNSET,
     )
 
 

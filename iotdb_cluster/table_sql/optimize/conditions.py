@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from operator import contains, itemgetter
 
-from iotdb_cluster.table_sql.expressions.operators import narrow_bounds
+from iotdb_cluster.table_sql.expressions.operators import narrow_bounds, narrow_patterns
+from iotdb_cluster.table_sql.expressions.types import STRING_TYPES
 from iotdb_cluster.table_sql.expressions.variables import assume, derive
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import (
@@ -29,7 +30,7 @@ from iotdb_cluster.table_sql.plan.scans import FRAGMENT_CHARS_MAX, ScanPlan
 from iotdb_cluster.table_sql.plan.table_rows import table_rows
 from iotdb_cluster.tables.catalog import Category
 
-BOUNDED_FIELDS_MAX = 16  # fields with pushed value bounds, per scan
+BOUNDED_FIELDS_MAX = 16  # fields with pushed value bounds, and with text patterns, per scan
 
 # By whether they keep the unmatched rows of the left and the right side.
 _JOIN_KINDS = {(kind.keeps_left, kind.keeps_right): kind for kind in JoinKind if kind is not JoinKind.CROSS}
@@ -139,6 +140,10 @@ def _apply(scan: ScanPlan, condition: Condition) -> bool:
         is_one_series = scan.category_of(name) is Category.FIELD and not scan.columns[name].earlier_types
         if is_one_series and len(scan.bounds) < BOUNDED_FIELDS_MAX:
             narrow_bounds(scan.bounds, scan.columns[name].name, pair)
+    for name in dict.fromkeys((*facts.choices, *facts.patterns)):
+        is_text = scan.category_of(name) is Category.FIELD and scan.columns[name].type in STRING_TYPES
+        if is_text and not scan.columns[name].earlier_types and len(scan.patterns) < BOUNDED_FIELDS_MAX:
+            narrow_patterns(scan.patterns, scan.columns[name].name, facts.patterns_of(name))
     if facts.exact and all(map(scan.is_time, facts.ranges)) and all(map(scan.is_label, facts.choices)):
         return True
     if condition.can_fail or not (condition.is_whole and condition.sql.columns and scan.is_local(condition.sql)):

@@ -9,6 +9,7 @@ from typing import Any, TypeAlias
 import pyarrow as pa
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.text_patterns import TextPatterns
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm
@@ -215,6 +216,7 @@ class ScanPlan:
     device_tests: list[DevicePredicate] = field(default_factory=list)
     filters: list[Condition] = field(default_factory=list)
     bounds: dict[str, Late[tuple[float, float]]] = field(default_factory=dict)
+    patterns: dict[str, Late[TextPatterns]] = field(default_factory=dict)
     batch_labels: frozenset[str] = frozenset()  # by which a stage may divide the devices, even if nothing reads them
     required_labels: Sequence[str] = ()  # the scan is declined if any is null for one of its devices
     fragment: Fragment | None = None

@@ -9,6 +9,7 @@ from typing import Any
 
 from sqlglot import exp
 
+from iotdb_cluster.common.text_patterns import regex_patterns
 from iotdb_cluster.table_sql.bind.arrays.expansion import array_rows
 from iotdb_cluster.table_sql.bind.arrays.set_functions import set_function
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, bound_function, value_function
@@ -20,12 +21,14 @@ from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.tree import Literal, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import BOOLEAN, INT32, INTEGERS, STRING, ArrayType
 from iotdb_cluster.table_sql.expressions.values import (
+    NO_FACTS,
     NULL,
     SqlValue,
     bind,
     computed_value,
     constant,
     evaluate_once,
+    pattern_facts,
     widen,
 )
 from iotdb_cluster.table_sql.functions.registry import postgres_functions
@@ -63,7 +66,9 @@ def _search(symbol: str, rules: TypeRules, left: SqlValue, right: SqlValue) -> S
     if pattern == widen(NULL, STRING):
         return widen(NULL, BOOLEAN)
     regex = translate_regex(_constant(pattern, "a regular expression"), ignores_case="*" in symbol)
-    return computed_value(Sql("{}regexp_matches({}, {})", "NOT " * ("!" in symbol), text, Literal(regex.text)), BOOLEAN)
+    facts = NO_FACTS if "!" in symbol else pattern_facts(text, regex_patterns, pattern, "*" in symbol)
+    sql = Sql("{}regexp_matches({}, {})", "NOT " * ("!" in symbol), text, Literal(regex.text))
+    return computed_value(sql, BOOLEAN, facts)
 
 
 def _like_node(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:

@@ -161,6 +161,12 @@ class FragmentInput:
             for number, item in enumerate(part.measurements)
             if key_of(item) in self._keys[name]
         ]
+        bounds += [
+            ValueBounds(number, patterns=patterns)
+            for name, patterns in (self._fragment.patterns or {}).items()
+            for number, item in enumerate(part.measurements)
+            if key_of(item) in self._keys[name]
+        ]
         return part_rows(
             self._shards,
             structs.replace(part, devices=part.devices[region.devices.start : region.devices.stop]),

@@ -76,8 +76,8 @@ class FragmentCursor:
                 return batch
 
     def _parts(self) -> Iterator[DevicePart]:
-        devices = self._scan.devices
-        needs_all_rows = not self._scan.fragment.bounds  # otherwise each row that passes has a wanted field
+        devices, fragment = self._scan.devices, self._scan.fragment
+        needs_all_rows = not (fragment.bounds or fragment.patterns)  # otherwise each row that passes has a wanted field
         for number, (indexes, _) in enumerate(self._unread):
             for members, first, positions in runs_by_set(devices.selection, self._chunk[indexes]):
                 measurements = tuple(

@@ -10,6 +10,7 @@ import msgspec
 import pyarrow as pa
 from msgspec import UNSET, UnsetType
 
+from iotdb_cluster.common.text_patterns import TextPatterns
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.arrays import ARROW_TYPES
 from iotdb_cluster.tables.catalog import Category, TableColumn
@@ -69,8 +70,9 @@ class Fragment(msgspec.Struct, frozen=True, dict=True, rename={"input_fields": "
 
     Its input has `DEVICE`, which is the number of the device's group, and the columns `inputs`. Its result has `DEVICE`
     and `outputs`. Unless it `is_grouped`, it returns the rows that pass a filter, with `TIME` if their order matters.
-    Rows in which an input is null or outside its `bounds` may be skipped. `built_bytes` samples the size of the strings
-    that it computes for a row, by the length of its input strings. It `has_keys` if it groups by more than `DEVICE`.
+    Rows may be skipped in which an input with `bounds` or `patterns` is null or fails them. `built_bytes` samples the
+    size of the strings that it computes for a row, by the length of its input strings. It `has_keys` if it groups by
+    more than `DEVICE`.
 
     With `neighbors`, the input has those columns too. A data group leaves out the rows whose neighbors may be stored
     elsewhere, and returns them as `PENDING` among its *edges*, together with the rows that such rows may need.
@@ -86,6 +88,7 @@ class Fragment(msgspec.Struct, frozen=True, dict=True, rename={"input_fields": "
     row_filter: RowFilter | UnsetType = UNSET  # if set, it does all that `sql` does
     neighbors: Neighbors | UnsetType = UNSET
     zone_rules: dict[str, bytes] | UnsetType = UNSET  # the coordinator's, for the regions in which it converts times
+    patterns: dict[str, TextPatterns] | UnsetType = UNSET
 
     @cached_property
     def inputs(self) -> dict[str, TableColumn]:
