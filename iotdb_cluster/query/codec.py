@@ -42,6 +42,7 @@ from iotdb_cluster.query.requests import (
     RunFragment,
 )
 from iotdb_cluster.storage import DeviceRows
+from iotdb_cluster.storage.rows.name_lists import decode_names
 from iotdb_cluster.storage.statistics.states import Partials, States
 
 Buffers: TypeAlias = list[memoryview]
@@ -51,10 +52,28 @@ _COUNTERS_DECODER = msgspec.json.Decoder(dict[str, int])
 
 
 # --- requests ---------------------------------------------------------------------------------------------------------
+class _EncodedPart(DevicePart, frozen=True):
+    """A `DevicePart` whose devices are still JSON, because a long list may have been decoded before."""
+
+    devices: msgspec.Raw  # type: ignore[assignment]
+
+    def part(self) -> DevicePart:
+        database_id, visible_from, devices, *rest = msgspec.structs.astuple(self)
+        return DevicePart(database_id, visible_from, decode_names(bytes(devices)), *rest)
+
+
+class _EncodedAggregate(Aggregate, frozen=True, tag="aggregate"):
+    parts: tuple[_EncodedPart, ...]
+
+
+class _EncodedLatest(Latest, frozen=True, tag="latest"):
+    parts: tuple[_EncodedPart, ...]
+
+
 class _EncodedScan(msgspec.Struct, frozen=True, array_like=True, tag="scan"):
     """The one message for all kinds of `Scan`. The fields of the other kinds have their defaults."""
 
-    parts: tuple[DevicePart, ...]
+    parts: tuple[_EncodedPart, ...]
     intervals: tuple[tuple[int, int], ...]
     bytes_max: int = 0
     rows_per_device: int = 0
@@ -62,15 +81,17 @@ class _EncodedScan(msgspec.Struct, frozen=True, array_like=True, tag="scan"):
     ascending: bool = True
     fragment: bytes = b""
 
-    def request(self) -> ReadPages | OpenScan | RunFragment:
+    def request(self, parts: tuple[DevicePart, ...]) -> ReadPages | OpenScan | RunFragment:
         if self.batch_rows:
-            return OpenScan(self.parts, self.intervals, self.batch_rows, self.ascending)
+            return OpenScan(parts, self.intervals, self.batch_rows, self.ascending)
         if self.fragment:
-            return RunFragment(self.parts, self.intervals, self.bytes_max, self.fragment)
-        return ReadPages(self.parts, self.intervals, self.bytes_max, self.rows_per_device)
+            return RunFragment(parts, self.intervals, self.bytes_max, self.fragment)
+        return ReadPages(parts, self.intervals, self.bytes_max, self.rows_per_device)
 
 
-_REQUEST_DECODER = msgspec.json.Decoder(_EncodedScan | Aggregate | Latest, dec_hook=lambda *_: np.zeros(0, np.int64))
+_REQUEST_DECODER = msgspec.json.Decoder(
+    _EncodedScan | _EncodedAggregate | _EncodedLatest, dec_hook=lambda *_: np.zeros(0, np.int64)
+)
 
 
 def _pack_windows(bounds: Sequence[Int64Array]) -> list[bytes]:
@@ -108,13 +129,16 @@ def decode_request(data: bytes | memoryview) -> PointRequest:
     """Decode a point request. Raises CorruptData if the bytes are not a request of this version."""
     try:
         head, buffers = split(data)
-        request: _EncodedScan | Aggregate | Latest = _REQUEST_DECODER.decode(head)
+        request: _EncodedScan | _EncodedAggregate | _EncodedLatest = _REQUEST_DECODER.decode(head)
+        parts = tuple(map(_EncodedPart.part, request.parts))
         if isinstance(request, Aggregate):
             starts, ends = _unpack_windows(buffers)
-            return msgspec.structs.replace(request, starts=starts, ends=ends)
+            return Aggregate(parts, request.with_times, starts, ends)
     except (TypeError, ValueError, msgspec.DecodeError) as error:
         raise CorruptData(f"a packed request is corrupt: {error!r}") from None
-    return request.request() if isinstance(request, _EncodedScan) else request
+    if isinstance(request, Latest):
+        return Latest(parts, request.low, request.high, request.earliest, request.any_series)
+    return request.request(parts)
 
 
 # --- responses --------------------------------------------------------------------------------------------------------

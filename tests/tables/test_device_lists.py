@@ -1,10 +1,12 @@
 """Queries list only the devices with rows in their range, page by page, and survive the deletion of devices."""
 
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from iotdb_cluster.common.cache import cache_statistics
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.value_types import ClientType
@@ -78,6 +80,49 @@ def test_a_query_lists_the_devices_with_rows_in_its_range(sql: SqlSession, monke
     check()
     sql("DELETE FROM m WHERE time >= 903 AND time < 1030")
     rows = [row for row in rows if not 903 <= row[0] < 1_030]
+    check()
+
+
+def test_queries_over_all_devices_share_lookups_while_devices_arrive(
+    sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("iotdb_cluster.storage.rows.name_lists.SHARED_TEXT_BYTES_MIN", 0)
+    monkeypatch.setattr("iotdb_cluster.coordinator.read.point_routing.REPEATED_DEVICES_MIN", 1)
+    for module in ("state_scans", "fragment_scans"):
+        monkeypatch.setattr(f"iotdb_cluster.tables.scans.{module}.CHUNK_DEVICES_MAX", 40)
+    day, cells = 86_400_000, {}
+
+    def write(numbers: range, offset: int) -> None:
+        rows = [((n // 10 + tick) * day, f"s{n % 3}", f"k{n}", "a", n + offset) for n in numbers for tick in (0, 2)]
+        sql.insert("m", COLUMNS, rows)
+        cells.update({row[:3]: row[4] for row in rows})
+
+    def check(repeat: int = 0) -> None:
+        days, large, newest = Counter[int](), Counter[str](), {}
+        for (time, site, k), value in sorted(cells.items()):
+            days[time] += value
+            large[site] += value > 50
+            newest[k] = value
+        recent = f"time > {-1 - repeat}"
+        assert dict(sql(f"SELECT date_bin(1d, time), sum(v) FROM m WHERE {recent} GROUP BY 1")) == days
+        assert dict(sql(f"SELECT site, count(*) FROM m WHERE {recent} AND v > 50 GROUP BY 1")) == large
+        assert dict(sql(f"SELECT k, last(v) FROM m WHERE {recent} GROUP BY 1")) == newest
+
+    write(range(0, 400, 2), 0)
+    check()
+    write(range(1, 100, 2), 0)
+    check()
+    sql("FLUSH")
+    check()
+    before = cache_statistics()["device_numbers"]
+    check(repeat=1)
+    after = cache_statistics()["device_numbers"]
+    assert (after.hits > before.hits, after.misses) == (True, before.misses)
+    for first in (0, 70, 77):  # the lists stay the same, and the memtables get more of their devices
+        write(range(first, first + 7), 1_000)
+        check()
+    sql("DELETE DEVICES FROM m WHERE k = 'k72'")
+    cells = {key: value for key, value in cells.items() if key[2] != "k72"}
     check()
 
 

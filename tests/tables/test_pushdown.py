@@ -141,10 +141,22 @@ def test_results_larger_than_a_response_are_continued(plant, monkeypatch):
         monkeypatch.setattr(fragment_execution, name, value)
     monkeypatch.setattr(state_scans, "STATES_MAX", 200)
     monkeypatch.setattr(state_scans, "CHUNK_DEVICES_MAX", 4)
+    monkeypatch.setattr("iotdb_cluster.query.devices.sets.CHUNK_GROWTH_MAX", 1)
     with patch.object(fragment_scans, "FragmentRequest", wraps=fragment_scans.FragmentRequest) as requests:
         for text, expected in full_scans(rows).items():
             assert sql(text) == expected, text
     assert {call.args[0].is_grouped for call in requests.call_args_list if call.args[-1]} == {False, True}
+
+
+def test_requests_with_small_responses_have_more_devices(plant, monkeypatch):
+    _, sql, rows = plant
+    monkeypatch.setattr(fragment_scans, "CHUNK_DEVICES_MAX", 2)
+    with patch.object(fragment_scans, "RunFragment", wraps=fragment_scans.RunFragment) as requests:
+        assert sql("SELECT a % 5, count(*) FROM m WHERE a > 7 GROUP BY 1 ORDER BY 1") == grouped(
+            [((row[3] % 5,), row) for row in rows if row[3] > 7], len
+        )
+    sizes = [sum(len(part.devices) for part in call.args[0]) for call in requests.call_args_list]
+    assert sizes[-3:] == [2, 8, 2]
 
 
 @pytest.mark.parametrize("small_input", [FragmentConditions(cost_max=100), FragmentConditions(shards_max=WEEKS - 1)])

@@ -56,7 +56,7 @@ from iotdb_cluster.query.budget import MemoryAccount, Reservation
 from iotdb_cluster.query.metadata.table_listing import join_lines
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage import ShardId, ShardReader
-from iotdb_cluster.storage.read.live_devices import is_empty, live_devices
+from iotdb_cluster.storage.read.live_devices import has_many_devices, is_empty, live_devices
 from iotdb_cluster.storage.rows.device_names import sorted_union
 from iotdb_cluster.tables.layout import ROW_MARKER
 
@@ -174,8 +174,13 @@ def _hashes(readers: Mapping[int, ShardReader]) -> bytes:
 
 
 def _page(request: FindLiveDevices, readers: Mapping[int, ShardReader]) -> Buffer:
+    shards = list(readers.values())
+    marker = ROW_MARKER, DataType.BOOLEAN
+    enough = None if request.prefixes or request.after else request.enough
+    if enough and has_many_devices(shards, marker, request.low, request.high, enough):
+        return encode_body(DevicePage([], more=False, has_enough=True))
     devices, reservation = set[str](), Reservation("the devices of a table")
-    for batch in live_devices(list(readers.values()), [(ROW_MARKER, DataType.BOOLEAN)], request.low, request.high):
+    for batch in live_devices(shards, [marker], request.low, request.high):
         candidates = filter(request.after.__lt__, batch) if request.after else batch
         devices.update(
             filter(methodcaller("startswith", request.prefixes), candidates) if request.prefixes else candidates

@@ -25,6 +25,7 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import INTERNAL_SERIES, field_series
 
 DEVICES_PER_LOOKUP = 1_000
+ENCODED_INLINE_MAX = 20_000  # devices of a request that is encoded on the event loop
 
 T = TypeVar("T")
 
@@ -127,7 +128,8 @@ class GroupReader:
         """Send a point request to the owner of the shards. Return the node that responded, and its response."""
 
         async def attempt(node: int, deadline: Deadline, consistency: str) -> tuple[int, ResponseT]:
-            cost = len(request.parts) / INLINE_ITEMS_MAX
+            devices = sum([len(part.devices) for part in request.parts])
+            cost = max(len(request.parts) / INLINE_ITEMS_MAX, devices / ENCODED_INLINE_MAX)
             arguments = target, request, consistency, self.confirmed(target.owner)
             body = await run_by_cost(self._node.world.workers, cost, self._encode, *arguments)
             return node, await self._node.calls.call(node, method, body, deadline)

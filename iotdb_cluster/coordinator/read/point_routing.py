@@ -38,6 +38,8 @@ Division: TypeAlias = list[tuple[Any, DeviceSubset]]  # each target of the trans
 
 ROUTED_INLINE_MAX = 10_000  # up to this many devices are routed on the event loop
 PART_WEIGHT = 50  # the cost of routing a part, in devices
+REPEATED_DEVICES_MIN = 1_000  # a latest request repeats a part of this size unchanged ...
+REPEATED_SHARE_MIN = 3 / 4  # ... if this share of its devices lack a point, so that its lookups are reused
 ROUND_GROWTH = 8  # each round of a latest request reads this many times more partitions than the one before
 
 
@@ -191,7 +193,7 @@ async def latest(routing: RoutingContext, request: Latest) -> StatesByKind:
             return states
         if request.any_series and len(unread) == 1 and any(map(len, states.values())):
             return states
-        if states:
+        if any(map(len, states.values())):
             results = [states]
             pending = await routing.compute(partial(_without_points, pending, states), cost=_routing_cost(pending))
         count *= ROUND_GROWTH
@@ -202,13 +204,16 @@ def _merge_rounds(earlier: list[StatesByKind], results: list[StatesByKind]) -> S
 
 
 def _without_points(parts: Sequence[DevicePart], states: StatesByKind) -> Sequence[DevicePart]:
-    """Restrict the parts to the devices that have a series for which no point was found yet."""
+    """Restrict the parts to the devices that have a series for which no point was found yet, and at most a few more."""
     keys = np.sort(np.concatenate([state.keys for state in states.values()]))
     lacking = []
     for part in parts:
         groups = np.arange(len(part.devices)) * part.stride if part.groups is None else np.array(part.groups, np.int64)
-        output_indexes = groups[:, None] + np.array([output.output_index for output in part.outputs], np.int64)
-        lacking.append((keys.searchsorted(output_indexes) == keys.searchsorted(output_indexes, "right")).any(axis=1))
+        output_indexes = np.array([output.output_index for output in part.outputs], np.int64)[:, None] + groups
+        is_found = keys.take(keys.searchsorted(output_indexes), mode="clip") == output_indexes
+        mask = ~is_found.all(axis=0)
+        is_repeated = len(mask) >= REPEATED_DEVICES_MIN and np.count_nonzero(mask) >= REPEATED_SHARE_MIN * len(mask)
+        lacking.append(mask | is_repeated)
     return DeviceSubset.of(parts, list(range(len(parts))), np.flatnonzero(np.concatenate(lacking))).parts
 
 

@@ -14,8 +14,9 @@ from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import StateKind, States, concat_states, merge_states
 
 BISECTED_ROWS_MIN = 16  # from this many rows per device and window, window edges are found by binary search
+DIVIDED_TIMES_MIN = 128  # the windows of fewer times are found by binary search
 SORTED_ROWS_MIN = 4_096  # smaller slices are not sorted by group and window
-SORTED_SEGMENT_ROWS_MAX = 24  # with more rows per device and window, merging their states is cheaper than sorting rows
+SORTED_SEGMENT_ROWS_MAX = 14  # with more rows per device and window, merging their states is cheaper than sorting rows
 SORTED_KEYS_MAX = 1 << 16  # numpy sorts 16-bit integers in linear time
 UNREDUCED_BYTES = 4 << 20  # states are collected up to this size before they are first reduced
 PIECE_BYTES = 1_000  # the Python objects of one piece
@@ -47,10 +48,10 @@ class WindowSegments(NamedTuple):
     windows: Int64Array
 
 
-def _window_ranges(rows: DeviceRows, ends: Int64Array) -> tuple[Int64Array, Int64Array]:
+def _window_ranges(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> tuple[Int64Array, Int64Array]:
     """Return, for each device, the first window that its rows reach and the number of windows that they span."""
-    firsts = ends.searchsorted(rows.times[rows.starts[:-1]])
-    return firsts, ends.searchsorted(rows.times[rows.starts[1:] - 1]) + 1 - firsts
+    firsts = _window_indexes(rows.times[rows.starts[:-1]], starts.item(0), ends)
+    return firsts, _window_indexes(rows.times[rows.starts[1:] - 1], starts.item(0), ends) + 1 - firsts
 
 
 def segments_of(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> WindowSegments:
@@ -60,7 +61,7 @@ def segments_of(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> Windo
     """
     if len(starts) == 1 or not len(rows):
         return WindowSegments(rows, rows.starts, rows.devices, np.zeros(len(rows.devices), np.int64))
-    first, counts = _window_ranges(rows, ends)
+    first, counts = _window_ranges(rows, starts, ends)
     if int(counts.sum()) * BISECTED_ROWS_MIN > len(rows):
         return _segments_by_row(rows, starts, ends)
     runs = np.arange(len(counts)).repeat(counts)
@@ -99,7 +100,7 @@ def _segment_ends(rows: DeviceRows, runs: Int64Array, limits: Int64Array) -> Int
 
 def _window_indexes(times: Int64Array, low: int, ends: Int64Array) -> Int64Array:
     """Return the index of the first window that ends at or after each time. All times are in [low, ends[-1]]."""
-    if 2 < len(ends) < len(times) and ends.item(-1) - low < 1 << 62:
+    if 2 < len(ends) < len(times) and len(times) >= DIVIDED_TIMES_MIN and ends.item(-1) - low < 1 << 62:
         widths = np.diff(ends)
         width = widths.item(0)
         # Dividing is several times faster than searching. The first and the last window may be cut off.
@@ -140,7 +141,7 @@ def sort_by_group(rows: DeviceRows, groups: Int64Array, starts: Int64Array, ends
     """
     if len(starts) == 1 or len(rows) < SORTED_ROWS_MIN:
         return None
-    firsts, counts = _window_ranges(rows, ends)
+    firsts, counts = _window_ranges(rows, starts, ends)
     segment_count = min(int(counts.sum()), len(rows))
     if segment_count * SORTED_SEGMENT_ROWS_MAX < len(rows):
         return None

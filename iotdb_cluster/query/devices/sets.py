@@ -17,7 +17,7 @@ from msgspec import structs
 
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.columns import Array, Int64Array
-from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.limits import INT64_MIN, MIB
 from iotdb_cluster.query.requests import MeasurementInfo, SeriesInfo
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import Glob, SchemaView, Series, SeriesDeclaration, SeriesFilter
@@ -28,6 +28,9 @@ from iotdb_cluster.storage.rows.device_names import NAMES_PER_STEP, sorted_union
 
 DEVICE_BYTES = 120  # the name of one device and its numbers
 MEASUREMENTS_CACHED_MAX = 4_096
+CHUNK_GROWTH_MAX = 4  # a request with a small response may have this many times the usual number of devices ...
+GROWN_CHUNK_CHARS = 4 * MIB  # ... if their names have about this many characters at most
+SAMPLED_NAMES = 256
 
 
 class MatchedMeasurementSet(msgspec.Struct, frozen=True, array_like=True):
@@ -102,6 +105,13 @@ class DeviceSelection:
         bounds, positions = [*begin.tolist(), len(order)], order + low
         for run in np.argsort(order[begin]).tolist():
             yield int(numbers[order[bounds[run]]]), positions[bounds[run] : bounds[run + 1]]
+
+    def grown_chunk(self, size: int) -> int:
+        """Return how many devices a request with a small response may have, given the usual limit."""
+        if len(self) <= size:
+            return size
+        sample = self.devices[:: max(1, len(self) // SAMPLED_NAMES)]
+        return max(size, min(CHUNK_GROWTH_MAX * size, GROWN_CHUNK_CHARS * len(sample) // sum(map(len, sample))))
 
     def names(self, positions: Int64Array) -> list[str]:
         """Return the devices at these ascending positions, of which there is at least one."""

@@ -14,6 +14,7 @@ from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_withi
 from iotdb_cluster.query.shard_reads.rows import groups_of
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import latest_points
+from iotdb_cluster.storage.rows.name_lists import name_range
 from iotdb_cluster.storage.statistics.states import Needs, Partials, States
 from iotdb_cluster.storage.statistics.sums import round_column
 
@@ -49,7 +50,9 @@ def _latest_states(
     output_indexes = np.array([output.output_index for output in outputs])[:, None]
     first, count = 0, TEXT_DEVICES_FIRST if measurements[0].type is DataType.TEXT else len(groups)
     while first < len(groups):
-        devices, keys, size = part.devices[first : first + count], output_indexes + groups[first : first + count], 1
+        devices = name_range(part.devices, first, first + count)
+        keys = output_indexes + groups[first : first + count]
+        size = 1
         for series, times, column in latest_points(
             readers, devices, columns, low, request.high, earliest=request.earliest
         ):

@@ -43,7 +43,9 @@ def columns_of(part: DevicePart) -> list[tuple[str, DataType]]:
 
 def groups_of(part: DevicePart) -> Int64Array:
     """Return the aggregation group of each device of a part."""
-    return np.arange(len(part.devices)) * part.stride if part.groups is None else np.array(part.groups, np.int64)
+    if part.groups is None:
+        return np.arange(len(part.devices)) * part.stride
+    return np.fromiter(part.groups, np.int64, len(part.groups))
 
 
 def part_rows(

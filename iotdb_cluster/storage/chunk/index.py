@@ -27,13 +27,14 @@ from iotdb_cluster.storage.codecs.ids import pack_nested
 from iotdb_cluster.storage.codecs.pages import encode_values
 from iotdb_cluster.storage.disk.durable import open_listed_file
 from iotdb_cluster.storage.rows.device_names import NAMES_PER_STEP, DeviceNames
+from iotdb_cluster.storage.rows.name_lists import NameList
 from iotdb_cluster.storage.types import FileInfo
 
 INLINE_DEVICES_MAX = 20_000  # a larger directory is not loaded on the event loop
 LOOKED_UP_DEVICES_MAX = 64  # for more devices, groups are found by the range of the names
 # A small file is verified as a whole, because an old or foreign one with its name can easily have its size too.
 VERIFIED_FILE_BYTES_MAX = 16 * 1024
-DEVICE_BYTES = 24  # memory per device and group; the names are shared between files
+DEVICE_BYTES = 48  # memory per device and group, with the index of the names; the names are shared between files
 LOOKUP_BYTES = 24  # in addition, if the file has several multi-device groups
 
 # Successive files of a fleet list the same devices, and can then share lookups and tombstone matches.
@@ -125,7 +126,8 @@ class DeviceDirectory:
             return [0]
         if len(devices) <= LOOKED_UP_DEVICES_MAX:
             return sorted({number for device in devices for number in self.groups_of(device)})
-        low, high = bisect_left(self.names.names, min(devices)), bisect_right(self.names.names, max(devices))
+        lowest, highest = NameList.of(devices).bounds()
+        low, high = bisect_left(self.names.names, lowest), bisect_right(self.names.names, highest)
         groups = np.arange(len(self.devices)) << 32
         numbers: list[int] = np.flatnonzero(
             self._keys.searchsorted(groups + low) < self._keys.searchsorted(groups + high)

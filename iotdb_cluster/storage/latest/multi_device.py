@@ -37,6 +37,7 @@ class PointCandidates:
         self._cells = np.full(len(searched), -1)  # indexes into the concatenation of `_values`; -1: none
         self._values: list[Values] = []
         self._cell_count = 0
+        self._searched_count = int(np.count_nonzero(searched))
 
     def improvable(self, positions: Int64Array, scores: int | Int64Array) -> BoolArray:
         """Return a mask of the devices whose best point so far could be replaced by one with this score."""
@@ -44,7 +45,7 @@ class PointCandidates:
 
     def is_final(self, score: int) -> bool:
         """Return True only if no point with at most this score can replace any device's best point."""
-        return self._cell_count >= len(self._scores) and bool(self._scores.min() > score)
+        return self._cell_count >= self._searched_count and not ((self._scores <= score) & self._searched).any()
 
     def offer(self, positions: Int64Array, times: Int64Array, ranks: int | Int64Array, column: Column) -> None:
         """Replace each device's best point if the offered one is not null and wins by time, then by write order."""

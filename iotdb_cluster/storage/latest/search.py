@@ -6,7 +6,7 @@ Series that went silent would make every query visit the whole history, so the r
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from hashlib import blake2b
+from hashlib import sha256
 from itertools import groupby
 from typing import Any, NamedTuple
 
@@ -27,8 +27,10 @@ from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.sources import ScanSource, file_uses, scan_sources
 from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.name_lists import NameList
 
 SCALAR_DEVICES_MAX = 8  # up to this many devices are looked up series by series
+NARROWED_SHARE_MAX = 1 / 4  # a shorter list of devices needs new lookups, so it replaces one only at this share of it
 RECENT_PARTITIONS = 2  # the nearest partitions change too often for their search to be cached
 CACHED_SERIES_MAX = 50_000  # per cached search
 CACHED_BYTES_MAX = 2 * MIB  # per cached search
@@ -84,7 +86,9 @@ class _Search:
         self._devices, self._wanted, self._bounds = devices, wanted, bounds
         self._done = np.zeros((len(wanted), len(devices)), np.bool_)
         self.missing_count = self._done.size
-        self._positions, self._names = np.arange(len(devices)), devices  # of the devices with a missing series
+        # The devices that are searched, which include all with a missing series.
+        self._positions = np.arange(len(devices))
+        self._names = NameList.of(devices)
 
     def search_shard(self, reader: ShardReader) -> list[SeriesPoints]:
         """Search one shard for the series that have no point yet. Return the points, and mark their series as done."""
@@ -102,15 +106,17 @@ class _Search:
         if points and self.missing_count:
             for piece in points:
                 self._done.put(piece.series, True)
-            self._positions = np.flatnonzero(~self._done.all(axis=0))
-            if len(self._positions) < len(self._names):
-                self._names = list(map(self._devices.__getitem__, self._positions.tolist()))
+            missing = np.flatnonzero(~self._done.all(axis=0))
+            if len(missing) <= max(SCALAR_DEVICES_MAX, NARROWED_SHARE_MAX * len(self._names)):
+                self._positions = missing
+                self._names = NameList(map(self._devices.__getitem__, missing.tolist()))
         return points
 
     def search_history(self, readers: Sequence[ShardReader]) -> list[SeriesPoints]:
         """Search the remaining shards for the series that have no point yet, or reuse a cached result."""
         bounds, cache = self._bounds, readers[0].latest_cache
-        digest = blake2b(repr((self._names, self._wanted, len(self._devices))).encode() + np.packbits(self._done).data)
+        digest = sha256(repr((self._names.digest(), self._wanted, len(self._devices))).encode())
+        digest.update(np.packbits(self._done).tobytes() + self._positions.tobytes())
         cache_key = readers[0].snapshot.instance_id, bounds.earliest, digest.digest()
         versions = [reader.version for reader in readers]
         score_max = (

@@ -11,10 +11,12 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.read.sources import FileUse, ScanSource, file_uses, reporting_corruption, scan_sources
 from iotdb_cluster.storage.rows.device_names import NAMES_PER_STEP, DeviceNames
+from iotdb_cluster.storage.rows.device_set import group_starts
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 COLUMNS_PER_STEP = 16  # columns that are tested against deletions in one read
+COUNTED_REPEATS_MAX = 4  # counting devices gives up after this many times the wanted number of names
 
 
 def live_devices(
@@ -44,11 +46,52 @@ def live_devices(
                 yield from _in_row_groups(reader, use, wanted, low, high)
 
 
+def has_many_devices(readers: Sequence[SnapshotReader], key: SeriesKey, low: int, high: int, count: int) -> bool:
+    """Return True only if at least `count` devices, a positive number, have a point in a time range.
+
+    This reads no rows: it counts only the multi-device groups within the range that have no deletions. Raises
+    CorruptData.
+    """
+    marks: dict[DeviceNames, BoolArray] = {}
+    total = 0  # of the marks; a device has one for each list of names
+    compared_from = count
+    for reader in interruptible(readers):
+        for source in interruptible(scan_sources((), file_uses([reader], low, high), None, [key], low, high)):
+            if _is_all_live(source, low, high):
+                names, numbers = source.device_set.names, source.device_set.devices
+                if names not in marks:
+                    marks[names] = np.zeros(len(names), np.bool_)
+                total += len(numbers) - int(np.count_nonzero(marks[names][numbers]))
+                marks[names][numbers] = True
+        if total >= compared_from:
+            if _distinct_count(marks) >= count:
+                return True
+            if total >= COUNTED_REPEATS_MAX * count:
+                return False
+            compared_from = total + total // 4
+    return total >= count and _distinct_count(marks) >= count
+
+
+def _distinct_count(marks: dict[DeviceNames, BoolArray]) -> int:
+    """Count the distinct hashes of the marked names, of which there is at least one."""
+    if len(marks) == 1:
+        return int(np.count_nonzero(next(iter(marks.values()))))
+    indexes = [(names.name_index(), marked) for names, marked in interruptible(marks.items())]
+    hashes = np.concatenate([index.hashes[marked[index.positions]] for index, marked in indexes])
+    hashes.sort()
+    return len(group_starts(hashes)) - 1
+
+
+def _is_all_live(source: ScanSource, low: int, high: int) -> bool:
+    rows = source.device_set
+    return not source.deletions and source.spans is None and low <= rows.first_time and rows.last_time <= high
+
+
 def _live_indexes(
     source: ScanSource, indexes: Int64Array, wanted: Collection[SeriesKey] | None, low: int, high: int
 ) -> Int64Array:
     device_set = source.device_set
-    if not source.deletions and source.spans is None and low <= device_set.first_time and device_set.last_time <= high:
+    if _is_all_live(source, low, high):
         return indexes
     keys, is_live = list(device_set.keys if wanted is None else wanted), np.zeros(len(indexes), np.bool_)
     for start in range(0, len(keys), COLUMNS_PER_STEP):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cached_property
 from typing import NamedTuple
 
 import numpy as np
@@ -11,8 +10,11 @@ import numpy as np
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.read.sources import FileUse, ScanSource, reporting_corruption
-from iotdb_cluster.storage.rows.device_names import NO_DEVICES, DeviceNames
-from iotdb_cluster.storage.rows.device_set import DeviceSetRows
+from iotdb_cluster.storage.rows.device_names import NO_DEVICES, DeviceNames, NameMatches
+from iotdb_cluster.storage.rows.device_set import DeviceSetRows, intersection
+from iotdb_cluster.storage.rows.name_lists import NameList
+
+NAMES_PER_SEARCH_MIN = 8  # searching for fewer than one in this many names is faster than visiting all
 
 
 class LocatedDevices(NamedTuple):
@@ -33,17 +35,12 @@ class LocatedDevices(NamedTuple):
         return [LocatedDevices(self.source, self.positions[mask], self.indexes[mask])]
 
 
-class _DeviceNumbers:
-    """The numbers that a scan's devices have in one file or memtable, with -1 for absent devices."""
+class _ByNumber(NamedTuple):
+    """The devices of a scan that one file or memtable has, in ascending order of their numbers there."""
 
-    def __init__(self, numbers: Int64Array) -> None:
-        self.numbers = numbers
-
-    @cached_property
-    def bounds(self) -> Int64Array:
-        """The lowest number of a present device, and one more than the highest."""
-        listed = self.numbers[self.numbers >= 0]
-        return np.array((int(listed.min()), int(listed.max()) + 1) if len(listed) else (0, 0))
+    positions: Int64Array
+    numbers: Int64Array
+    is_shuffled: bool  # the positions do not ascend
 
 
 class ScanSelection:
@@ -53,9 +50,9 @@ class ScanSelection:
     """
 
     def __init__(self, devices: Sequence[str]) -> None:
-        self.devices = devices if isinstance(devices, list) else list(devices)
-        self._numbers: dict[DeviceNames, _DeviceNumbers] = {}
-        self._positions: dict[DeviceNames, Int64Array] = {}
+        self.devices = NameList.of(devices)
+        self._matches: dict[DeviceNames, NameMatches] = {}
+        self._by_number: dict[DeviceNames, _ByNumber] = {}
         # The result for sources with the first n devices of a list, which is the same throughout a stable fleet.
         self._in_complete: dict[tuple[DeviceNames, int], tuple[Int64Array, Int64Array]] = {}
 
@@ -67,11 +64,11 @@ class ScanSelection:
         pairs = ((source, self._find(source.device_set)) for source in interruptible(sources))
         return [LocatedDevices(source, *common) for source, common in pairs if len(common[0])]
 
-    def _numbers_in(self, names: DeviceNames) -> _DeviceNumbers:
-        cached = self._numbers.get(names)
-        if cached is None:
-            cached = self._numbers[names] = _DeviceNumbers(names.find_all(self.devices))
-        return cached
+    def _matches_in(self, names: DeviceNames) -> NameMatches:
+        matches = self._matches.get(names)
+        if matches is None:
+            matches = self._matches[names] = names.matches(self.devices)
+        return matches
 
     def _find(self, device_set: DeviceSetRows) -> tuple[Int64Array, Int64Array]:
         count = len(device_set.devices)
@@ -79,32 +76,36 @@ class ScanSelection:
             return self._search(device_set)
         key = device_set.names, count
         if key not in self._in_complete:
-            numbers = self._numbers_in(device_set.names).numbers
-            (positions,) = (numbers.view(np.uint64) < count).nonzero()
-            self._in_complete[key] = positions, numbers[positions]
+            positions, numbers, _ = self._matches_in(device_set.names)
+            (kept,) = (numbers < count).nonzero()
+            is_all = len(kept) == len(numbers)
+            self._in_complete[key] = (positions, numbers) if is_all else (positions[kept], numbers[kept])
         return self._in_complete[key]
 
+    def _sorted_matches(self, names: DeviceNames) -> _ByNumber:
+        if names not in self._by_number:
+            positions, numbers, _ = self._matches_in(names)
+            if is_shuffled := bool(np.count_nonzero(numbers[1:] < numbers[:-1])):
+                order = numbers.argsort()
+                positions, numbers = positions[order], numbers[order]
+            self._by_number[names] = _ByNumber(positions, numbers, is_shuffled)
+        return self._by_number[names]
+
     def _search(self, device_set: DeviceSetRows) -> tuple[Int64Array, Int64Array]:
-        listed = self._numbers_in(device_set.names)
-        numbers = listed.numbers
-        begin, end = device_set.devices.searchsorted(listed.bounds).tolist()
-        if begin == end:
+        devices = device_set.devices
+        positions, numbers, is_shuffled = self._sorted_matches(device_set.names)
+        first, end = devices.item(0), devices.item(-1) + 1
+        within = slice(*numbers.searchsorted((first, end)).tolist())
+        positions, numbers = positions[within], numbers[within]
+        if not len(numbers):
             return NO_DEVICES, NO_DEVICES
-        if 8 * len(numbers) < len(device_set.names) and len(numbers) <= len(device_set.devices):
-            indexes = device_set.devices.searchsorted(numbers)
-            positions = np.flatnonzero(device_set.devices.take(indexes, mode="clip") == numbers)
-            return positions, indexes[positions]
-        position_of = self._positions.get(device_set.names)
-        if position_of is None:
-            size = max(len(device_set.names), int(numbers.max(initial=0)) + 1)
-            # the last entry takes the missing ones
-            position_of = self._positions[device_set.names] = np.full(size + 1, -1)
-            position_of[numbers] = np.arange(len(numbers))
-        positions = position_of[device_set.devices[begin:end]]
-        indexes = np.flatnonzero(positions >= 0)
-        positions, indexes = positions[indexes], indexes + begin
-        if (positions[1:] < positions[:-1]).any():
-            order = np.argsort(positions)
+        if end - first == len(devices):
+            indexes = numbers - first
+        else:
+            kept, indexes = _common_numbers(numbers, devices)
+            positions = positions[kept]
+        if is_shuffled:
+            order = positions.argsort()
             return positions[order], indexes[order]
         return positions, indexes
 
@@ -117,4 +118,21 @@ class ScanSelection:
             names.update(groups if len(groups) < len(self) else filter(groups.__contains__, self.devices))
         if not names:
             return np.zeros(len(self), np.bool_)
-        return np.fromiter(map(names.__contains__, self.devices), np.bool_, len(self))
+        if self.devices.cache_key is None or NAMES_PER_SEARCH_MIN * len(names) > len(self):
+            return np.fromiter(map(names.__contains__, self.devices), np.bool_, len(self))
+        has_groups = np.zeros(len(self), np.bool_)
+        has_groups[self.devices.find_among(names)[0]] = True
+        return has_groups
+
+
+def _common_numbers(numbers: Int64Array, devices: Int64Array) -> tuple[Int64Array, Int64Array]:
+    """Return the indexes in both ascending arrays of their common numbers. `numbers` must not be empty."""
+    first, span = numbers.item(0), numbers.item(-1) - numbers.item(0) + 1
+    begin, end = devices.searchsorted((first, first + span)).tolist()
+    if NAMES_PER_SEARCH_MIN * min(len(numbers), end - begin) < span:
+        return intersection(numbers, devices)
+    index_of = np.full(span, -1)
+    index_of[devices[begin:end] - first] = np.arange(begin, end)
+    indexes = index_of[numbers - first]
+    (kept,) = (indexes >= 0).nonzero()
+    return kept, indexes[kept]

@@ -14,17 +14,17 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.storage.rows.name_lists import NAMES_PER_STEP as NAMES_PER_STEP
+from iotdb_cluster.storage.rows.name_lists import NameIndex, NameList
 from iotdb_cluster.storage.tombstones import Tombstone
 
-NAMES_PER_STEP = 2_048  # names handled by one call that holds the interpreter lock
 SAMPLES_PER_STEP = 32
 MATCHES_BYTES_MAX = 8 * MIB  # size of the cache of tombstone matches, which is cleared when full
 MATCHES_OVERHEAD_BYTES = 300
-HASHED_NAMES_MAX = 8_192  # a sorted list up to this length gets a cached hash table ...
-NAMES_PER_LOOKUP_MAX = 32  # ... when at least one in this many names is looked up
-HASHED_NAME_BYTES = 150
-HASHED_BYTES_MAX = 8 * MIB
-_hashed_names: Cache[DeviceNames, dict[str, int]] = Cache("device_numbers", bytes_max=HASHED_BYTES_MAX, grows=True)
+SEARCHED_DEVICES_MAX = 16  # up to this many names are found one by one, by binary search
+NAMES_PER_LOOKUP_MAX = 64  # a list is indexed only when at least one in this many of its names is looked up
+ADDED_SHARE_MAX = 1 / 4  # a memtable's new names are looked up in a request's list if they are at most this share of it
+LOOKUPS_BYTES_MAX = 24 * MIB
 NO_DEVICES: Int64Array = np.empty(0, np.int64)
 _UNTESTED, _NOT_COVERED, _COVERED = 0, 1, 2
 
@@ -34,6 +34,20 @@ class _Candidates(NamedTuple):
 
     checked: int
     numbers: Int64Array
+
+
+class NameMatches(NamedTuple):
+    """The names of a list that a file or memtable has: the one at `positions[i]` (ascending) is device `numbers[i]`.
+
+    `checked` is the number of devices that the file or memtable had at the time. Do not modify the arrays.
+    """
+
+    positions: Int64Array
+    numbers: Int64Array
+    checked: int
+
+
+_lookups: Cache[tuple[object, object], NameMatches] = Cache("device_numbers", bytes_max=LOOKUPS_BYTES_MAX, grows=True)
 
 
 class DeviceNames:
@@ -47,6 +61,8 @@ class DeviceNames:
         self._candidates: dict[str, _Candidates] = {}  # by pattern
         self._tested: dict[tuple[str, str], Array] = {}  # by pattern and measurement: a state for each candidate
         self._cached_bytes = 0
+        self._index: NameIndex | None = None
+        self._cache_key = object()  # unlike the names themselves, it may stay in a cache after its file is gone
 
     def __len__(self) -> int:
         return len(self.names)
@@ -64,22 +80,46 @@ class DeviceNames:
         first = self.find(devices[0])
         if first >= 0 and names[first : first + len(devices)] == devices:
             return np.arange(first, first + len(devices))
-        if max(len(names), len(devices)) <= min(HASHED_NAMES_MAX, NAMES_PER_LOOKUP_MAX * len(devices)):
-            if (by_name := _hashed_names.get(self)) is None:
-                by_name = dict(zip(names, count()))
-                _hashed_names.put(self, by_name, HASHED_NAME_BYTES * len(names) + MATCHES_OVERHEAD_BYTES)
-            return np.fromiter(map(by_name.get, devices, repeat(-1)), np.int64, len(devices))
+        is_sparse = self._index is None and NAMES_PER_LOOKUP_MAX * len(devices) < len(names)
         numbers = np.full(len(devices), -1)
-        for begin in range(0, len(devices), NAMES_PER_STEP):
-            interruption_point()
-            step = devices[begin : begin + NAMES_PER_STEP]
-            low, high = bisect_left(names, min(step)), bisect_left(names, max(step)) + 1
-            if high - low > 12 * len(step):  # searching is then cheaper than hashing the whole range
-                matches: Iterable[int] = map(self.find, step)
-            else:
-                matches = map(dict(zip(names[low:high], count(low))).get, step, repeat(-1))
-            numbers[begin : begin + len(step)] = np.fromiter(matches, np.int64, len(step))
+        if len(devices) <= SEARCHED_DEVICES_MAX or is_sparse:
+            for begin in range(0, len(devices), NAMES_PER_STEP):
+                interruption_point()
+                numbers[begin : begin + NAMES_PER_STEP] = list(map(self.find, devices[begin : begin + NAMES_PER_STEP]))
+        else:
+            positions, found = NameList.of(devices).name_index().common(self.name_index())
+            numbers[positions] = found
         return numbers
+
+    def name_index(self) -> NameIndex:
+        """Return the index of the names, which must be those of a file."""
+        if self._index is None:
+            self._index = NameIndex.of(self.names)
+        return self._index
+
+    def matches(self, devices: NameList) -> NameMatches:
+        """Return which of these devices are listed, and their numbers. The result is cached if requests share them."""
+        if devices.cache_key is None:
+            return self._match(devices, None)
+        key = devices.cache_key, self._cache_key
+        matches = _lookups.get(key)
+        if matches is None or matches.checked < len(self.names):
+            matches = self._match(devices, matches)
+            _lookups.put(key, matches, 2 * matches.numbers.nbytes + 2 * MATCHES_OVERHEAD_BYTES)
+        return matches
+
+    def _match(self, devices: NameList, earlier: NameMatches | None) -> NameMatches:
+        """Look up devices. Given an `earlier` result, only the names that were added since then need a lookup."""
+        count = len(self.names)
+        if earlier is None or count - earlier.checked > ADDED_SHARE_MAX * len(devices):
+            numbers = self.find_all(devices)
+        else:
+            numbers = np.full(len(devices), -1)
+            numbers[earlier.positions] = earlier.numbers
+            added, offsets = devices.find_among(self.names[earlier.checked : count])
+            numbers[added] = earlier.checked + offsets
+        (positions,) = (numbers >= 0).nonzero()
+        return NameMatches(positions, numbers if len(positions) == len(numbers) else numbers[positions], count)
 
     def indexes_in(self, devices: Sequence[str], numbers: Int64Array) -> Int64Array:
         """Return for each device number the index of its name in a non-empty list of distinct names, or -1."""

@@ -13,9 +13,10 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import DevicePart
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
-from iotdb_cluster.query.shard_reads.rows import part_rows
+from iotdb_cluster.query.shard_reads.rows import groups_of, part_rows
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds, scan_cost
+from iotdb_cluster.storage.rows.name_lists import name_range
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, integer_array, labels_at, to_int64
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.scans.fragments import DEVICE, FragmentRequest, Spans, deserialize_table
@@ -94,7 +95,7 @@ class FragmentInput:
         self._shards, self._parts, self._counters = shards, parts, counters
         fragment = self._fragment = request.fragment
         (devices,) = deserialize_table(request.devices).to_batches()
-        numbers = [np.divmod(np.array(part.groups), devices.num_rows) for part in parts]
+        numbers = [np.divmod(groups_of(part), devices.num_rows) for part in parts]
         self._spans = [request.spans[span[0]] for span, _ in numbers]
         self._indexes = [indexes for _, indexes in numbers]
         self._labels = {name: devices[name] for name in devices.schema.names[1:]}
@@ -169,7 +170,7 @@ class FragmentInput:
         ]
         return part_rows(
             self._shards,
-            structs.replace(part, devices=part.devices[region.devices.start : region.devices.stop]),
+            structs.replace(part, devices=name_range(part.devices, region.devices.start, region.devices.stop)),
             ((region.low, region.high),),
             ordered=ordered,
             with_times=any(column.category is Category.TIME for column in self._fragment.inputs.values()),

@@ -13,6 +13,7 @@ from iotdb_cluster.common.limits import MIB, SCAN_BATCH_BYTES
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.devices.pages import device_time_order
+from iotdb_cluster.query.operators.states import STATES_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import DECLINED, DevicePart, RunFragment, Steps
 from iotdb_cluster.tables.arrays import column_of, integer_array, string_lengths, to_int64
@@ -41,6 +42,7 @@ from iotdb_cluster.tables.scans.row_scans import (
 
 LABEL_BYTES_MAX = 2 * MIB  # total size of the tags and attributes in one request
 GROUPS_BYTES_MAX = 12 * MIB  # total size of the partial aggregates from all data groups for one request
+SMALL_RESPONSE_SHARE = 1 / 16  # after a response within this share of its limit, the next chunk may be larger
 
 
 class FragmentCursor:
@@ -53,15 +55,30 @@ class FragmentCursor:
         fields = [column for column in inputs.values() if column.category is Category.FIELD]
         self._wanted = {key for field in fields for key in source_keys(field)}
         self._conditions = scan.conditions  # apply only to the first request
+        self._chunk_size = self._safe_chunk_size()
         self._chunks = self._device_chunks()
         self._chunk: Int64Array = np.zeros(0, np.int64)
         self._unread: list[tuple[Int64Array, Spans]] = []  # the arrays index the chunk
+
+    def _safe_chunk_size(self) -> int:
+        """Return how many devices a request may have whatever their rows: more if each adds only a few numbers."""
+        fragment = self._scan.fragment
+        has_numbers_only = all(kind.stored_type.width for kind in fragment.outputs.values())
+        if (
+            not fragment.is_grouped
+            or fragment.has_keys
+            or not has_numbers_only
+            or self._conditions.cost_max is not None
+        ):
+            return CHUNK_DEVICES_MAX
+        fitting = max(CHUNK_DEVICES_MAX, scale_to_budget(STATES_MAX) // max(1, len(fragment.outputs)))
+        return min(fitting, self._scan.devices.selection.grown_chunk(CHUNK_DEVICES_MAX))
 
     def _device_chunks(self) -> Iterator[Int64Array]:
         order = order_by_set(self._scan.devices.selection)
         sizes = sum(map(string_lengths, self._labels.values()), np.zeros(len(order), np.int64))
         while len(order):
-            count = max(1, int(np.searchsorted(np.cumsum(sizes[order[:CHUNK_DEVICES_MAX]]), LABEL_BYTES_MAX)))
+            count = max(1, int(np.searchsorted(np.cumsum(sizes[order[: self._chunk_size]]), LABEL_BYTES_MAX)))
             yield order[:count]
             order = order[count:]
 
@@ -118,6 +135,9 @@ class FragmentCursor:
         with Reservation("the rows of a scan", 3 * sum(map(len, encoded))):
             responses = [msgspec.msgpack.decode(data, type=FragmentResponse) for data in encoded]
             self._unread = [(np.array(indexes), times) for each in responses for indexes, times in each.unread]
+            is_small = not (is_continued or self._unread) and sum(map(len, encoded)) <= SMALL_RESPONSE_SHARE * bytes_max
+            selection = self._scan.devices.selection
+            self._chunk_size = selection.grown_chunk(CHUNK_DEVICES_MAX) if is_small else self._safe_chunk_size()
             for response in responses:
                 self._collect_edges(response)
             if (batch := deserialize_together([each.rows for each in responses])) is None:

@@ -67,10 +67,13 @@ class DeviceList:
 def label_groups(labels: Iterable[pa.Array], count: int) -> Int64Array:
     """Return for each of `count` positions the first one at which all arrays have the same values."""
     groups: Int64Array = np.zeros(count, np.int64)
-    for values in labels:
-        codes = to_int64(values.dictionary_encode(null_encoding="encode").indices)
-        _, firsts, numbers = np.unique(groups * count + codes, return_index=True, return_inverse=True)
-        groups = firsts[numbers]
+    for number, values in enumerate(labels):
+        encoded = values.dictionary_encode(null_encoding="encode")
+        if number:
+            encoded = integer_array(groups * count + to_int64(encoded.indices)).dictionary_encode()
+        codes, firsts = to_int64(encoded.indices), np.full(len(encoded.dictionary), count)
+        np.minimum.at(firsts, codes, np.arange(count))
+        groups = firsts[codes]
     return groups
 
 

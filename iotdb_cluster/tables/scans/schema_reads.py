@@ -106,6 +106,8 @@ def _attribute_chars(labels: LabelSet) -> int:
 
 def _deduplicate_attributes(labels: list[LabelSet]) -> tuple[list[int], list[Pairs]]:
     """Deduplicate device attributes. Return each device's index (empty if all are equal) and the distinct ones."""
+    if labels and labels.count(labels[0]) == len(labels):
+        return [], [_attributes(labels[0])]
     distinct: Memo[Pairs, int] = Memo(lambda _: len(distinct))
     number_of: Memo[LabelSet, int] = Memo(lambda label_set: distinct[_attributes(label_set)])
     numbers = list(map(number_of.__getitem__, labels))

@@ -178,7 +178,11 @@ class AggregateCursor:
         if len(order) <= size and windows <= cells:
             yield order, 0, windows
             return
-        batches = np.unique(scan.groups, return_inverse=True)[1][order] // size
+        leaders, numbers = _number_groups(scan.groups)
+        if len(leaders) <= size and windows <= cells:
+            yield order, 0, windows
+            return
+        batches = numbers[order] // size
         by_batch = np.argsort(batches, kind="stable")
         for devices in np.split(order[by_batch], run_starts(batches[by_batch])[1:]):
             for window in range(0, windows, cells):
@@ -195,8 +199,9 @@ class AggregateCursor:
             leaders, groups = _number_groups(scan.groups[chunk])
             starts, ends, windows = scan.starts[first:stop], scan.ends[first:stop], stop - first
             response: StatesByKind = {}
-            for begin in range(0, len(chunk), CHUNK_DEVICES_MAX):
-                portion = slice(begin, begin + CHUNK_DEVICES_MAX)
+            size = scan.devices.selection.grown_chunk(CHUNK_DEVICES_MAX)  # the groups limit the response
+            for begin in range(0, len(chunk), size):
+                portion = slice(begin, begin + size)
                 parts = _parts(
                     scan.devices, chunk[portion], self._outputs_of, groups[portion], len(leaders), self._layers
                 )
