@@ -10,11 +10,12 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from functools import cached_property, lru_cache
+from functools import cached_property
 from typing import Any, TypeAlias
 
 import numpy as np
 
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.columns import (
     Array,
     Column,
@@ -32,6 +33,7 @@ from iotdb_cluster.common.value_types import Encoding as Encoding
 
 NULL = 254  # the type byte of a cell without a value, in clients' records and in packed rows
 FEW_ROWS = 8
+SHAPES_MAX = 65_536
 _TIME = struct.Struct(">q")  # the timestamp at the start of a packed row
 
 
@@ -99,7 +101,7 @@ class Shape:
         return [f"c{i}" for i, data_type in enumerate(self.types) if data_type is DataType.TEXT]
 
 
-@lru_cache(maxsize=65_536)
+@cached(None, SHAPES_MAX)
 def shape_of(
     measurements: tuple[str, ...], types: tuple[DataType, ...], declared: tuple[ClientType, ...] = ()
 ) -> Shape:

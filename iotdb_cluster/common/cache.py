@@ -14,7 +14,7 @@ import sys
 import threading
 import weakref
 from collections import OrderedDict, defaultdict
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Sequence, Sized
 from dataclasses import dataclass, replace
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -24,6 +24,10 @@ K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
 SHRINK_ENTRIES_MAX = 4_096  # evictions of one `shrink`, which runs on the event loop
+# What a cached function keeps grows with its arguments, such as the columns of a row. Each call has a few items free.
+ARGUMENT_ITEMS_MAX = 1 << 17
+FREE_ITEMS = 8
+ITEM_CHARS = 8
 
 
 @dataclass(slots=True)
@@ -188,16 +192,46 @@ class Memo(dict[K, V]):
         return value
 
 
-def cached(name: str, entries_max: int) -> Callable[[Callable[..., V]], functools._lru_cache_wrapper[V]]:
-    """Decorate a module-level function with a registered `functools.lru_cache`, whose hits run no Python code."""
+def _argument_items(arguments: Sequence[object]) -> int:
+    """Return the number of items in the longest argument. `ITEM_CHARS` characters count as one."""
+    sized = (argument for argument in arguments if isinstance(argument, Sized))
+    return max((len(items) // (ITEM_CHARS if isinstance(items, str | bytes) else 1) for items in sized), default=0)
+
+
+def cached(name: str | None, entries_max: int) -> Callable[[Callable[..., V]], functools._lru_cache_wrapper[V]]:
+    """Decorate a module-level function with a `functools.lru_cache`, whose hits run no Python code.
+
+    The cache is emptied once long arguments have added `ARGUMENT_ITEMS_MAX` items. It is registered if it has a name.
+    """
 
     def decorate(function: Callable[..., V]) -> functools._lru_cache_wrapper[V]:
-        wrapper = functools.lru_cache(entries_max)(function)
-        with _registry_lock:
-            _functions.append((name, wrapper))
+        items = 0
+
+        @functools.lru_cache(entries_max)
+        @functools.wraps(function)
+        def wrapper(*arguments: object, **keywords: object) -> V:
+            nonlocal items
+            added = max(0, _argument_items(arguments) - FREE_ITEMS)
+            items += added
+            if items > ARGUMENT_ITEMS_MAX:
+                items = added
+                with _registry_lock:
+                    _clear_function(name, wrapper)
+            return function(*arguments, **keywords)
+
+        if name is not None:
+            with _registry_lock:
+                _functions.append((name, wrapper))
         return wrapper
 
     return decorate
+
+
+def _clear_function(name: str | None, function: functools._lru_cache_wrapper[Any]) -> None:
+    """Empty the cache of a function, and keep its counters. The caller holds the registry's lock."""
+    if name is not None:
+        _add_lookups(_counters[name], function.cache_info())
+    function.cache_clear()
 
 
 def _add_lookups(totals: CacheStatistics, info: functools._CacheInfo) -> None:
@@ -267,7 +301,6 @@ def clear_caches() -> None:
     with _registry_lock:
         caches = list(_caches.values())
         for name, function in _functions:
-            _add_lookups(_counters[name], function.cache_info())
-            function.cache_clear()
+            _clear_function(name, function)
     for cache in caches:
         cache.clear()

@@ -36,14 +36,13 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.blocks import NULL, Block, Devices, RowBlock, Shape, Tablet, shape_of
+from iotdb_cluster.common.blocks import NULL, SHAPES_MAX, Block, Devices, RowBlock, Shape, Tablet, shape_of
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.columns import Array, BoolArray, Column, TextColumn, Values, offsets_of
 from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import DataType
 
-SHAPES_MAX = 65_536  # size of the caches of shapes, which are cleared when full
 _COUNTS = struct.Struct(">HI")
 _SHAPE = _STRING_BYTES = struct.Struct(">I")
 _COLUMNS = struct.Struct(">H")

@@ -5,7 +5,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from iotdb_cluster.common.cache import Cache, CacheStatistics, cache_statistics, cached, clear_caches
+from iotdb_cluster.common.cache import (
+    ARGUMENT_ITEMS_MAX,
+    Cache,
+    CacheStatistics,
+    cache_statistics,
+    cached,
+    clear_caches,
+)
 from iotdb_cluster.common.errors import InvariantViolation
 
 
@@ -88,3 +95,17 @@ def test_cache_stays_consistent_under_concurrent_threads() -> None:
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(use, range(4)))
     assert (len(cache), cache.bytes) == (10, 70)
+
+
+def test_cached_function_keeps_a_bounded_number_of_long_arguments() -> None:
+    @cached("test_widths", 10_000)
+    def width(columns: tuple[int, ...]) -> int:
+        return len(columns)
+
+    for first in range(1_000):
+        assert width(tuple(range(first, first + 1_000))) == 1_000
+        assert 0 < width.cache_info().currsize <= ARGUMENT_ITEMS_MAX // 990
+    assert cache_statistics()["test_widths"].misses == 1_000
+    for first in range(5_000):
+        width((first, 0, 0))
+    assert width.cache_info().currsize >= 5_000

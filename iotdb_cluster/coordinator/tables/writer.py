@@ -14,6 +14,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Shape, span_of
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnknown, Status
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.tables.access import TableAccess, denial_message
@@ -31,6 +32,8 @@ from iotdb_cluster.tables.errors import TableStatus, unknown_column, unknown_dat
 from iotdb_cluster.tables.rows import TableRows, WritePlan, declared_columns, with_remainders, write_plan
 
 PLANS_MAX = 4_096
+PLANS_BYTES_MAX = 16 * MIB
+_PLAN_COLUMN_BYTES = 300
 INLINE_ROWS_MAX = 12_000  # the devices of more rows are computed on a worker thread
 ATTEMPTS_MAX = 5  # for a write whose database, table or columns keep disappearing
 
@@ -58,7 +61,9 @@ class TableWriter:
         self._attributes = attributes
         self.widenings = AnnouncedWidenings(services.node)
         # A plan keeps its table alive, so the table's identity is a safe key.
-        self._plans = Cache[tuple[int, Shape, tuple[Category, ...]], WritePlan]("table_writes", entries_max=PLANS_MAX)
+        self._plans = Cache[tuple[int, Shape, tuple[Category, ...]], WritePlan](
+            "table_writes", entries_max=PLANS_MAX, bytes_max=PLANS_BYTES_MAX
+        )
 
     async def write(
         self, session: Session, rows: TableRows, creates: AutoCreate, deadline: Deadline
@@ -109,7 +114,8 @@ class TableWriter:
         key = id(table), rows.shape, rows.categories
         plan = self._plans.get(key)
         if plan is None:
-            self._plans.put(key, plan := write_plan(table, rows.shape, rows.categories))
+            plan = write_plan(table, rows.shape, rows.categories)
+            self._plans.put(key, plan, _PLAN_COLUMN_BYTES * len(rows.shape))
         return plan
 
     def _current_plan(self, rows: TableRows) -> WritePlan | None:
