@@ -10,6 +10,7 @@ import pyarrow as pa
 from msgspec import structs
 
 from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import DevicePart
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
@@ -22,7 +23,9 @@ from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.scans.fragments import DEVICE, FragmentRequest, Spans, deserialize_table
 from iotdb_cluster.tables.scans.row_scans import column_array, key_of, source_keys
 
-SPANNING_DEVICES_MAX = 16  # more devices are read shard by shard, so that each page is decoded once
+SPANNING_DEVICES_MAX = 16  # more devices are read shard by shard, so that each page is decoded once, ...
+SPANNED_BYTES_MAX = MIB  # ... unless the shards share their pages, or their files are this small together
+MEMTABLE_COMPRESSION = 16  # the usual size of a memtable, relative to its file
 
 
 class InputRegion(NamedTuple):
@@ -122,10 +125,23 @@ class FragmentInput:
         regions = []
         for region in interruptible(self.regions()):
             spans: Spans = []
+            span_bytes = 0
+            span_files: set[str] = set()
             for shard in self._shards:
-                if (low := max(region.low, shard.low)) <= (high := min(region.high, shard.high)):
-                    continues = spans and spans[-1][1] == low - 1 and len(region.devices) <= SPANNING_DEVICES_MAX
-                    spans.append((spans.pop()[0] if continues else low, high))
+                if (low := max(region.low, shard.low)) > (high := min(region.high, shard.high)):
+                    continue
+                snapshot = shard.reader.snapshot
+                size = sum(file.info.bytes for file in snapshot.files if file.info.path not in span_files)
+                size += sum(memtable.bytes for memtable in snapshot.memtables) // MEMTABLE_COMPRESSION
+                is_cheap = len(region.devices) <= SPANNING_DEVICES_MAX or span_bytes + size <= SPANNED_BYTES_MAX
+                if is_cheap and spans and spans[-1][1] == low - 1:
+                    low = spans.pop()[0]
+                else:
+                    span_bytes = 0
+                    span_files.clear()
+                spans.append((low, high))
+                span_bytes += size
+                span_files.update(file.info.path for file in snapshot.files)
             regions += [region._replace(low=low, high=high) for low, high in spans]
         return regions
 
