@@ -153,7 +153,8 @@ def join_columns(count: int, parts: Sequence[tuple[int, Column]]) -> Column:
         end = first + len(part)
     if end < count:
         pieces.append(Column.nulls(kind, count - end))
-    return concat_columns(pieces)
+    joined = concat_columns(pieces)
+    return Column(kind, native(joined.values), joined.valid)
 
 
 def concat_optional(parts: Sequence[tuple[int, Column | None]]) -> Column | None:

@@ -49,6 +49,7 @@ class MultiDeviceWriter:
             self._page_rows_max = max(self._page_rows_max, min(int(SPARSE_PAGE_VALUES / density), SPARSE_PAGE_ROWS_MAX))
             self._page_bytes_max = SPARSE_PAGE_BYTES_MAX
         self._page_bytes = 0
+        self._page_bitmaps: dict[bytes, PageRecord] = {}  # of the current page's sparse columns, by their row numbers
         self.rows = 0
         self._write = write
         self._keys = keys
@@ -107,6 +108,7 @@ class MultiDeviceWriter:
             self._statistics.add_time_page(times)
             lines = encode_lines(times, self._level)
         self._times.append(self._write_encoded(len(rows), *(lines or self._time_encoder.encode(times))))
+        self._page_bitmaps.clear()
         for number, column in enumerate(rows.columns):
             values, bitmap, size = self._write_column_page(number, column)
             self._values[number].append(values)
@@ -121,13 +123,20 @@ class MultiDeviceWriter:
         if not len(values):
             return NO_PAGE, NO_PAGE, 0
         codec, data = self._encoders[number].encode(native(values))
-        bitmap = NO_PAGE
-        if len(values) < len(column):
-            small_bytes = int(SMALL_BITMAP_SHARE * len(data))
-            bitmap = self._write_encoded(len(values), *encode_bits(column.mask(), self._level, small_bytes))
+        bitmap = NO_PAGE if len(values) == len(column) else self._write_bitmap(column, len(values), len(data))
         if self._statistics is not None and column.type.is_numeric:
             self._statistics.add_value_page(number, np.asarray(values))
         return self._write_encoded(len(values), codec, data), bitmap, values.nbytes
+
+    def _write_bitmap(self, column: Column, count: int, values_bytes: int) -> PageRecord:
+        """Write which rows of a page have a value. Sparse columns with the same rows, as in a message, share it."""
+        rows = column.rows.astype(np.int32).tobytes() if isinstance(column, SparseColumn) else b""
+        if (record := self._page_bitmaps.get(rows)) is None:
+            encoded = encode_bits(column.mask(), self._level, int(SMALL_BITMAP_SHARE * values_bytes))
+            record = self._write_encoded(count, *encoded)
+            if rows:
+                self._page_bitmaps[rows] = record
+        return record
 
     def _write_encoded(self, count: int, codec: Codec, data: bytes) -> PageRecord:
         self._page_bytes += len(data)

@@ -128,17 +128,26 @@ class PageReader:
 
     def _decode(self, kind: DataType, record: PageRecord, bitmap: PageRecord, rows: int) -> Column:
         offset, length, crc, count, codec, version, _ = record
-        valid, data = self.presence(record, bitmap, rows), self.read(offset, length, crc, "a page")
+        data = self.read(offset, length, crc, "a page")
         try:
             values = decode_values(kind, codec, version, data, count)
         except CorruptData as error:
             raise CorruptData(f"{self.path}: the page at {offset}: {error}") from error
-        if valid is None:
-            return Column(kind, values)
         if is_sparse(count, rows):
-            return SparseColumn(kind, rows, np.flatnonzero(valid), values)
+            return SparseColumn(kind, rows, self._sparse_rows(record, bitmap, rows), values)
+        if (valid := self.presence(record, bitmap, rows)) is None:
+            return Column(kind, values)
         valid.flags.writeable = False
         return Column(kind, spread(values, valid, rows), valid)
+
+    def _sparse_rows(self, record: PageRecord, bitmap: PageRecord, rows: int) -> Array:
+        """Return the rows of a sparse page that have a value. They are cached, because columns can share a bitmap."""
+        key = self.path, bitmap[0], record[3]
+        if (numbers := self.cache.pages.get(key)) is None:
+            valid = self.presence(record, bitmap, rows)
+            numbers = Column(DataType.INT64, np.arange(rows) if valid is None else valid.nonzero()[0])
+            self.cache.pages.offer(key, numbers)
+        return np.asarray(numbers.values)
 
     def numbers_into(self, record: PageRecord, rows: slice, out: Array) -> None:
         """Decode consecutive rows of a numeric page without nulls into `out`, bypassing the cache."""

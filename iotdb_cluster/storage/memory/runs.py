@@ -84,7 +84,12 @@ class SortedRun:
         by_shape: dict[Shape, list[WrittenRows]] = {}
         for item in written:
             by_shape.setdefault(item.tablet.shape, []).append(item)
-        return cls(names, _concat([_concat_tablets(shape, items) for shape, items in by_shape.items()]))
+        is_copied_later = len(by_shape) > 1
+        parts = [
+            _tablet_input(items[0]) if is_copied_later and len(items) == 1 else _concat_tablets(shape, items)
+            for shape, items in by_shape.items()
+        ]
+        return cls(names, _concat(parts))
 
     @classmethod
     def merge(cls, runs: Sequence[SortedRun], *, move_cells: bool = False) -> SortedRun:
@@ -233,6 +238,13 @@ def _owners(owners: Sequence[int | Int64Array], lengths: Sequence[int]) -> int |
     return _per_row(owners, lengths)
 
 
+def _tablet_input(written: WrittenRows) -> _RunInput:
+    """Return views of a tablet's arrays, in the byte order in which they were written."""
+    tablet, devices, sequences = written
+    columns = {key: tablet.columns[index] for key, index in tablet.shape.column_indexes.items()}
+    return _RunInput(devices, tablet.times, _per_row([sequences], [len(tablet.times)]), columns)
+
+
 def _concat_tablets(shape: Shape, written: Sequence[WrittenRows]) -> _RunInput:
     """Concatenate tablets in native byte order."""
     tablets = [item.tablet for item in written]
@@ -276,7 +288,7 @@ def _concat(parts: Sequence[_RunInput]) -> _RunInput:
                 order[first : first + length] = part.order + first
     return _RunInput(
         _owners([part.owners for part in parts], lengths),
-        np.concatenate([part.times for part in parts]),
+        np.concatenate([part.times for part in parts], dtype=np.int64),
         np.concatenate([part.sequences for part in parts]),
         columns,
         order,

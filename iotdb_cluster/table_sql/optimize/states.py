@@ -151,6 +151,7 @@ class _States:
         self._names = names
         self._rows = rows
         self._partials = partials
+        self._field_numbers = {field: number for number, field in enumerate(partials.fields)}
         self._requested = {part: name for name, part in partials.columns.items()}
 
     def aggregates(self, calls: Sequence[SqlAggregate]) -> dict[str, Sql | RowPick] | None:
@@ -177,7 +178,7 @@ class _States:
         if of is not None:
             fields, field = self._partials.fields, self._rows.scan.columns[of.name].name
             fields[field] = fields.get(field, needs) | needs
-            part = f"{part}_{list(fields).index(field)}"
+            part = f"{part}_{self._field_numbers.setdefault(field, len(self._field_numbers))}"
         if part not in self._requested:
             self._requested[part] = self._names.new()
             self._partials.columns[self._requested[part]] = part

@@ -39,6 +39,7 @@ PACKED_CELLS_MAX = 10_000  # including nulls
 LIST_LINES_MIN, ARRAY_LINES_MIN = 6, 300  # with fewer lines, reading by column costs more than it saves
 LIST_BYTES_MAX = 64 * KIB
 CHUNK_BYTES = 512 * KIB
+COLUMN_CHUNK_BYTES = 512  # each column costs Python time in every chunk, so a wide table gets longer ones
 FORMATS_MAX = 4_096
 _PLAIN_CHARS_MAX = 300  # a decimal number of this length without an exponent is always finite
 _QUOTE, _BACKSLASH, _RETURN = b'"\\\r'
@@ -226,7 +227,8 @@ class LineConverter:
         return [_ParsedRows({self.fields[name]: column for name, column in columns.items()}, times, remainders)]
 
     def _parse_irregular(self, tails: list[bytes], clock: LineTimeRules) -> list[_ParsedRows]:
-        chunks = parse(b"m %b\n" % b"\nm ".join(tails), clock, Rejections(), 0, CHUNK_BYTES)
+        chunk_bytes = max(CHUNK_BYTES, COLUMN_CHUNK_BYTES * len(self.fields))
+        chunks = parse(b"m %b\n" % b"\nm ".join(tails), clock, Rejections(), 0, chunk_bytes)
         if sum(len(lines.numbers) for lines in chunks) < len(tails):
             raise ValueError("a line is invalid, or continues in the next one")
         parsed = []
