@@ -59,7 +59,7 @@ TINY_LIMITS = {
     "memory.buffers.MERGED_ROWS_MAX": 50,
     "memory.buffers.EXTRACTION_COST_ROWS": 2,
     "memory.buffers.SMALL_RUN_ROWS": 2,
-    "rows.device_names.HASHED_NAMES_MAX": 3,
+    "rows.device_names.SEARCHED_DEVICES_MAX": 1,
     "rows.time_index.SAMPLE_ROWS": 3,
     "read.sources.INDEXED_ROWS_MIN": 0,
     "read.rare_values.GROUP_ROWS_MIN": 12,
