@@ -156,7 +156,7 @@ def test_requests_with_small_responses_have_more_devices(plant, monkeypatch):
             [((row[3] % 5,), row) for row in rows if row[3] > 7], len
         )
     sizes = [sum(len(part.devices) for part in call.args[0]) for call in requests.call_args_list]
-    assert sizes[-3:] == [2, 8, 2]
+    assert sizes[-3:] == [2, 6, 4]
 
 
 @pytest.mark.parametrize("small_input", [FragmentConditions(cost_max=100), FragmentConditions(shards_max=WEEKS - 1)])

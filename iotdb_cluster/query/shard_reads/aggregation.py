@@ -9,6 +9,7 @@ import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
+from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, segments_of, sort_by_group
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
@@ -159,7 +160,9 @@ class _Aggregation:
         for positions in part.layers:
             _hide_lower_layers(columns, positions)
         for position, needs, output_index in interruptible(part.outputs):
-            column = columns[position] if runs is None else columns[position][runs.order]
+            column = columns[position]
+            if runs is not None and (needs or isinstance(column, SparseColumn) or column.valid is not None):
+                column = column[runs.order]  # counting a column without nulls needs only the bounds
             states = reduce_points(times, column, bounds, keys + output_index * self._window_count, needs)
             self.collector.add((states.partials.type, needs), states)
 

@@ -22,7 +22,7 @@ from iotdb_cluster.runtime.cancellation import interruption_point
 
 NAMES_PER_STEP = 2_048  # names handled by one call that holds the interpreter lock
 SHARED_TEXT_BYTES_MIN = 8 * KIB  # a shorter list is decoded for each request
-SHARED_BYTES_MAX = 48 * MIB
+SHARED_BYTES_MAX = 72 * MIB  # enough for about 400,000 devices
 SHARED_NAME_BYTES = 90  # a string, its reference and its index entry, without the characters
 
 _NAMES_DECODER = msgspec.json.Decoder(list[str])

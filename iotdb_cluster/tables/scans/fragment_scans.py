@@ -77,10 +77,13 @@ class FragmentCursor:
     def _device_chunks(self) -> Iterator[Int64Array]:
         order = order_by_set(self._scan.devices.selection)
         sizes = sum(map(string_lengths, self._labels.values()), np.zeros(len(order), np.int64))
-        while len(order):
-            count = max(1, int(np.searchsorted(np.cumsum(sizes[order[: self._chunk_size]]), LABEL_BYTES_MAX)))
-            yield order[:count]
-            order = order[count:]
+        begin = 0
+        while begin < len(order):
+            # Chunks end at multiples of their size, so that different queries send the same lists of names.
+            chunk = order[begin : begin - begin % self._chunk_size + self._chunk_size]
+            count = max(1, int(np.searchsorted(np.cumsum(sizes[chunk]), LABEL_BYTES_MAX)))
+            yield chunk[:count]
+            begin += count
 
     def next(self) -> Steps[pa.RecordBatch | None]:
         while True:

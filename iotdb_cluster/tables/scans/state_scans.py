@@ -241,6 +241,8 @@ class LatestCursor:
         self._numbers = {key: number for number, key in enumerate(keys)}
         self._row_keys = list(dict.fromkeys(map(key_of, row_measurements)))
         self._unread = order_by_set(devices.selection)
+        # A probe precedes an aggregation. With the same chunks, the data groups look up their names only once.
+        self._chunk_size = devices.selection.grown_chunk(CHUNK_DEVICES_MAX) if scan.any_device else CHUNK_DEVICES_MAX
         columns = [("device", pa.int32())]
         for end in scan.ends:
             columns.append((f"{end}_time", pa.int64()))
@@ -257,7 +259,7 @@ class LatestCursor:
 
     def next(self) -> Steps[pa.RecordBatch | None]:
         while len(self._unread):
-            size = max(1, min(CHUNK_DEVICES_MAX, scale_to_budget(STATES_MAX) // len(self._numbers)))
+            size = max(1, min(self._chunk_size, scale_to_budget(STATES_MAX) // len(self._numbers)))
             chunk, self._unread = self._unread[:size], self._unread[size:]
             parts = _parts(self._devices, chunk, self._outputs_of, np.arange(len(chunk)), len(chunk))
             results, has_rows = [], np.ones(len(chunk), np.bool_)
