@@ -15,7 +15,7 @@ A row of a materialized view with `counter_diff` has the time of the earliest re
 from __future__ import annotations
 
 import string
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import numpy as np
 
@@ -35,7 +35,11 @@ INTERNAL_SERIES = frozenset((ROW_MARKER, REMAINDER, EARLIEST_READING, HAS_FIRST_
 NULL_NODE = "n"
 STORAGE_NODES = 2  # levels in the hidden database's path
 DEVICE_CHARS_MAX = PATH_CHARS_MAX - 100  # leaves space for the measurement
+HASHED_ROWS_MIN = 2_048  # among this many rows, those with the same tags are found before paths are built
+HASHED_TAG_BYTES_MAX = 128
 
+_HASH_FACTOR = np.uint64(0x9E3779B97F4A7C15)
+_LOW_BYTES = np.array([(1 << 8 * count) - 1 for count in range(9)], np.uint64)
 _PLAIN_BYTES = (string.ascii_letters + string.digits + " _-:/,@#+=").encode()  # all others become %XX
 _IS_ESCAPED = ~np.isin(np.arange(256), np.frombuffer(_PLAIN_BYTES, np.uint8))
 _ESCAPES = [chr(byte) if byte in _PLAIN_BYTES else f"%{byte:02X}" for byte in range(256)]
@@ -103,8 +107,49 @@ def devices_of_tags(storage_path: str, tags: Sequence[Column | None], count: int
     """Return the devices of `count` rows. `tags` are in the table's order; None is a column of nulls."""
     if count == 1 or all(column is None or _is_constant(column) for column in tags):
         return Devices([device_of_tags(storage_path, list(map(_first_value, tags)))])
+    if count >= HASHED_ROWS_MIN and (recurring := _recurring_tags(list(filter(None, tags)), count)) is not None:
+        examples, example_of_row = recurring
+        names, numbers = factorize(_paths(storage_path, [tag and tag[examples] for tag in tags], len(examples)))
+        return Devices(names, numbers.astype(np.int32).take(example_of_row))
     names, numbers = factorize(_paths(storage_path, tags, count))
     return Devices(names, None if len(names) == count else numbers.astype(np.int32))
+
+
+def _recurring_tags(tags: Sequence[Column], count: int) -> tuple[Int64Array, Int64Array] | None:
+    """Return example rows in ascending order, and for each row the index of an example with the same tags.
+
+    Two examples can have the same tags. Return None if tags are long, or if most rows would be examples.
+    """
+    if any(_strings(tag).lengths.max() > HASHED_TAG_BYTES_MAX for tag in tags):
+        return None
+    words = [word for tag in tags for word in _words(tag)]
+    hashes = np.zeros(count, np.uint64)
+    for word in words:
+        hashes = (hashes ^ (hashes >> np.uint64(32)) ^ word) * _HASH_FACTOR
+    bits = count.bit_length() + 1
+    slots = (hashes >> np.uint64(64 - bits)).view(np.int64)
+    rows = np.arange(count)
+    first_rows = np.full(1 << bits, count)
+    np.minimum.at(first_rows, slots, rows)
+    examples = first_rows.take(slots)
+    if 2 * np.count_nonzero(examples == rows) > count:
+        return None
+    is_same = np.logical_and.reduce([word.take(examples) == word for word in words])
+    examples = np.where(is_same, examples, rows)
+    is_example = examples == rows
+    return np.flatnonzero(is_example), (is_example.cumsum() - 1).take(examples)
+
+
+def _words(tag: Column) -> Iterator[Array]:
+    """Yield arrays of 64-bit words that are all equal for two rows only if their values are."""
+    strings = _strings(tag)
+    lengths, starts = strings.lengths, strings.offsets[:-1] - strings.offsets[0]
+    yield (lengths if tag.valid is None else np.where(tag.valid, lengths, -1)).view(np.uint64)
+    width = int(lengths.max())
+    data = strings.packed() + bytes(width + 8)
+    at_each_byte = np.ndarray(len(data) - 7, "<u8", data, strides=1)
+    for start in range(0, width, 8):
+        yield at_each_byte[start:][starts] & _LOW_BYTES.take(lengths - start, mode="clip")
 
 
 def _strings(column: Column) -> TextColumn:

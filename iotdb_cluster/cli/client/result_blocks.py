@@ -8,12 +8,11 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, spread
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, spread
 from iotdb_cluster.common.value_types import ClientType, DataType
-from iotdb_cluster.rpc.ingest.lists import unaligned
+from iotdb_cluster.rpc.ingest.strings import read_strings
 
 _REPEATED = 4  # the encoding of a TsBlock column with one value for all rows; lower ones follow from the type
-_LENGTH = struct.Struct(">I").unpack_from
 
 
 def decode_data_set(block: Any, types: Sequence[DataType]) -> tuple[Int64Array, list[Column]]:
@@ -55,27 +54,19 @@ def _decode_column(data_type: DataType, block: bytes, offset: int, rows: int) ->
     return decode_values(data_type, block, valid, offset)
 
 
-def _decode_strings(data: bytes, offset: int, count: int) -> tuple[TextColumn, int]:
-    """Decode length-prefixed strings and return them with the end offset. Equal lengths take a fast path."""
-    step = 4 + _LENGTH(data, offset)[0] if count else 4
-    bounds = offset + step * np.arange(count + 1)
-    if bounds[-1] > len(data) or (unaligned(data, ">u4")[bounds[:-1]] != step - 4).any():
-        ends = [offset := offset + 4 + _LENGTH(data, offset)[0] for _ in range(count)]
-        bounds[1:] = ends
-    return TextColumn.gather(data, bounds[:-1] + 4, np.diff(bounds) - 4), int(bounds[-1])
-
-
 def decode_values(data_type: DataType, data: bytes, valid: BoolArray, offset: int = 0) -> tuple[Column, int]:
     """Spread the non-null values that start at `offset` over all rows. Return the column and the end offset."""
     count = int(np.count_nonzero(valid))
     if data_type is DataType.TEXT:
-        strings, offset = _decode_strings(data, offset, count)
+        strings, offset = read_strings(data, offset, len(data), count)
         if count == len(valid):
             return Column(data_type, strings), offset
         return Column(data_type, spread(strings, np.flatnonzero(valid), len(valid)), valid), offset
-    values = np.zeros(len(valid), data_type.dtype)
-    values[valid] = np.frombuffer(data, data_type.wire_dtype, count, offset)
-    return Column(data_type, values, None if count == len(valid) else valid), offset + count * data_type.width
+    values = np.frombuffer(data, data_type.wire_dtype, count, offset).astype(data_type.dtype)
+    offset += count * data_type.width
+    if count == len(valid):
+        return Column(data_type, values), offset
+    return Column(data_type, spread(values, np.flatnonzero(valid), len(valid)), valid), offset
 
 
 def _unpack_bits(data: bytes, offset: int, count: int) -> BoolArray:

@@ -14,6 +14,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch, TextColumn
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.rpc.ingest.lists import unaligned
 from iotdb_cluster.runtime.offload import INLINE_CONVERTED_MAX, INLINE_ITEMS_MAX, UNBOUNDED_COST
 
 INLINE_BYTES_MAX = 1 << 20  # a larger block is packed on a worker thread
@@ -63,13 +64,16 @@ def _pack_strings(values: TextColumn) -> bytes:
     if count <= _FEW_STRINGS or stop - start > _LONG_STRING * count:
         return b"".join([len(text).to_bytes(4) + text for text in values.tolist()])
     lengths = values.lengths
-    heads = np.zeros(count + 1, np.int64)
-    np.cumsum(lengths + 4, out=heads[1:])
-    packed = np.empty(int(heads[-1]), np.uint8)
+    if (width := lengths.item(0)) and (lengths == width).all():  # as codes and identifiers often are
+        cells = np.empty(count, [("length", ">u4"), ("text", f"V{width}")])
+        cells["length"] = width
+        cells["text"] = np.frombuffer(values.data, f"V{width}", count, start)
+        return cells.tobytes()
+    heads = values.offsets[:-1] + np.arange(-start, 4 * count - start, 4)
+    packed = np.empty(stop - start + 4 * count, np.uint8)
     is_text = np.ones(len(packed), np.bool_)
-    prefix_offsets = (heads[:-1, None] + np.arange(4)).ravel()
-    is_text[prefix_offsets] = False
-    packed[prefix_offsets] = lengths.astype(">u4").view(np.uint8)
+    unaligned(is_text.data, "u4")[heads] = 0
+    unaligned(packed.data, ">u4")[heads] = lengths
     packed[is_text] = np.frombuffer(values.data, np.uint8, stop - start, start) if stop > start else 0
     return packed.tobytes()
 

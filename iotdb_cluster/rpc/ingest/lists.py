@@ -188,6 +188,6 @@ class ListReader:
         return read_all
 
 
-def unaligned(buffer: Buffer, dtype: str) -> np.ndarray[Any, Any]:
+def unaligned(buffer: Buffer | memoryview, dtype: str) -> np.ndarray[Any, Any]:
     """Return a view whose element i is the value that begins at byte i. Index it with `[]`: `take` would copy it."""
     return np.ndarray(max(0, len(buffer) - np.dtype(dtype).itemsize + 1), dtype, buffer, strides=1)

@@ -8,7 +8,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from itertools import pairwise
 from operator import itemgetter
 from typing import Any
 
@@ -22,6 +21,7 @@ from iotdb_cluster.common.limits import RPC_PLANS_MAX, TABLET_COLUMNS_MAX, TABLE
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.rpc.codec.wire import Buffer, Extent
 from iotdb_cluster.rpc.handler import InsertKind, TextRow
+from iotdb_cluster.rpc.ingest.strings import StringsTruncated, read_strings
 
 NO_MEASUREMENTS = "Measurements are null"
 UNTYPED = 255  # the type byte -1 of a record's value: text whose type is inferred
@@ -32,7 +32,6 @@ _WIRE = {int(kind): kind.stored_type.wire_dtype for kind in ClientType if kind n
 _LITTLE = {code: dtype.newbyteorder("<") for code, dtype in _WIRE.items()}
 _U32 = struct.Struct(">I").unpack_from
 _TIME = struct.Struct(">q").pack
-_LONG_TEXT = 64  # bytes
 _FORMATS_PER_LIST_MAX = 8
 _BOOLEAN, _BLOB = int(ClientType.BOOLEAN), int(ClientType.BLOB)
 
@@ -152,36 +151,10 @@ def _read_strings(frame: Buffer, offset: int, stop: int, size: int) -> tuple[Tex
     """Read `size` length-prefixed strings, and return them with the offset after them."""
     if 4 * size > stop - offset:
         raise _invalid_values(f"{size} strings of a tablet need at least {4 * size} bytes, {stop - offset} are left")
-    start = offset
-    (first_length,) = _U32(frame, offset)
-    stride = 4 + first_length
-    if stride * size <= stop - offset:  # fast path for strings of equal length, as codes and identifiers often are
-        table = np.frombuffer(frame, np.uint8, stride * size, offset).reshape(size, stride)
-        if (table[:, :4] == table[0, :4]).all():
-            data = table[:, 4:].tobytes()
-            offsets = np.arange(size + 1, dtype=np.int64) * first_length
-            return TextColumn(offsets, data), offset + stride * size
-    heads: list[int] = []
     try:
-        for _ in range(size):
-            heads.append(offset)
-            offset += 4 + _U32(frame, offset)[0]
-    except struct.error:
-        offset = stop + 1
-    if offset > stop:
-        raise _invalid_values(f"the values of a tablet end within string {len(heads)} of {size}")
-    prefix_offsets = np.array(heads, np.int64) - start
-    offsets = np.empty(size + 1, np.int64)
-    offsets[:size] = prefix_offsets
-    offsets[size] = offset - start
-    offsets -= 4 * np.arange(size + 1)
-    if offset - start > _LONG_TEXT * size:  # for long strings joining cells costs less than a mask over all bytes
-        data = b"".join([frame[low + 4 : high] for low, high in pairwise([*heads, offset])])
-        return TextColumn(offsets, data), offset
-    is_content = np.ones(offset - start, np.bool_)
-    is_content[(prefix_offsets[:, None] + np.arange(4)).ravel()] = False
-    data = np.frombuffer(frame, np.uint8, offset - start, start)[is_content].tobytes()
-    return TextColumn(offsets, data), offset
+        return read_strings(frame, offset, stop, size)
+    except StringsTruncated as error:
+        raise _invalid_values(f"the values of a tablet end within string {error.number} of {size}") from None
 
 
 def _require_utf8(strings: TextColumn) -> TextColumn:
