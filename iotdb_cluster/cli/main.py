@@ -130,6 +130,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run the subcommand in `argv` (default: the process's arguments) and return its exit code."""
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # nothing uses the thread per core that numpy would start
     arguments = list(sys.argv[1:] if argv is None else argv)
+    if argv is None and arguments[:1] in (["import"], ["export"]):
+        from iotdb_cluster.cli.import_export.process_setup import prepare_process
+
+        prepare_process()
     program = called_as()
     is_script = program.rpartition("/")[2] != COMMAND
     if arguments[1:] == ["--version"] or (is_script and arguments[-1] == "--version"):

@@ -11,7 +11,7 @@ import socket
 import ssl
 import struct
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -380,6 +380,11 @@ class RemoteResultSet:
             yield from self._ts_block_pages() if self._connection.uses_ts_blocks else self._data_set_pages()
         finally:
             self.close()
+
+    def header_and_pages(self) -> Generator[ResultPage, None, None]:
+        """Yield a page without rows, which gives the columns, and then all `pages`."""
+        yield self.empty_page()
+        yield from self.pages()
 
     def _ts_block_pages(self) -> Iterator[ResultPage]:
         response = self._response

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from sqlglot import exp
-
 from iotdb_cluster.cli.client.connection import RemoteResultSet, ServerConnection
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.postgres.quoting import quote_name
-from iotdb_cluster.table_sql.parse.literals import split_statement
-from iotdb_cluster.table_sql.parse.parser import parse
 from iotdb_cluster.tables.catalog import Category
 
 
 def result_categories(connection: ServerConnection, statement: str) -> dict[str, Category]:
     """Return the categories of a query's columns by name, if it selects from one table; otherwise none."""
+    from sqlglot import exp  # the parser is slow to load, and the export of a whole table does not need it
+
+    from iotdb_cluster.table_sql.parse.literals import split_statement
+    from iotdb_cluster.table_sql.parse.parser import parse
+
     try:
         select = parse(split_statement(statement))
     except CallerError:  # a statement such as SHOW TABLES
@@ -23,7 +24,7 @@ def result_categories(connection: ServerConnection, statement: str) -> dict[str,
     table = source.this if (source := select.args.get("from_")) else None
     if not isinstance(table, exp.Table) or not isinstance(table.this, exp.Identifier) or table.alias_column_names:
         return {}
-    stored = _stored_categories(connection, ".".join(quote_name(part.name) for part in table.parts))
+    stored = stored_categories(connection, ".".join(quote_name(part.name) for part in table.parts))
     origins: dict[str, str] = {}
     for item in select.expressions:
         if item.is_star:
@@ -37,7 +38,8 @@ def result_categories(connection: ServerConnection, statement: str) -> dict[str,
     return {name: category for name, category in categories.items() if category is Category.TAG}
 
 
-def _stored_categories(connection: ServerConnection, table: str) -> dict[str, Category]:
+def stored_categories(connection: ServerConnection, table: str) -> dict[str, Category]:
+    """Return the categories of a table's columns by name. `table` is quoted as in SQL."""
     result = connection.execute(f"DESC {table}")
     return {
         name.decode(): Category[category.decode()]

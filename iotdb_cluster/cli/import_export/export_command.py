@@ -6,6 +6,7 @@ import sys
 from collections.abc import Generator
 from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 from thriftpy2.thrift import TApplicationException
@@ -27,12 +28,46 @@ from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, UNREACHABLE
 from iotdb_cluster.server.local_zone import machine_zone
 
+if TYPE_CHECKING:
+    from iotdb_cluster.tables.catalog import Category
+
 FETCH_ROWS = 50_000
 TIMEOUT_MS = 24 * 3_600_000  # large exports can run for hours
 
 
 def _warn(text: str) -> None:
     click.echo(text, err=True)
+
+
+def _table_pages(
+    connection: ServerConnection, query: str, *, has_types: bool
+) -> tuple[Generator[ResultPage, None, None], dict[str, Category]]:
+    """Select a table, or run a query of tables. Return the pages and, with `has_types`, the columns' categories."""
+    from iotdb_cluster.cli.import_export.export_categories import result_categories, stored_categories
+
+    table = None if len(query.split()) > 1 else quote_name(query.strip('"'))
+    results = connection.execute(f"SELECT * FROM {table}" if table else query)
+    if isinstance(results, str):
+        raise click.UsageError(f"{query} does not return rows")
+    categories = {}
+    if has_types:
+        categories = stored_categories(connection, table) if table else result_categories(connection, query)
+    return results.header_and_pages(), categories
+
+
+def _tree_pages(
+    connection: ServerConnection, sessions: ExitStack, query: str, *, notes_dialect: bool
+) -> Generator[ResultPage, None, None]:
+    """Run a query of the tree, or select the series below a path, and return the pages."""
+    from iotdb_cluster.cli.import_export.export_dialects import dialect_note  # slow to load
+    from iotdb_cluster.cli.import_export.export_types import current_pages
+
+    statement, results = _execute(connection, sessions, query)
+    if isinstance(results, str):
+        raise click.UsageError(f"{query} does not return rows")
+    if notes_dialect and statement == query and (note := dialect_note(connection, query)):
+        _warn(note)
+    return current_pages(connection, statement, results, _warn) if isinstance(results, RemoteResultSet) else results
 
 
 def _execute(
@@ -45,9 +80,6 @@ def _execute(
         statement_by_device,
     )
 
-    if connection.tables:
-        select = query if len(query.split()) > 1 else "SELECT * FROM " + quote_name(query.strip('"'))
-        return select, connection.execute(select)
     fallback = sessions.enter_context(closing(DialectFallback()))
     if not query.lower().startswith("root"):
         return query, fallback.execute(connection, query)
@@ -114,11 +146,9 @@ def export_command(
     compact: bool,
 ) -> None:
     """Write the result of QUERY as CSV, JSON lines or Parquet. A path such as root.plant means all series below it."""
-    from iotdb_cluster.cli.import_export.export_categories import result_categories
-    from iotdb_cluster.cli.import_export.export_dialects import dialect_note
-    from iotdb_cluster.cli.import_export.export_types import current_pages
     from iotdb_cluster.cli.import_export.exporter import output_format, write_pages
-    from iotdb_cluster.cli.import_export.files import DataFileError, ExportStyle  # its libraries take a while to load
+    from iotdb_cluster.cli.import_export.files.options import DataFileError
+    from iotdb_cluster.cli.import_export.files.writers import ExportStyle  # its libraries take a while to load
 
     try:
         zone_name = zone or machine_zone()
@@ -130,22 +160,13 @@ def export_command(
     try:
         with closing(connect()) as connection, ExitStack() as sessions:
             connection.fetch_rows, connection.timeout_ms = FETCH_ROWS, TIMEOUT_MS
+            style = ExportStyle(connection.properties.timestampPrecision, output_zone, numbers, types, formula_escape)
+            file_format = output_format(form, output)
             if database:
                 connection.use_tables(database)
-            statement, results = _execute(connection, sessions, query)
-            if isinstance(results, str):
-                raise click.UsageError(f"{query} does not return rows")
-            if not (dialect or database) and statement == query and (note := dialect_note(connection, query)):
-                _warn(note)
-            style = ExportStyle(connection.properties.timestampPrecision, output_zone, numbers, types, formula_escape)
-            pages = (
-                current_pages(connection, statement, results, _warn)
-                if isinstance(results, RemoteResultSet)
-                else results
-            )
-            file_format = output_format(form, output)
-            has_types = types or file_format == "parquet"
-            categories = result_categories(connection, statement) if database and has_types else {}
+                pages, categories = _table_pages(connection, query, has_types=types or file_format == "parquet")
+            else:
+                pages, categories = _tree_pages(connection, sessions, query, notes_dialect=not dialect), {}
             with closing(pages):
                 rows, escaped = write_pages(pages, output, file_format, style, categories)
     except (RequestRefused, DataFileError, OSError) as error:

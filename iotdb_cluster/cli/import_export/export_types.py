@@ -42,11 +42,9 @@ def current_pages(
     connection: ServerConnection, statement: str, results: RemoteResultSet, warn: Callable[[str], None]
 ) -> Generator[ResultPage, None, None]:
     """Yield an empty header page and then the result's pages, with the names and types of the current dialect."""
-    header = results.empty_page()
     select = None if results.dialect.exact_patterns else parsed_select(statement, connection)
     if select is None or select.last:
-        yield header
-        yield from results.pages()
+        yield from results.header_and_pages()
         return
     with closing(connection.open_another(CURRENT_DIALECT)) as current:
         declared_types = _declared_types(current, select, results, warn)
@@ -67,8 +65,7 @@ def current_pages(
             cells = Column.of(cells.type, [display_paths[path] for path in paths])
         return replace(column, name=names[column.name], cells=cells, declared=data_type)
 
-    yield ResultPage(list(map(convert_column, header.columns)), 0)
-    for page in results.pages():
+    for page in results.header_and_pages():
         yield ResultPage(list(map(convert_column, page.columns)), page.rows)
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import IO, Any, cast
 
 from iotdb_cluster.cli.client.connection import ResultPage
-from iotdb_cluster.cli.import_export.files import ExportField, ExportStyle, create_writer, wrap_compressor
+from iotdb_cluster.cli.import_export.files.writers import ExportField, ExportStyle, create_writer, wrap_compressor
 from iotdb_cluster.tables.catalog import Category
 
 _FORMATS_BY_SUFFIX = {".csv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl", ".json": "jsonl", ".parquet": "parquet"}

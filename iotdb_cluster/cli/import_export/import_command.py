@@ -122,8 +122,9 @@ def import_command(
 ) -> None:
     """Import CSV, JSON, Parquet, .xlsx, TsFile or line protocol. FILE can be a folder, or - for standard input."""
     # slow to load
-    from iotdb_cluster.cli.import_export.files import TIME_FORMATS, DataFileError, ImportReporter, Options
     from iotdb_cluster.cli.import_export.files.inputs import LINE_PROTOCOL_SUFFIXES
+    from iotdb_cluster.cli.import_export.files.options import TIME_FORMATS, DataFileError, Options
+    from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
     from iotdb_cluster.cli.import_export.importer import import_files
 
     has_lines = other_options["device"] is None and any(name.lower().endswith(LINE_PROTOCOL_SUFFIXES) for name in files)
@@ -177,7 +178,8 @@ def import_path(
     connect: Callable[[], ServerConnection], path: str, precision: str, zone: str, print_lines: Callable[..., None]
 ) -> bool:
     """Run the shell's `import`, and return whether every value was stored."""
-    from iotdb_cluster.cli.import_export.files import DataFileError, ImportReporter, Options
+    from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+    from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
     from iotdb_cluster.cli.import_export.importer import import_files
 
     try:

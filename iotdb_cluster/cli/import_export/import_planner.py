@@ -6,24 +6,15 @@ from collections.abc import Sequence
 from itertools import islice
 from pathlib import Path
 
-from iotdb_cluster.cli.import_export.files import (
-    DataFileError,
-    ImportPlan,
-    ImportReporter,
-    Options,
-    PlannedInput,
-    column_inputs,
-    expand_sources,
-    no_existing_series,
-)
+from iotdb_cluster.cli.import_export.files.column_input import column_inputs
 from iotdb_cluster.cli.import_export.files.describe import format_utc_time
-from iotdb_cluster.cli.import_export.files.inputs import LINE_PROTOCOL_SUFFIXES, has_suffix
-from iotdb_cluster.cli.import_export.files.plan import TargetTable
+from iotdb_cluster.cli.import_export.files.inputs import LINE_PROTOCOL_SUFFIXES, expand_sources, has_suffix
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.plan import ImportPlan, TargetTable, no_existing_series
+from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, PlannedInput
 from iotdb_cluster.cli.import_export.files.table_plan import ColumnsByName, time_name
 from iotdb_cluster.cli.import_export.files.tags import TagKey
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
-from iotdb_cluster.cli.import_export.line_input import line_inputs
-from iotdb_cluster.cli.import_export.tsfile_input import TsFileInput
 from iotdb_cluster.cli.tsfile.binary import TsFileError
 from iotdb_cluster.cli.tsfile.directory import find_tsfiles
 from iotdb_cluster.common.postgres.quoting import quote_name
@@ -98,6 +89,8 @@ def plan_inputs(
         raise DataFileError("--database and --table need a name")
     try:
         if tsfiles := find_tsfiles(names):
+            from iotdb_cluster.cli.import_export.tsfile_input import TsFileInput  # slow to load
+
             return [TsFileInput(tsfiles, Path(names[0]), options, catalog)]
     except TsFileError as error:
         raise DataFileError(str(error)) from None
@@ -105,6 +98,8 @@ def plan_inputs(
     sources = expand_sources(names, options.sheet, line_protocol=has_own_tables)
     is_lines = [has_suffix(source.path.name.removesuffix(".failed"), LINE_PROTOCOL_SUFFIXES) for source in sources]
     if has_own_tables or all(is_lines):
+        from iotdb_cluster.cli.import_export.line_input import line_inputs  # slow to load
+
         return line_inputs(sources, options, catalog, screen)
     if any(is_lines):
         raise DataFileError(f"{sources[is_lines.index(True)].title} is line protocol: import it separately")

@@ -8,7 +8,7 @@ import os
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from iotdb_cluster.cli.import_export.files import ValueCounts
+from iotdb_cluster.cli.import_export.files.batch import ValueCounts
 
 TSFILE_POSITIONS = 1 << 32  # a position in a set of TsFiles is the file number times this, plus the device number
 

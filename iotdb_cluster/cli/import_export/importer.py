@@ -14,19 +14,18 @@ from pathlib import Path
 from typing import IO
 
 from iotdb_cluster.cli.client.connection import ServerConnection
-from iotdb_cluster.cli.import_export.files import (
-    DataFileError,
-    ImportReporter,
-    InputScan,
-    InputSource,
-    Options,
-    OverwriteDetector,
-    PlannedInput,
+from iotdb_cluster.cli.import_export.files.batch import (
+    ImportBatch,
     RefusedRecord,
+    RejectedValues,
+    TableTablet,
     ValueCounts,
-    explain_conflict,
 )
-from iotdb_cluster.cli.import_export.files.batch import ImportBatch, RejectedValues, TableTablet
+from iotdb_cluster.cli.import_export.files.conflicts import explain_conflict
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.overwrites import OverwriteDetector
+from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan, PlannedInput
+from iotdb_cluster.cli.import_export.files.sources import InputSource
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
 from iotdb_cluster.cli.import_export.import_planner import plan_inputs
 from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, ImportSession, RetriesExhausted

@@ -9,19 +9,13 @@ from functools import cached_property
 
 import numpy as np
 
-from iotdb_cluster.cli.import_export.files import (
-    DataFileError,
-    ImportReporter,
-    InputScan,
-    InputSource,
-    Options,
-    PlannedInput,
-)
 from iotdb_cluster.cli.import_export.files.batch import ImportBatch, RefusedRecord, TableTablet, TabletOrigin
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan, PlannedInput
 from iotdb_cluster.cli.import_export.files.planning import device_prefix
 from iotdb_cluster.cli.import_export.files.prefetch import prefetch_map
-from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, open_decompressed
+from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, InputSource, open_decompressed
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
 from iotdb_cluster.cli.import_export.line_names import LineNames, add_tags
 from iotdb_cluster.cli.import_export.line_survey import UNITS_NS, LineChunk, LineContext, LineFile, LineSurvey

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from iotdb_cluster.cli.import_export.files import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.line_survey import LineSurvey
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category

@@ -10,11 +10,11 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.cli.import_export.files import DataFileError, InputSource, Options
 from iotdb_cluster.cli.import_export.files.hashes import RepeatedHashes, mix_hashes, name_hash, string_hashes
 from iotdb_cluster.cli.import_export.files.input_table import ProgressCallback
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
-from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, open_decompressed
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, InputSource, open_decompressed
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.precision import PER_SECOND

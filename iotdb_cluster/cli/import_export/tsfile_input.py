@@ -10,7 +10,6 @@ from pathlib import Path
 
 import numpy as np
 
-from iotdb_cluster.cli.import_export.files import DataFileError, InputScan, InputSource, Options, PlannedInput
 from iotdb_cluster.cli.import_export.files.batch import (
     ImportBatch,
     RefusedRecord,
@@ -18,8 +17,11 @@ from iotdb_cluster.cli.import_export.files.batch import (
     count_points,
     destination_name,
 )
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.paths import exact_node
+from iotdb_cluster.cli.import_export.files.planned_input import InputScan, PlannedInput
 from iotdb_cluster.cli.import_export.files.planning import device_prefix
+from iotdb_cluster.cli.import_export.files.sources import InputSource
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
 from iotdb_cluster.cli.import_export.import_state import TSFILE_POSITIONS
 from iotdb_cluster.cli.import_export.tablet_sender import AlignedTablet, split_rows

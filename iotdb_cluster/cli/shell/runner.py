@@ -16,7 +16,8 @@ FAILED = 1  # a statement or the login failed
 
 def read_lines(path: Path) -> list[str]:
     """Read a script in any common encoding. Raises OSError, also if the encoding cannot be detected."""
-    from iotdb_cluster.cli.import_export.files import DataFileError, read_text  # slow to load
+    from iotdb_cluster.cli.import_export.files.options import DataFileError
+    from iotdb_cluster.cli.import_export.files.sources import read_text  # slow to load
 
     try:
         return read_text(path).split("\n")

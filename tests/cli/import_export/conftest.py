@@ -9,9 +9,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cli.client.connection import LoginOptions, ServerConnection
-from iotdb_cluster.cli.import_export.files import (
-    Options,
-)
+from iotdb_cluster.cli.import_export.files.options import Options
 from iotdb_cluster.dialects import V1_0
 from tests.cli.import_export.import_database import ImportDatabase
 from tests.cli.import_export.offline_import import ImportedData, load_files

@@ -5,18 +5,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from iotdb_cluster.cli.import_export.files import (
-    DataFileError,
-    ImportReporter,
-    InputScan,
-    Options,
-    OverwriteDetector,
-    ValueCounts,
-    column_inputs,
-    expand_sources,
-    explain_conflict,
-    no_existing_series,
-)
+from iotdb_cluster.cli.import_export.files.batch import ValueCounts
+from iotdb_cluster.cli.import_export.files.column_input import column_inputs
+from iotdb_cluster.cli.import_export.files.conflicts import explain_conflict
+from iotdb_cluster.cli.import_export.files.inputs import expand_sources
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.overwrites import OverwriteDetector
+from iotdb_cluster.cli.import_export.files.plan import no_existing_series
+from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.names import display_path
 

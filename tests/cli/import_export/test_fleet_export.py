@@ -10,7 +10,7 @@ from click.testing import CliRunner, Result
 
 from iotdb_cluster.cli.client.connection import RemoteResultSet, ServerConnection
 from iotdb_cluster.cli.import_export.export_command import export_command
-from iotdb_cluster.cli.import_export.files import Options
+from iotdb_cluster.cli.import_export.files.options import Options
 from iotdb_cluster.cli.import_export.importer import ImportReporter, import_files
 from iotdb_cluster.dialects import V1_0
 

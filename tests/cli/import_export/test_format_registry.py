@@ -8,8 +8,9 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
-from iotdb_cluster.cli.import_export.files import expand_sources, formats
+from iotdb_cluster.cli.import_export.files import formats
 from iotdb_cluster.cli.import_export.files.formats.registry import all_formats
+from iotdb_cluster.cli.import_export.files.inputs import expand_sources
 from tests.cli.import_export.offline_import import ImportedData
 
 GUIDE = Path(__file__).parents[3] / "CONTRIBUTING.md"

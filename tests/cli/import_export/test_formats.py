@@ -13,8 +13,9 @@ import pyarrow as pa
 import pyarrow.parquet
 import pytest
 
-from iotdb_cluster.cli.import_export.files import DataFileError, ValueCounts
+from iotdb_cluster.cli.import_export.files.batch import ValueCounts
 from iotdb_cluster.cli.import_export.files.formats import json_tables
+from iotdb_cluster.cli.import_export.files.options import DataFileError
 
 Load = Callable[..., Any]
 T1, T2 = "2024-03-14T10:00:00Z", "2024-03-14T10:01:00Z"

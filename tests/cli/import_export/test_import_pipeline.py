@@ -18,9 +18,11 @@ import pytest
 
 from iotdb_cluster.cli.client.connection import Disconnected, ServerConnection
 from iotdb_cluster.cli.import_export import line_survey, tablet_sender, tsfile_input
-from iotdb_cluster.cli.import_export.files import ImportReporter, Options, hashes, records
+from iotdb_cluster.cli.import_export.files import hashes, records
 from iotdb_cluster.cli.import_export.files.formats import parquet
 from iotdb_cluster.cli.import_export.files.formats.registry import all_formats
+from iotdb_cluster.cli.import_export.files.options import Options
+from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
 from iotdb_cluster.cli.import_export.importer import import_files
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import V1_0

@@ -6,7 +6,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from iotdb_cluster.cli.import_export.files import DataFileError
+from iotdb_cluster.cli.import_export.files.options import DataFileError
 from tests.cli.import_export.offline_import import ImportedData
 
 Load = Callable[..., ImportedData]

@@ -5,7 +5,9 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cli.import_export.files import DataFileError, ValueCounts, records
+from iotdb_cluster.cli.import_export.files import records
+from iotdb_cluster.cli.import_export.files.batch import ValueCounts
+from iotdb_cluster.cli.import_export.files.options import DataFileError
 
 Load = Callable[..., Any]
 T1, T2, T3 = (f"2024-03-14T10:00:0{second}Z" for second in (1, 2, 3))

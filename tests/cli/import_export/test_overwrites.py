@@ -8,7 +8,9 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from iotdb_cluster.cli.import_export.files import DataFileError, ValueCounts, overwrites, records
+from iotdb_cluster.cli.import_export.files import overwrites, records
+from iotdb_cluster.cli.import_export.files.batch import ValueCounts
+from iotdb_cluster.cli.import_export.files.options import DataFileError
 
 Load = Callable[..., Any]
 T = "2024-03-14T10:00:00Z"

@@ -8,21 +8,16 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from iotdb_cluster.cli.import_export.files import (
-    DataFileError,
-    ImportBatch,
-    ImportReporter,
-    InputScan,
-    InputSource,
-    Options,
-    OverwriteDetector,
-    ValueCounts,
-    column_inputs,
-    convert_part,
-    explain_conflict,
-    no_existing_series,
-    plan_file,
-)
+from iotdb_cluster.cli.import_export.files.batch import ImportBatch, ValueCounts
+from iotdb_cluster.cli.import_export.files.column_input import column_inputs
+from iotdb_cluster.cli.import_export.files.conflicts import explain_conflict
+from iotdb_cluster.cli.import_export.files.convert import convert_part
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.overwrites import OverwriteDetector
+from iotdb_cluster.cli.import_export.files.plan import no_existing_series
+from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan
+from iotdb_cluster.cli.import_export.files.planning import plan_file
+from iotdb_cluster.cli.import_export.files.sources import InputSource
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.value_types import ClientType
 

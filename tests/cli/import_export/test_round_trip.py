@@ -15,7 +15,8 @@ import pytest
 
 from iotdb_cluster.cli.client.connection import Disconnected, RemoteResultSet, ServerConnection, first_failure
 from iotdb_cluster.cli.import_export import tablet_sender
-from iotdb_cluster.cli.import_export.files import Options, ValueCounts
+from iotdb_cluster.cli.import_export.files.batch import ValueCounts
+from iotdb_cluster.cli.import_export.files.options import Options
 from iotdb_cluster.cli.import_export.import_session import RetriesExhausted
 from iotdb_cluster.cli.import_export.importer import ImportReporter, import_files
 from iotdb_cluster.cli.import_export.tablet_sender import insert_request

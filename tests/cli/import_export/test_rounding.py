@@ -6,7 +6,10 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cli.import_export.files import DataFileError, Options, check_rounding, expand_sources, plan_file
+from iotdb_cluster.cli.import_export.files.inputs import expand_sources
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.plan import check_rounding
+from iotdb_cluster.cli.import_export.files.planning import plan_file
 from iotdb_cluster.common.value_types import ClientType
 
 Load = Callable[..., Any]

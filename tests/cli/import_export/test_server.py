@@ -20,7 +20,8 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.cli.client.connection import Disconnected, RemoteResultSet, ServerConnection
 from iotdb_cluster.cli.import_export.export_command import export_command
-from iotdb_cluster.cli.import_export.files import Options, records
+from iotdb_cluster.cli.import_export.files import records
+from iotdb_cluster.cli.import_export.files.options import Options
 from iotdb_cluster.cli.import_export.import_command import import_command
 from iotdb_cluster.cli.import_export.import_session import RetriesExhausted
 from iotdb_cluster.cli.import_export.importer import ImportReporter, import_files

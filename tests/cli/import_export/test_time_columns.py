@@ -7,7 +7,8 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from iotdb_cluster.cli.import_export.files import DataFileError, records
+from iotdb_cluster.cli.import_export.files import records
+from iotdb_cluster.cli.import_export.files.options import DataFileError
 
 Load = Callable[..., Any]
 

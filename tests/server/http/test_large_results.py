@@ -16,7 +16,7 @@ import pytest
 from bench.harness.http import AUTHORIZATION
 from iotdb_cluster.cli.client.connection import RequestRefused
 from iotdb_cluster.cli.import_export.exporter import write_pages
-from iotdb_cluster.cli.import_export.files import ExportStyle
+from iotdb_cluster.cli.import_export.files.writers import ExportStyle
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 from iotdb_cluster.cli.shell.shell import Shell
 from iotdb_cluster.dialects import CURRENT_DIALECT

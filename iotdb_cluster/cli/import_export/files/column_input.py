@@ -30,6 +30,7 @@ from iotdb_cluster.cli.import_export.files.table_plan import (
     overlapping_in_table,
     reconcile_table_plans,
 )
+from iotdb_cluster.cli.import_export.files.tag_search import search_tag
 from iotdb_cluster.tables.catalog import TableColumn
 
 
@@ -59,10 +60,25 @@ def column_inputs(
         plans = _plan_files([plan.source for plan in plans], options, screen, existing, names)
     if not plans:
         raise NoRecords("No records!")
-    plans = reconcile_tree_plans(plans) if existing is None else reconcile_table_plans(plans, existing)
+    if existing is None:
+        plans = reconcile_tree_plans(plans)
+    else:
+        plans = reconcile_table_plans(plans, existing, names.found_tag)
+    search = None
+    if existing is not None and not existing and not names.found_tag and overlapping_in_table(plans):
+        search = search_tag(plans, options, screen)
+        if search is not None and search.tag:
+            names.found_tag = search.tag
+            plans = _plan_files([plan.source for plan in plans], options, screen, existing, names)
+            plans = reconcile_table_plans(plans, existing, names.found_tag)
+    for plan in plans:
+        if plan.tag_question:
+            raise _file_error(plan.tag_question, plan.source, sources)
     check_rounding(plans, series_lookup)
     check_units(plans, series_lookup)
     overlapping = overlapping_in_tree(plans, series_lookup) if existing is None else overlapping_in_table(plans)
+    if search is not None and not search.has_equal_times:
+        overlapping = set()
     return [
         _ColumnInput(plan, series_lookup, table, may_overwrite=number in overlapping)
         for number, plan in enumerate(plans)
@@ -87,9 +103,14 @@ def _plan_files(
             if isinstance(error, NoRecords):
                 screen.print_lines(f"{source.title}: skipped: {error}")
                 continue
-            hint = " (--sheet NAME imports one sheet only)" if source.sheet else ""
-            raise DataFileError(f"{source.title}: {error}{hint}") from None
+            raise _file_error(str(error), source, sources) from None
     return plans
+
+
+def _file_error(message: str, source: InputSource, sources: Sequence[InputSource]) -> DataFileError:
+    """Return the error of one file, with its name if the command has several."""
+    hint = " (--sheet NAME imports one sheet only)" if source.sheet else ""
+    return DataFileError(message if len(sources) == 1 else f"{source.title}: {message}{hint}")
 
 
 class _ColumnInput(PlannedInput):

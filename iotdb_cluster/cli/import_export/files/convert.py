@@ -121,7 +121,9 @@ def convert_part(plan: ImportPlan, part: InputPart, series_lookup: SeriesLookup)
     order = np.flatnonzero(kept)
     if len(routes) > 1:
         order = order[np.argsort(groups.codes[order], kind="stable")]
-    bounds = np.flatnonzero(np.diff(groups.codes[order], prepend=-1, append=-1)).tolist()
+        bounds = np.flatnonzero(np.diff(groups.codes[order], prepend=-1, append=-1)).tolist()
+    else:
+        bounds = [0, len(order)] if len(order) else []
     for start, stop in pairwise(bounds):
         rows = order[start:stop]
         route = routes[groups.codes[rows[0]]] or []
@@ -252,7 +254,8 @@ def _table_tags(plan: ImportPlan, target_table: TargetTable, cells: PartCells, g
         for name, value in target_table.name_tags.items()
     }
     for index, (name, column_index) in enumerate(zip(target_table.tags, plan.tags.devices, strict=True)):
-        column = tags[name] = Column.of(DataType.TEXT, [key[index] or None for key in groups.keys])[groups.codes]
+        values = pa.array([key[index] or None for key in groups.keys], pa.large_string())
+        column = tags[name] = text_column(values.take(groups.codes))
         strings = cells.columns[column_index]
         if (
             column.valid is not None

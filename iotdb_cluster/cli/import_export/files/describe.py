@@ -55,6 +55,10 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
         lines.append(
             f"  table: {plan.target_table.database}.{plan.target_table.name}; tags: {', '.join(tags) or 'none'}"
         )
+        if (found := plan.target_table.found_tag) in plan.target_table.tags:
+            lines.append(
+                f"  tag: {found}, the only text column with recurring values that tells rows of equal time apart"
+            )
     elif plan.tags.devices:
         columns = ", ".join(names[column_index] for column_index in plan.tags.devices)
         lines.append(f"  device: from {columns}, below {display_path(plan.prefix)} unless it is a path")

@@ -137,26 +137,26 @@ class ColumnEvidence:
         self.is_huge |= max(extent["max"], -extent["min"]) > 1 << 53
 
     def _add_decimals(self, strings: Any, numbers: Any) -> None:
-        extent = pc.min_max(numbers).as_py()
-        if max(extent["max"], -extent["min"]) >= 1e18:  # perhaps a code, too long for a whole number
+        if (
+            np.abs(numbers.to_numpy(zero_copy_only=False)) >= 1e18
+        ).any():  # perhaps a code, too long for a whole number
             self.has_codes = self.has_codes or bool(
                 pc.any(pc.match_substring_regex(strings, r"^[+-]?\d{19,}$")).as_py()
             )
         self.has_decimals = True
-        self.has_decimal_point = self.has_decimal_point or bool(
-            pc.any(pc.match_substring_regex(strings, _CERTAIN_POINT)).as_py()
-        )
+        self.has_decimal_point = self.has_decimal_point or _any_match(strings, _CERTAIN_POINT)
         if not self.has_decimal_point and not self.ambiguous_point:
             self.ambiguous_point = _first_match(strings, _AMBIGUOUS_POINT)
 
     def _add_formatted(self, cleaned: Any, cell_format: CellFormat, first_row: int) -> None:
-        plain, is_number = normalize_numbers(cleaned, cell_format)
+        encoded = pc.dictionary_encode(cleaned)  # patterns are slow, and text recurs
+        distinct = encoded.dictionary
+        plain, is_distinct_number = normalize_numbers(distinct, cell_format)
+        is_number = is_distinct_number.take(encoded.indices)
         count, numbers = len(cleaned) - cleaned.null_count, int(pc.sum(is_number).as_py() or 0)
         self.cells += count
         self.numbers += numbers
-        with_separators = pc.filter(
-            cleaned, pc.fill_null(pc.match_substring_regex(cleaned, r"^[^a-zA-Z]*\d[.,]\d"), False)
-        )
+        with_separators = pc.filter(distinct, pc.match_substring_regex(distinct, r"^[^a-zA-Z]*\d[.,]\d"))
         if len(with_separators):
             # After groups such as 1 234, a comma or a point can only be the decimal sign, as it is after 1000.
             ungrouped = pc.replace_substring_regex(
@@ -177,6 +177,8 @@ class ColumnEvidence:
             else:
                 self._add_integers(integers)
         if numbers < count:
+            is_boolean = pc.match_substring_regex(distinct, r"^(?i:true|false)$")
+            self.booleans += int(pc.sum(is_boolean.take(encoded.indices)).as_py())
             self._add_non_numeric(cleaned, is_number, count - numbers, first_row)
 
     def _add_non_numeric(self, cleaned: Any, is_number: Any, count: int, first_row: int) -> None:
@@ -184,12 +186,11 @@ class ColumnEvidence:
         rows = np.flatnonzero(~np.asarray(pc.fill_null(is_number, True).to_numpy(zero_copy_only=False), np.bool_))
         cells = cleaned.take(pa.array(rows))
         self.non_numeric += count
-        self.booleans += int(pc.sum(pc.match_substring_regex(cells, r"^(?i:true|false)$")).as_py())
         if len(self.non_numeric_examples) < NON_NUMERIC_EXAMPLES_MAX:
             sample = cells[:10_000]
             for word in pc.unique(sample).to_pylist()[: NON_NUMERIC_EXAMPLES_MAX - len(self.non_numeric_examples)]:
                 self.non_numeric_examples.setdefault(word, first_row + int(rows[pc.index(sample, word).as_py()]))
-        units = pc.struct_field(pc.extract_regex(cells[:10_000], _WITH_UNIT), "u")
+        units = pc.struct_field(pc.extract_regex(pc.unique(cells[:10_000]), _WITH_UNIT), "u")
         self.units |= (
             set(pc.unique(pc.fill_null(units, "")).to_pylist()) if len(self.units) < NON_NUMERIC_EXAMPLES_MAX else set()
         )
@@ -220,6 +221,11 @@ class ColumnEvidence:
 def _all_match(cells: Any, pattern: str) -> bool:
     """Return whether all cells match a pattern. A few are tried first, because most columns fail at once."""
     return all(pc.all(pc.match_substring_regex(sample, pattern)).as_py() is not False for sample in (cells[:16], cells))
+
+
+def _any_match(cells: Any, pattern: str) -> bool:
+    """Return whether any cell matches a pattern. A few are tried first, because one of them usually does."""
+    return any(pc.any(pc.match_substring_regex(sample, pattern)).as_py() for sample in (cells[:256], cells))
 
 
 def _first_match(strings: Any, pattern: str) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pyarrow as pa
 import pyarrow.compute as pc
 
 FORMULA = r"^'*[ \t\r\n]*[=@+\-＝＠＋－]"
@@ -26,6 +27,9 @@ def _formula_mask(strings: Any, candidates: Any) -> Any:
 
 def escape_formulas(strings: Any) -> tuple[Any, int]:
     """Return the escaped strings and the number that changed."""
+    extremes = pc.min_max(strings.cast(pa.large_binary())).as_py()
+    if extremes["min"] is None or b"A" <= extremes["min"] <= extremes["max"] < b"\x80":  # no formula starts like these
+        return strings, 0
     formulas = _formula_mask(strings, pc.match_substring_regex(strings, FORMULA))
     if formulas is None:
         return strings, 0

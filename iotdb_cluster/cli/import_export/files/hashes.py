@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
+from collections.abc import Iterator
 from itertools import pairwise
 
 import numpy as np
@@ -54,9 +55,10 @@ def device_hashes(tablet: Tablet) -> Array:
 
 
 class RepeatedHashes:
-    """Finds out whether any hash is added twice. Sorted runs go to a temporary file, at 8 bytes per hash."""
+    """Finds the hashes that are added twice. Sorted runs go to a temporary file, at 8 bytes per hash."""
 
-    def __init__(self) -> None:
+    def __init__(self, run_hashes: int | None = None) -> None:
+        self._run_hashes = run_hashes or RUN_HASHES_MAX
         self._file = tempfile.TemporaryFile(prefix="iotdb-import-")  # noqa: SIM115 - closed by `close`
         self._runs: list[Array] = []  # the file offsets of each run's ranges of hashes
         self._buffer: list[Array] = []
@@ -68,7 +70,7 @@ class RepeatedHashes:
     def add(self, hashes: Array) -> None:
         self._buffer.append(hashes)
         self._buffered += len(hashes)
-        if self._buffered >= RUN_HASHES_MAX:
+        if self._buffered >= self._run_hashes:
             self._write_run()
 
     def _write_run(self) -> None:
@@ -79,12 +81,16 @@ class RepeatedHashes:
         self._buffer, self._buffered = [], 0
 
     def has_duplicates(self) -> bool:
+        return any((hashes[1:] == hashes[:-1]).any() for hashes in self._sorted_ranges())
+
+    def count_distinct(self) -> int:
+        ranges = (hashes for hashes in self._sorted_ranges() if len(hashes))
+        return sum(1 + int(np.count_nonzero(hashes[1:] != hashes[:-1])) for hashes in ranges)
+
+    def _sorted_ranges(self) -> Iterator[Array]:
         if self._buffered:
             self._write_run()
         self._file.flush()
         for first, last in pairwise(np.linspace(0, len(_RANGE_STARTS), len(self._runs) + 1).astype(int)):
             pieces = (os.pread(self._file.fileno(), run[last] - run[first], run[first]) for run in self._runs)
-            hashes = np.sort(np.frombuffer(b"".join(pieces), np.uint64))
-            if (hashes[1:] == hashes[:-1]).any():
-                return True
-        return False
+            yield np.sort(np.frombuffer(b"".join(pieces), np.uint64))

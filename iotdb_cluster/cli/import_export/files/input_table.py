@@ -115,7 +115,7 @@ def typed_column(column: Any) -> Any:
         column = column.dictionary_decode()
     arrow_type = column.type
     if pa.types.is_string(arrow_type) or pa.types.is_large_string(arrow_type) or pa.types.is_string_view(arrow_type):
-        return pc.binary_join_element_wise(QUOTE_MARK, pc.cast(column, pa.string()), "")
+        return pc.binary_replace_slice(pc.cast(column, pa.string()), 0, 0, QUOTE_MARK)
     if is_bytes(arrow_type):
         return pc.cast(column, pa.binary())
     if (pa.types.is_integer(arrow_type) and arrow_type not in (pa.int32(), pa.uint64())) or pa.types.is_duration(

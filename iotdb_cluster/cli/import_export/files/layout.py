@@ -101,13 +101,12 @@ def _sample_rows(text: str, dialect: CsvDialect, offset: int) -> list[SampleRow]
     data = text.encode()
     block = RecordBlock(data[offset:], 1 + data.count(b"\n", 0, offset), dialect)
     rows = []
-    for index, (start, end) in enumerate(block.spans[:SAMPLE_ROWS]):
-        line, record = block.record(index)
+    for line, start, end, record in block.first_records(SAMPLE_ROWS):
         if dialect.separator == " ":
             cells = record.split()
         else:
-            record = without_quote_padding(record, dialect.separator)
-            cells = next(csv.reader([record], delimiter=dialect.separator, skipinitialspace=True), [])
+            unpadded = without_quote_padding(record, dialect.separator)
+            cells = next(csv.reader([unpadded], delimiter=dialect.separator, skipinitialspace=True), [])
         if any(cell.strip() for cell in cells):
             rows.append(SampleRow(line, offset + start, offset + end, cells))
     return rows

@@ -77,6 +77,7 @@ class TargetTable(NamedTuple):
     name_tags: Mapping[str, str]  # the values of the tags that come from the name of the file or sheet
     columns: Mapping[str, TableColumn]
     split_columns: frozenset[str] = frozenset()  # those that have a companion with `TEXT_SUFFIX`
+    found_tag: str | None = None  # the tag that was chosen because it keeps rows of equal time apart
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +103,7 @@ class ImportPlan:
     nodes: Mapping[str, str] = field(default_factory=dict)  # the path node or column name for each tag
     common_types: Mapping[tuple[str, str], ClientType] = field(default_factory=dict)  # by device and measurement
     schema_types: tuple[ClientType, ...] = ()  # by column, if the format has a schema
+    tag_question: str = ""  # the error to report unless a search finds the missing tag of the new table
 
     @property
     def layout(self) -> FileLayout:

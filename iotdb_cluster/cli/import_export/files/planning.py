@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
+from itertools import islice
 
 from iotdb_cluster.cli.import_export.files.column_roles import (
     classify_columns,
@@ -38,6 +39,7 @@ from iotdb_cluster.cli.import_export.files.plan import (
     TargetTable,
     reconcile_tree_plans,
 )
+from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
 from iotdb_cluster.cli.import_export.files.redundant_columns import redundancy_candidates
 from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, InputSource
 from iotdb_cluster.cli.import_export.files.survey import FileSurvey
@@ -47,9 +49,11 @@ from iotdb_cluster.cli.import_export.files.table_plan import (
     column_names,
     find_table_time_columns,
     is_split_column,
+    reconcile_table_plans,
     table_tag_columns,
 )
-from iotdb_cluster.cli.import_export.files.table_tags import possible_tags
+from iotdb_cluster.cli.import_export.files.table_tags import may_search_tag, possible_tags
+from iotdb_cluster.cli.import_export.files.tag_search import search_tag
 from iotdb_cluster.cli.import_export.files.tag_types import TagTypes
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, is_value_name, suspected_tags, tag_columns
 from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns, TimeReader
@@ -77,7 +81,13 @@ def plan_file(
     """
 
     def plan(file: InputFile) -> ImportPlan:
-        return _Planner.of(open_table(file), options, existing, shared or ColumnNames()).plan(source, progress)
+        table, names = open_table(file), shared or ColumnNames()
+        starts_table = existing is not None and not existing and names.is_empty
+        planner = _Planner.of(table, options, existing, names)
+        if starts_table and (tag := planner.tag_of_first_part(source)):
+            names.found_tag = tag
+            planner = _Planner.of(table, options, existing, names)
+        return planner.plan(source, progress)
 
     try:
         try:
@@ -168,9 +178,25 @@ class _Planner:
     def formulas(self) -> bool:
         return self.table.is_csv and self.options.formula_escape
 
+    def tag_of_first_part(self, source: InputSource) -> str | None:
+        """Return the missing tag of a new table if the first part leaves no other choice, which saves two passes."""
+        key_columns = (*self.time.indexes, *self.tags.indexes)
+        rows = [row for row in self.layout.sample if len(row) > max(key_columns)]
+        keys = {tuple(row[index] for index in key_columns) for row in rows}
+        if len(keys) == len(rows) or not may_search_tag(self.table, self.options):
+            return None
+        first_part = replace(self.table, parts=lambda progress: islice(self.table.parts(progress), 1))
+        try:
+            plans = reconcile_table_plans([replace(self, table=first_part).plan(source, lambda _: None)], {})
+            search = search_tag(plans, self.options, ImportReporter(print))
+        except DataFileError:  # later rows may resolve it; if not, planning the whole file raises it
+            return None
+        return search.tag if search is not None and len(search.separating) == 1 else None
+
     def plan(self, source: InputSource, progress: ProgressCallback) -> ImportPlan:
         survey, time_reader = self._final_survey(progress)
-        self._check_suspects(survey)
+        if (tag_question := self._tag_question(survey)) and self.columns is None:
+            raise DataFileError(tag_question)
         if self._decimal is None:
             _check_decimals(survey)
         prefix = device_prefix(source, self.options)
@@ -209,7 +235,8 @@ class _Planner:
             return reconcile_tree_plans([plan])[0]
         database, table = str(self.options.database).lower(), str(self.options.table).lower()
         tags = tuple(self.columns[column_index] for column_index in self.tags.devices)
-        return replace(plan, target_table=TargetTable(database, table, tags, name_tags(source, self.options), {}))
+        target_table = TargetTable(database, table, tags, name_tags(source, self.options), {})
+        return replace(plan, target_table=target_table, tag_question=tag_question)
 
     # --- surveys ------------------------------------------------------------------------------------------------------
 
@@ -267,26 +294,24 @@ class _Planner:
         is_local = rule.compact or rule.number_unit == "excel" or evidence.without_zone >= max(1, evidence.cells)
         return TimeReader(self.time, rule, is_local, self.options)
 
-    def _check_suspects(self, survey: FileSurvey) -> None:
-        options = self.suspects
-        for column_index, (first, second) in sorted(survey.varying.items()):
-            name = self.layout.names[column_index]
-            devices = (
-                [self.layout.names[index] for index in self.tags.devices]
-                if options[column_index] != "--measurement-column"
-                else []
+    def _tag_question(self, survey: FileSurvey) -> str:
+        """Return the error message for the first column that may be a tag and varies within a device, or ""."""
+        if not survey.varying:
+            return ""
+        column_index, (first, second) = min(survey.varying.items())
+        name, option = self.layout.names[column_index], self.suspects[column_index]
+        devices = [] if option == "--measurement-column" else [self.layout.names[index] for index in self.tags.devices]
+        advice = " ".join(f"{option} '{column}'" for column in [*devices, name])
+        if self.columns is not None:
+            others = " ".join(f"--tag '{column}'" for column in devices) or "--wide"
+            return (
+                f"column {name} may identify devices, such as '{first}' and '{second}': use {advice} to keep "
+                f"them apart, or {others} to store {name} as a field"
             )
-            advice = " ".join(f"{options[column_index]} '{column}'" for column in [*devices, name])
-            if self.columns is not None:
-                others = " ".join(f"--tag '{column}'" for column in devices) or "--wide"
-                raise DataFileError(
-                    f"column {name} may identify devices, such as '{first}' and '{second}': use {advice} to keep "
-                    f"them apart, or {others} to store {name} as a field"
-                )
-            raise DataFileError(
-                f"column {name} has tags such as '{first}' and '{second}', whose values would be mixed in one series: "
-                f"use {advice} for one series per tag, or --wide to store {name} as a separate series"
-            )
+        return (
+            f"column {name} has tags such as '{first}' and '{second}', whose values would be mixed in one series: "
+            f"use {advice} for one series per tag, or --wide to store {name} as a separate series"
+        )
 
     # --- series -------------------------------------------------------------------------------------------------------
 

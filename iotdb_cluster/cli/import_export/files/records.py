@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
+from itertools import islice
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -18,7 +19,7 @@ import pyarrow.compute as pc
 import pyarrow.csv
 
 from iotdb_cluster.cli.import_export.files.options import DataFileError
-from iotdb_cluster.cli.import_export.files.sources import TextReader
+from iotdb_cluster.cli.import_export.files.sources import TextReader, count_byte
 from iotdb_cluster.cli.import_export.files.zone_offsets import timestamp_strings
 
 BLOCK_BYTES = 4 << 20
@@ -80,8 +81,22 @@ class RecordBlock:
     @cached_property
     def spans(self) -> list[tuple[int, int]]:
         """The start and end offsets of the block's non-empty records."""
+        return list(self._find_spans())
+
+    def _find_spans(self) -> Iterator[tuple[int, int]]:
         matches = _patterns(self.dialect.separator).record.finditer(self.data)
-        return [match.span() for match in matches if match[0].strip(b"\r\n")]
+        return (match.span() for match in matches if match[0].strip(b"\r\n"))
+
+    def first_records(self, count: int) -> Iterator[tuple[int, int, int, str]]:
+        """Yield the line, the start and end offsets and the text of up to `count` non-empty records."""
+        line, previous = self.line, 0
+        for start, end in islice(self._find_spans(), count):
+            line += self.data.count(self.line_end, previous, start)
+            previous = start
+            yield line, start, end, self._text(start, end)
+
+    def _text(self, start: int, end: int) -> str:
+        return self.data[start:end].decode("utf-8", "replace").rstrip("\r\n")
 
     @cached_property
     def _lines(self) -> list[int]:
@@ -91,8 +106,7 @@ class RecordBlock:
 
     def record(self, row: int) -> tuple[int, str]:
         """Return the line on which a record starts, and its text."""
-        low, high = self.spans[row]
-        return self._lines[row], self.data[low:high].decode("utf-8", "replace").rstrip("\r\n")
+        return self._lines[row], self._text(*self.spans[row])
 
 
 def read_blocks(reader: TextReader, dialect: CsvDialect, offset: int, line: int) -> Iterator[RecordBlock]:
@@ -106,7 +120,7 @@ def read_blocks(reader: TextReader, dialect: CsvDialect, offset: int, line: int)
         if end:
             block = RecordBlock(data[:end], line, dialect)
             yield block
-            line += block.data.count(block.line_end)
+            line += count_byte(block.data, block.line_end)
         rest = data[end:]
         if reader.at_end:
             return
@@ -168,7 +182,7 @@ class PartCells:
 
 def _split_cells(block: RecordBlock, width: int) -> PartCells:
     data, separator = block.data, block.dialect.separator
-    if b'"' in data:
+    if has_quotes := b'"' in data:
         data = _mark_quoted_fields(data, separator)
     if separator == " ":
         data = _patterns(separator).padding.sub(b" ", re.sub(rb"(?m)^ +| +$", b"", data))
@@ -189,10 +203,14 @@ def _split_cells(block: RecordBlock, width: int) -> PartCells:
             pa.BufferReader(data),
             read_options=pyarrow.csv.ReadOptions(use_threads=False, block_size=len(data) + 1, column_names=names),
             parse_options=pyarrow.csv.ParseOptions(
-                delimiter=separator, newlines_in_values=True, invalid_row_handler=on_invalid_row
+                delimiter=separator,
+                quote_char=has_quotes and '"',
+                newlines_in_values=True,
+                invalid_row_handler=on_invalid_row,
             ),
             convert_options=pyarrow.csv.ConvertOptions(
                 column_types=dict.fromkeys(names, pa.string()),
+                check_utf8=not data.isascii(),
                 null_values=[""],
                 strings_can_be_null=True,
                 quoted_strings_can_be_null=False,
@@ -218,6 +236,9 @@ def contiguous(column: Any) -> Any:
 
 def quoted_mask(column: Any) -> Any:
     """Return a mask of the cells that were quoted in the file, or None if there are none."""
+    data = contiguous(column).buffers()[2]
+    if data is None or np.frombuffer(data, np.uint8).min(initial=255) > ord(QUOTE_MARK):  # much faster than matching
+        return None
     marked = pc.fill_null(pc.starts_with(column, QUOTE_MARK), False)
     return marked if pc.any(marked).as_py() else None
 
@@ -225,7 +246,8 @@ def quoted_mask(column: Any) -> Any:
 def plain_strings(column: Any) -> Any:
     """Return the cells as plain strings. Bytes that are not UTF-8 are written in hexadecimal."""
     if pa.types.is_string(column.type):
-        return column if quoted_mask(column) is None else pc.replace_substring_regex(column, "^" + QUOTE_MARK, "")
+        in_quotes = quoted_mask(column)
+        return column if in_quotes is None else pc.if_else(in_quotes, pc.utf8_replace_slice(column, 0, 1, ""), column)
     if pa.types.is_timestamp(column.type) and column.type.tz is not None:
         return timestamp_strings(contiguous(column))
     try:

@@ -19,6 +19,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import IO, Any, cast
 
+import numpy as np
 import zstandard
 
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
@@ -249,9 +250,14 @@ def read_text(path: Path) -> str:
     return b"".join(line_chunks(path, _detect_encoding(path, None))).decode()
 
 
+def count_byte(data: bytes, byte: bytes) -> int:
+    """Count the occurrences of one byte, several times faster than `bytes.count`."""
+    return int(np.count_nonzero(np.frombuffer(data, np.uint8) == byte[0]))
+
+
 def has_backslash_style(data: bytes) -> bool:
     """Return whether the text escapes quotes inside fields with a backslash."""
-    return b'\\"' in data and _BACKSLASH_STYLE.search(data) is not None
+    return b"\\" in data and b'\\"' in data and _BACKSLASH_STYLE.search(data) is not None
 
 
 def _detect_encoding(path: Path, requested: str | None) -> str:
@@ -275,10 +281,11 @@ def _detect_encoding(path: Path, requested: str | None) -> str:
         chunk = head
         while chunk:
             try:
-                decoder.decode(chunk)
+                if not chunk.isascii() or decoder.getstate()[0]:
+                    decoder.decode(chunk)
             except UnicodeDecodeError as error:
                 return _guess_code_page(path, chunk, line + chunk.count(b"\n", 0, error.start))
-            line += chunk.count(b"\n")
+            line += count_byte(chunk, b"\n")
             chunk = stream.read(SAMPLE_BYTES)
     return "utf-8"
 

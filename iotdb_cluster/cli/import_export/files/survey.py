@@ -44,12 +44,14 @@ class TimeSpans:
         self.high = np.pad(self.high, (0, key_count - len(self.high)), constant_values=INT64_MIN)
         if not len(times):
             return
-        if key_count > 1 or not (times[1:] > times[:-1]).all():
-            order = np.lexsort((times, keys))
-            times, keys = times[order], keys[order]
+        if key_count > 1:
+            order = np.argsort(keys.astype(np.min_scalar_type(key_count)), kind="stable")  # a radix sort up to 16 bits
+            times, keys = times.take(order), keys.take(order)
         is_same_key = keys[1:] == keys[:-1]
-        is_inside = (times >= self.low[keys]) & (times <= self.high[keys])
-        self.are_unique &= not (is_inside.any() or (is_same_key & (times[1:] == times[:-1])).any())
+        if (is_same_key & (times[1:] <= times[:-1])).any():
+            times = times[np.lexsort((times, keys))]
+            self.are_unique &= not (is_same_key & (times[1:] == times[:-1])).any()
+        self.are_unique &= not ((times <= self.high.take(keys)) & (times >= self.low.take(keys))).any()
         first, last = np.flatnonzero(np.append(True, ~is_same_key)), np.flatnonzero(np.append(~is_same_key, True))
         self.low[keys[first]] = np.minimum(self.low[keys[first]], times[first])
         self.high[keys[last]] = np.maximum(self.high[keys[last]], times[last])
@@ -132,7 +134,8 @@ class FileSurvey:
             if self._positions:
                 self.positions[part.line] = self._positions
             times, valid, self._positions = self.time_reader.read(cells, groups, self._positions)
-            self.spans.add(times[valid], key_numbers[valid], len(self.keys))
+            rows = slice(None) if valid.all() else valid
+            self.spans.add(times[rows], key_numbers[rows], len(self.keys))
 
     def _check_suspect(self, index: int, cells: PartCells) -> None:
         for *key, cell in group_rows(cells, (*self.tags.indexes, index)).keys:

@@ -65,6 +65,11 @@ class ColumnNames:
         self._case_sensitive: set[str] = set()
         self._is_tag: dict[str, bool] = {}
         self.has_changed = False  # a later file has changed the columns of an earlier one
+        self.found_tag: str | None = None  # the column that `tag_search` has chosen
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._columns
 
     def assign(self, names: Sequence[str], time: str) -> list[str]:
         """Return the columns for the headers of one file. `time` is the name of the table's time column."""
@@ -89,7 +94,7 @@ class ColumnNames:
         for index, name in names.items():
             self.has_changed |= index in tags and self._is_tag.get(name) is False
             self._is_tag[name] = index in tags or self._is_tag.get(name, False)
-        return [index for index, name in names.items() if self._is_tag[name]]
+        return [index for index, name in names.items() if self._is_tag[name] or name == self.found_tag]
 
 
 def column_names(
@@ -226,7 +231,9 @@ def explicit_definition(plan: ImportPlan) -> list[TableColumn]:
     return sorted(plan.target_table.columns.values(), key=lambda column: positions.get(column.name, plan.layout.width))
 
 
-def reconcile_table_plans(plans: Sequence[ImportPlan], existing: ColumnsByName) -> list[ImportPlan]:
+def reconcile_table_plans(
+    plans: Sequence[ImportPlan], existing: ColumnsByName, found_tag: str | None = None
+) -> list[ImportPlan]:
     """Return the plans with one definition of the table, in which a new column fits the values of all files."""
     time = declared_time_name(plans[0].layout)
     columns = dict(existing) or {time: TableColumn(time, ClientType.TIMESTAMP, Category.TIME)}
@@ -243,7 +250,7 @@ def reconcile_table_plans(plans: Sequence[ImportPlan], existing: ColumnsByName) 
     nodes = dict(zip(quantities, numbered_names(quantities, reserved), strict=True))
     split = _split_columns(plans, existing)
     plans = [
-        replace(plan, nodes=nodes, target_table=table._replace(split_columns=split))
+        replace(plan, nodes=nodes, target_table=table._replace(split_columns=split, found_tag=found_tag))
         for plan, table in _with_tables(plans)
     ]
     for plan in plans:

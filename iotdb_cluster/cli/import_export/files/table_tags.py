@@ -51,6 +51,11 @@ def _may_guess(table: InputTable, options: Options) -> bool:
     return not (options.wide or table.tags or declared_categories(table.layout.names))
 
 
+def may_search_tag(table: InputTable, options: Options) -> bool:
+    """Return whether the options and the format leave it open how rows of equal time are kept apart."""
+    return _may_guess(table, options) and not (options.device_columns or options.last_wins)
+
+
 def detect_tags(table: InputTable, unassigned: Sequence[int], options: Options) -> set[int]:
     """Return the columns that name a device or a quantity in the tree, and those that hold a device's identifier."""
     if not _may_guess(table, options):

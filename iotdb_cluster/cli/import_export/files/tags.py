@@ -190,8 +190,11 @@ def group_rows(cells: PartCells, indexes: Sequence[int], *, formulas: bool = Fal
         raw = pc.dictionary_encode(cells.columns[index], null_encoding="encode")
         cleaned = pc.dictionary_encode(tag_strings(raw.dictionary, formulas=formulas))
         tags = cleaned.dictionary.to_pylist()
-        codes = codes * len(tags) + np.asarray(cleaned.indices, np.int64)[np.asarray(raw.indices)]
-        pairs = pc.dictionary_encode(pa.array(codes))
+        tag_codes = np.asarray(cleaned.indices, np.int64).take(np.asarray(raw.indices))
+        if len(keys) == 1:
+            keys, codes = [(*keys[0], tag) for tag in tags], tag_codes
+            continue
+        pairs = pc.dictionary_encode(pa.array(codes * len(tags) + tag_codes))
         keys = [(*keys[pair // len(tags)], tags[pair % len(tags)]) for pair in pairs.dictionary.to_pylist()]
         codes = np.asarray(pairs.indices, np.int64)
     return RowsByTags(keys, codes)

@@ -42,6 +42,7 @@ _COMPACT = (
     r"^(?P<y>(?:19|20)\d{2})(?P<m>0[1-9]|1[0-2])(?P<d>0[1-9]|[12]\d|3[01])"
     r"(?:[T _-]?(?P<H>[01]\d|2[0-3])(?:(?P<M>[0-5]\d)(?P<S>[0-5]\d)?)?)?(?P<z>Z)?$"
 )
+_COMPACT_RANGES = [(19 * 10**digits, 21 * 10**digits) for digits in (6, 8, 10, 12)]  # of its matches, as numbers
 _NUMBER = r"^-?\d+(?:\.\d*)?(?:[eE][+-]?\d{1,3})?$"
 _NUMBER_PARTS = r"^(?P<sign>-?)(?P<w>\d+)(?:\.(?P<f>\d*))?(?:[eE]\+?(?P<e>-?\d+))?$"
 _WHOLE_DIGITS_MAX = 19
@@ -111,7 +112,15 @@ def add_time_evidence(column: Any, evidence: TimeEvidence) -> None:
         evidence.cells += len(column) - column.null_count
         evidence.without_zone += len(column) if column.type.tz is None else 0
         return
+    if column.type == pa.int64():
+        evidence.cells += len(column) - column.null_count
+        _add_number_evidence(numbers := pc.drop_null(column), numbers, evidence)
+        return
     column = plain_strings(column)
+    if (numbers := try_cast(column, pa.int64())) is not None:
+        evidence.cells += len(column) - column.null_count
+        _add_number_evidence(pc.drop_null(numbers), column, evidence)
+        return
     fast_result = _plain_times(column) if _is_iso(column[:1]) else None
     if fast_result is not None:
         evidence.cells += len(column)
@@ -129,16 +138,22 @@ def add_time_evidence(column: Any, evidence: TimeEvidence) -> None:
         evidence.fractions += int(pc.sum(pc.match_substring(strings, ".")).as_py() or 0)
     else:
         strings, rest = cells, cells[:0]
-    if len(numbers):
-        magnitudes = np.abs(numbers.to_numpy(zero_copy_only=False).astype(np.float64))
-        evidence.numbers += len(numbers)
-        evidence.largest, evidence.smallest = (
-            max(evidence.largest, float(magnitudes.max())),
-            min(evidence.smallest, float(magnitudes.min())),
-        )
-        evidence.compact += int(pc.sum(pc.match_substring_regex(strings, _COMPACT)).as_py() or 0)
+    _add_number_evidence(numbers, strings, evidence)
     if len(rest):
         _add_date_evidence(rest, evidence)
+
+
+def _add_number_evidence(numbers: Any, cells: Any, evidence: TimeEvidence) -> None:
+    """Add times that are numbers, given also as the cells of the file."""
+    if not len(numbers):
+        return
+    magnitudes = np.abs(numbers.to_numpy(zero_copy_only=False).astype(np.float64))
+    smallest, largest = float(magnitudes.min()), float(magnitudes.max())
+    evidence.numbers += len(numbers)
+    evidence.largest = max(evidence.largest, largest)
+    evidence.smallest = min(evidence.smallest, smallest)
+    if any(smallest < high and largest >= low for low, high in _COMPACT_RANGES):
+        evidence.compact += int(pc.sum(pc.match_substring_regex(plain_strings(cells), _COMPACT)).as_py() or 0)
 
 
 def _is_iso(cells: Any) -> bool:
@@ -194,6 +209,8 @@ def parse_times(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
             np.array(pc.cast(pc.fill_null(column, 0), pa.int64())), column.type.unit, rule.precision
         )
         return (_to_utc(values, rule) if column.type.tz is None else values), valid & to_mask(pc.is_valid(column))
+    if column.type == pa.int64() and not rule.pattern and (uniform := _try_parse_integers(column, rule)) is not None:
+        return uniform
     column = plain_strings(column)
     if rule.pattern:
         parsed = pc.strptime(
@@ -236,14 +253,24 @@ def _assign(times: Int64Array, valid: BoolArray, mask: BoolArray, parsed: tuple[
     times[mask], valid[mask] = parsed
 
 
+def _try_parse_integers(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray] | None:
+    """Parse a column of only Unix times that are integers. Otherwise return None."""
+    if column.null_count or rule.compact or rule.number_unit not in ("", "s", "ms", "us", "ns"):
+        return None
+    numbers = try_cast(column, pa.int64())
+    return (
+        None
+        if numbers is None
+        else _convert_unit(np.array(numbers), rule.number_unit or rule.precision, rule.precision)
+    )
+
+
 def _try_parse_uniform(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray] | None:
     """Parse a column of only integers, only ISO times with an offset, or only ones without. Otherwise return None."""
     if column.null_count or not len(column) or rule.compact:
         return None
-    if rule.number_unit in ("", "s", "ms", "us", "ns"):
-        numbers = try_cast(column, pa.int64())
-        if numbers is not None:
-            return _convert_unit(np.array(numbers), rule.number_unit or rule.precision, rule.precision)
+    if (parsed_integers := _try_parse_integers(column, rule)) is not None:
+        return parsed_integers
     if not _is_iso(column[:1]):
         return None
     for unit in dict.fromkeys((rule.precision, "us", "ns")):  # Arrow rejects more digits than the unit has

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.formulas import unescape_formulas
-from iotdb_cluster.cli.import_export.files.records import QUOTE_MARK, plain_strings, quoted_mask
+from iotdb_cluster.cli.import_export.files.records import QUOTE_MARK, contiguous, plain_strings, quoted_mask
 from iotdb_cluster.common.columns import BoolArray, Column, TextColumn
 from iotdb_cluster.common.value_types import DataType
 
@@ -137,7 +137,9 @@ def _to_numpy(column: Any, dtype: Any) -> np.ndarray[Any, Any]:
 
 def to_mask(column: Any) -> BoolArray:
     """Convert an Arrow boolean array to a NumPy mask, with False for null."""
-    return np.array(pc.fill_null(column, False).to_numpy(zero_copy_only=False), np.bool_)
+    filled = contiguous(pc.fill_null(column, False) if column.null_count else column)
+    bits = np.frombuffer(filled.buffers()[1] or b"", np.uint8)
+    return np.unpackbits(bits, count=filled.offset + len(filled), bitorder="little")[filled.offset :].view(np.bool_)
 
 
 def _valid_mask(column: Any) -> BoolArray:
@@ -179,7 +181,7 @@ def parse_column(cells: Any, data_type: DataType, cell_format: CellFormat) -> tu
         if not is_integer:  # a number that is too large became infinite
             out_of_range &= to_mask(pc.match_substring_regex(cells, r"\d"))
         invalid = out_of_range if invalid is None else invalid | out_of_range
-    return Column(data_type, values.astype(data_type.dtype), valid), invalid
+    return Column(data_type, values.astype(data_type.dtype, copy=False), valid), invalid
 
 
 _ARROW = {

@@ -15,18 +15,25 @@ import pyarrow.compute as pc
 import pyarrow.parquet
 import zstandard
 
-from iotdb_cluster.cli.import_export.files.formats.parquet import CATEGORY_KEY, TYPE_KEY
 from iotdb_cluster.cli.import_export.files.formulas import escape_formulas
 from iotdb_cluster.cli.import_export.files.options import DataFileError
+from iotdb_cluster.cli.import_export.files.parquet_keys import CATEGORY_KEY, TYPE_KEY
 from iotdb_cluster.cli.import_export.files.records import csv_field
 from iotdb_cluster.cli.import_export.files.zone_offsets import offsets_at
-from iotdb_cluster.common.columns import Column, Int64Array, TextColumn
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, offsets_of
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.tables.catalog import Category
 
+_FLOATING_TYPES = (ClientType.FLOAT, ClientType.DOUBLE)
 _ESCAPES = (("\\", "\\\\"), ('"', '\\"'), ("\n", "\\n"), ("\r", "\\r"), ("\t", "\\t"))
+DICTIONARY_BYTES_MAX = 64 << 10  # of a Parquet column; with more distinct values, plain ones are smaller and cheaper
+ROW_GROUP_BYTES = 24 << 20  # each row group builds its own dictionaries, so small ones cost time and space
+ROW_GROUP_PAGES_MAX = 16
+PLAIN_PAGES = 15  # follow a page whose values were mostly distinct
+_PLAIN_DIGITS_MAX = 1e9  # Arrow writes no exponent for a whole number below this
+_END = (1 << 31) - 1  # a position beyond every string
 _YEARS = (-62_135_596_800, 253_402_300_800)  # Unix seconds of the years 1 to 9999, the range of ISO 8601
 
 
@@ -121,13 +128,22 @@ def _format_times(column: Column, style: ExportStyle) -> Any:
     in_range = (seconds >= low + 86_400) & (seconds < high - 86_400) & column.mask()
     offsets = offsets_at(np.where(in_range, seconds, 0), style.zone) // 60 * 60  # ISO 8601 offsets have no seconds
     local = np.where(in_range, times + offsets * ticks_per_second, 0)
-    strings = pc.cast(pc.cast(pa.array(local), pa.timestamp(style.precision)), pa.large_string())
-    distinct_offsets, indexes = np.unique(offsets, return_inverse=True)
-    zones = pa.array([_offset_text(offset) for offset in distinct_offsets.tolist()], pa.large_string()).take(
-        pa.array(indexes)
-    )
-    strings = pc.binary_join_element_wise(pc.replace_substring(strings, " ", "T"), zones, _string_scalar(""))
-    return pc.if_else(pa.array(in_range), strings, pc.cast(numbers, pa.large_string()))
+    strings = _iso_times(local, style.precision)
+    if offsets.min(initial=INT64_MAX) == offsets.max(initial=INT64_MIN):
+        zones = _string_scalar(_offset_text(offsets.item(0)))
+    else:
+        distinct, indexes = np.unique(offsets, return_inverse=True)
+        zones = pa.array(map(_offset_text, distinct.tolist()), pa.large_string()).take(indexes)
+    strings = pc.binary_join_element_wise(strings, zones, _string_scalar(""))
+    return strings if in_range.all() else pc.if_else(pa.array(in_range), strings, pc.cast(numbers, pa.large_string()))
+
+
+def _iso_times(local: Int64Array, precision: str) -> Any:
+    """Format local times of the years 1 to 9999 as ISO 8601 without an offset."""
+    strings = pc.cast(pa.array(local).view(pa.timestamp(precision)), pa.large_string())
+    _, offsets, data = strings.buffers()
+    np.frombuffer(data, np.uint8)[np.frombuffer(offsets, np.int64, len(local)) + len("yyyy-mm-dd")] = ord("T")
+    return strings
 
 
 def _offset_text(seconds: int) -> str:
@@ -142,10 +158,28 @@ def _format_numbers(column: Column) -> Any:
     strings = pc.cast(_to_arrow(column), pa.large_string())
     if column.type not in (DataType.FLOAT, DataType.DOUBLE):
         return strings
-    strings = pc.replace_substring_regex(strings, r"^(-?\d+)$", r"\1.0")
-    for arrow_spelling, exported_spelling in (("nan", "NaN"), ("inf", "Infinity")):
-        strings = pc.replace_substring(strings, arrow_spelling, exported_spelling)
-    return strings
+    values = np.asarray(column.values)
+    with np.errstate(invalid="ignore"):
+        is_whole = (values == np.trunc(values)) & column.mask()
+        is_unusual = ~(np.abs(values) < _PLAIN_DIGITS_MAX) & column.mask()
+    if is_unusual.any():
+        unusual = pc.replace_substring_regex(strings.filter(is_unusual), r"^(-?\d+)$", r"\1.0")
+        for arrow_spelling, exported_spelling in (("nan", "NaN"), ("inf", "Infinity")):
+            unusual = pc.replace_substring(unusual, arrow_spelling, exported_spelling)
+        strings = pc.replace_with_mask(strings, pa.array(is_unusual), unusual)
+    return _append(strings, is_whole & ~is_unusual, b".0")
+
+
+def _append(strings: Any, rows: BoolArray, suffix: bytes) -> Any:
+    """Append a suffix to the large strings in these rows. The array must not be a slice."""
+    if not rows.any():
+        return strings
+    valid, offsets, data = strings.buffers()
+    bounds = np.frombuffer(offsets, np.int64, len(strings) + 1)
+    positions = bounds[1:][rows].repeat(len(suffix))
+    text = np.insert(np.frombuffer(data, np.uint8, bounds[-1]), positions, np.resize(bytearray(suffix), len(positions)))
+    buffers = [valid, pa.py_buffer(bounds + len(suffix) * offsets_of(rows)), pa.py_buffer(text)]
+    return pa.Array.from_buffers(strings.type, len(strings), buffers)
 
 
 def _format_dates(column: Column) -> Any:
@@ -173,16 +207,45 @@ def _format_cells(field: ExportField, column: Column, style: ExportStyle) -> Any
     return _to_arrow(column) if field.holds_strings else _format_numbers(column)
 
 
+class _CellFormatter:
+    """Formats the pages of one field as text. Times and readings recur, so each distinct one is formatted only once."""
+
+    def __init__(self, field: ExportField, style: ExportStyle) -> None:
+        self._field = field
+        self._style = style
+        self._may_recur = field.holds_times or field.type in (*_FLOATING_TYPES, ClientType.DATE)
+        self._plain_pages = 0  # to format without looking for distinct values
+
+    def format(self, column: Column) -> Any:
+        if not self._may_recur or self._plain_pages:
+            self._plain_pages = max(0, self._plain_pages - 1)
+            return _format_cells(self._field, column, self._style)
+        values = np.asarray(column.values)
+        bits = Column(column.type, values.view(f"i{values.itemsize}"), column.valid)  # -0.0 is not 0.0
+        encoded = pc.dictionary_encode(_to_arrow(bits))
+        if 2 * len(encoded.dictionary) > len(column):
+            self._plain_pages = PLAIN_PAGES
+        distinct = Column(column.type, np.asarray(encoded.dictionary).view(values.dtype))
+        return _format_cells(self._field, distinct, self._style).take(encoded.indices)
+
+
 def _quote(strings: Any) -> Any:
-    return pc.binary_join_element_wise(_string_scalar('"'), strings, _string_scalar('"'), _string_scalar(""))
+    return pc.binary_replace_slice(pc.binary_replace_slice(strings, _END, _END, '"'), 0, 0, '"')
 
 
-def _join_rows(columns: Sequence[Any], separator: str) -> bytes:
-    """Join the cells of each row with `separator`, and return the newline-terminated rows."""
-    ends = _string_scalar("\n")
-    rows = pc.binary_join_element_wise(*columns, _string_scalar(separator))
-    data = pc.binary_join_element_wise(rows, ends, _string_scalar("")).buffers()[2]
-    return b"" if data is None else bytes(data)
+def _join_rows(columns: Sequence[Any]) -> Any:
+    """Join the cells of each row with commas, and return a buffer of the newline-terminated rows. Null is empty."""
+    # The last comma of each row becomes its newline, which is cheaper than a second join.
+    rows = pc.binary_join_element_wise(*columns, _string_scalar(""), _string_scalar(","), null_handling="replace")
+    _, offsets, data = rows.buffers()
+    bounds = np.frombuffer(offsets, np.int64, len(rows) + 1)
+    np.frombuffer(data, np.uint8)[bounds[1:] - 1] = ord("\n")
+    return data[: bounds[-1]]
+
+
+def _contains(column: Column, character: bytes) -> bool:
+    """Return whether any string of the column may have this character."""
+    return isinstance(column.values, TextColumn) and character in column.values.packed()
 
 
 class _CsvWriter:
@@ -191,6 +254,7 @@ class _CsvWriter:
     def __init__(self, file: IO[bytes], fields: Sequence[ExportField], style: ExportStyle) -> None:
         self._file, self._fields, self._style = file, fields, style
         self.escaped = 0
+        self._formatters = [_CellFormatter(field, style) for field in fields]
         names = self._escape(pa.array([field.header(style) for field in fields], pa.string())).to_pylist()
         file.write((",".join(csv_field(name, quote="\\" in name) for name in names) + "\n").encode())
         self._marks_rows = bool(fields) and fields[0].is_time
@@ -206,17 +270,19 @@ class _CsvWriter:
     def write(self, columns: Sequence[Column]) -> None:
         cells = []
         has_backslash = pa.repeat(self._header_has_backslash, len(columns[0]))
-        for field, column in zip(self._fields, columns, strict=True):
-            strings = _format_cells(field, column, self._style)
+        for field, formatter, column in zip(self._fields, self._formatters, columns, strict=True):
+            strings = formatter.format(column)
             if field.holds_strings:
-                has_backslash = pc.or_(has_backslash, pc.fill_null(pc.match_substring(strings, "\\"), False))
-                strings = _quote(pc.replace_substring(self._escape(strings), '"', '""'))
-            elif not self._marks_rows and field.type in (ClientType.FLOAT, ClientType.DOUBLE):
+                if _contains(column, b"\\"):
+                    has_backslash = pc.or_(has_backslash, pc.fill_null(pc.match_substring(strings, "\\"), False))
+                strings = self._escape(strings)
+                strings = _quote(pc.replace_substring(strings, '"', '""') if _contains(column, b'"') else strings)
+            elif not self._marks_rows and field.type in _FLOATING_TYPES and np.isnan(np.asarray(column.values)).any():
                 strings = pc.replace_substring(strings, "NaN", '"NaN"')  # in a table, import reads a bare NaN as null
-            cells.append(pc.fill_null(strings, _string_scalar("")))
+            cells.append(strings)
         if self._marks_rows and pc.any(has_backslash).as_py():  # marks the row as standard CSV; see `is_iotdb_csv`
-            cells[0] = pc.if_else(has_backslash, _quote(cells[0]), cells[0])
-        self._file.write(_join_rows(cells, ","))
+            cells[0] = pc.if_else(has_backslash, _quote(pc.fill_null(cells[0], "")), cells[0])
+        self._file.write(_join_rows(cells))
 
     def close(self) -> None:
         self._file.flush()
@@ -228,6 +294,7 @@ class _JsonLinesWriter:
     def __init__(self, file: IO[bytes], fields: Sequence[ExportField], style: ExportStyle) -> None:
         self._file, self._fields, self._style = file, fields, style
         self.escaped = 0
+        self._formatters = [_CellFormatter(field, style) for field in fields]
         self._names = [json.dumps(field.header(style), ensure_ascii=False) + ":" for field in fields]
 
     def write(self, columns: Sequence[Column]) -> None:
@@ -236,12 +303,11 @@ class _JsonLinesWriter:
         for index, (field, column) in enumerate(zip(self._fields, columns, strict=True)):
             begin = ("{" if index == 0 else "") + self._names[index]
             end = _string_scalar("}" if index == len(columns) - 1 else "")
-            value = pc.fill_null(self._value(field, column), _string_scalar("null"))
+            value = pc.fill_null(self._value(field, self._formatters[index].format(column)), _string_scalar("null"))
             cells.append(pc.binary_join_element_wise(_string_scalar(begin), value, end, empty))
-        self._file.write(_join_rows(cells, ","))
+        self._file.write(_join_rows(cells))
 
-    def _value(self, field: ExportField, column: Column) -> Any:
-        text = _format_cells(field, column, self._style)
+    def _value(self, field: ExportField, text: Any) -> Any:
         if field.holds_times and self._style.numbers:
             return text
         if not field.holds_times and field.type < ClientType.TEXT:
@@ -282,6 +348,8 @@ class _ParquetWriter:
     def __init__(self, file: IO[bytes], fields: Sequence[ExportField], style: ExportStyle) -> None:
         self._fields = fields
         self.escaped = 0
+        self._pages: list[Any] = []
+        self._buffered_bytes = 0
         time = pa.int64() if style.numbers else pa.timestamp(style.precision, "UTC")
         self._schema = pa.schema(
             pa.field(
@@ -291,7 +359,9 @@ class _ParquetWriter:
             )
             for field in fields
         )
-        self._writer = pyarrow.parquet.ParquetWriter(file, self._schema, compression="zstd")
+        self._writer = pyarrow.parquet.ParquetWriter(
+            file, self._schema, compression="zstd", dictionary_pagesize_limit=DICTIONARY_BYTES_MAX
+        )
 
     def write(self, columns: Sequence[Column]) -> None:
         arrays = []
@@ -303,7 +373,17 @@ class _ParquetWriter:
                 )
             except pa.ArrowInvalid as error:  # typed clients can store a DATE that is not in the calendar
                 raise DataFileError(f"{field.name} cannot be written as Parquet; use CSV: {error}") from None
-        self._writer.write_table(pa.Table.from_arrays(arrays, schema=self._schema))
+        self._pages.append(page := pa.Table.from_arrays(arrays, schema=self._schema))
+        self._buffered_bytes += page.get_total_buffer_size()
+        if self._buffered_bytes >= ROW_GROUP_BYTES or len(self._pages) >= ROW_GROUP_PAGES_MAX:
+            self._write_row_group()
+
+    def _write_row_group(self) -> None:
+        pages, self._pages = self._pages, []
+        self._buffered_bytes = 0
+        if pages:
+            self._writer.write_table(pa.concat_tables(pages))
 
     def close(self) -> None:
+        self._write_row_group()
         self._writer.close()

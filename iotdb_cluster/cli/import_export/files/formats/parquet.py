@@ -21,13 +21,12 @@ from iotdb_cluster.cli.import_export.files.input_table import (
     typed_layout,
 )
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords
+from iotdb_cluster.cli.import_export.files.parquet_keys import CATEGORY_KEY, TYPE_KEY
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema.inference import ValueClass
 from iotdb_cluster.tables.catalog import Category
 
 BATCH_ROWS = 65_536
-TYPE_KEY = b"iotdb.type"  # in the metadata of a field whose Arrow type does not identify the series type
-CATEGORY_KEY = b"iotdb.category"  # in the metadata of a table's time, tags and attributes
 
 
 def _open(input_file: InputFile) -> InputTable:
@@ -36,7 +35,7 @@ def _open(input_file: InputFile) -> InputTable:
     def parts(progress: ProgressCallback) -> Iterator[TypedPart]:
         with pyarrow.parquet.ParquetFile(path) as file:
             size, total, rows_read = path.stat().st_size, max(1, file.metadata.num_rows), 0
-            for batch in file.iter_batches(BATCH_ROWS):
+            for batch in file.iter_batches(BATCH_ROWS, use_threads=False):
                 if len(batch):
                     columns = flatten_structs(pa.Table.from_batches([batch])).columns
                     yield TypedPart([typed_column(_without_lists(column)) for column in columns], rows_read + 1)
