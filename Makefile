@@ -167,6 +167,9 @@ bench-shapes: env ## sparse, wide, text and short-lived data, compared with Clic
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt
 	$(PY) -m bench.shapes --seed $(SEED) $(if $(SHAPES),--shapes $(SHAPES)) $(ARGS)
 
+bench-files: env ## the CPU time of importing and exporting CSV and Parquet: ROWS=4000000; PREVIOUS=checkout; ARGS=--help
+	$(PY) -m bench.shapes.files --seed $(SEED) $(if $(ROWS),--rows $(ROWS)) $(if $(PREVIOUS),--previous $(PREVIOUS)) $(ARGS)
+
 bench-time-groups: env ## Grafana's and Superset's time groups cost at most 1.2 times date_bin: METERS=100
 	$(PY) -m bench.history.time_groups $(if $(METERS),--meters $(METERS))
 
