@@ -9,7 +9,7 @@ Every release supports a level. The level of a cluster is the highest one that a
 6. Release 0.4.0: materialized views, backup repositories, table fragments, cleanup and page statistics.
 7. Release 0.5.0: corrections, MQTT rules, repairs of views, wider fields and the grace period of expiry.
 8. Release 0.6.0: comparisons of replicas, log positions in messages, receipts of corrections, zones in fragments,
-   text patterns in fragments, and sparse columns in inserts.
+   text patterns in fragments, filters of pages, and sparse columns in inserts.
 
 `FEATURE_LEVELS` gives each flag its level. A flag at or below `PREVIOUS_LEVEL` is true in every running cluster, and
 remains only if it changes how a meta command is applied, because old logs must replay to the same state.
@@ -34,6 +34,7 @@ class Features(NamedTuple):
     replica_comparisons: bool  # replicas compare their shards before one of them deletes or replaces the others'
     receipts: bool  # a schema slot remembers the UPDATE and DELETE statements whose results may have been lost
     log_positions: bool  # a batch of Raft messages says where its sender's log ends
+    page_filters: bool  # in a chunk file, a Bloom filter follows a page of strings
     text_patterns: bool  # a table fragment names the text that the strings of its rows must have
     zone_fragments: bool  # a table fragment can convert times with the time zone rules of its coordinator
     fenced_widenings: bool  # ALTER COLUMN is refused if a node has started since it was announced
@@ -48,6 +49,7 @@ FEATURE_LEVELS: Final = {
     "replica_comparisons": 8,
     "receipts": 8,
     "log_positions": 8,
+    "page_filters": 8,
     "text_patterns": 8,
     "zone_fragments": 8,
     "fenced_widenings": 8,

@@ -65,6 +65,8 @@ TINY_LIMITS = {
     "read.rare_values.GROUP_ROWS_MIN": 12,
     "read.rare_values.RARE_ROWS_ALLOWED": 8,
     "read.text_matching.STEP_BYTES": 7,
+    "chunk.page_filters.PAGE_VALUES_MIN": 2,
+    "chunk.page_filters.FILTERS_SHARE_MAX": 0.5,
     "codecs.strings.DICTIONARY_CELLS_MIN": 2,
 }
 # With these, a column with a few nulls is sparse, and a device with three such columns is wide.

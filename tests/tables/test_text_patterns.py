@@ -1,12 +1,14 @@
 """Conditions on text give the same rows whether or not storage tests their patterns."""
 
 import random
+import re
 from unittest.mock import patch
 
 import pytest
 
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta.levels import LEVEL, PREVIOUS_LEVEL
+from iotdb_cluster.storage import describe_chunk_file
 from iotdb_cluster.tables.scans import fragment_scans
 from tests.support.memory_tables import MemoryTables
 from tests.support.simulated_cluster import Trial
@@ -61,6 +63,15 @@ def test_patterns_keep_the_result_in_both_dialects(dialect: str) -> None:
         assert ("Pushed text patterns" in plan) == (condition in PUSHED), condition
 
 
+def test_like_agrees_with_a_regular_expression_for_each_shape_of_pattern() -> None:
+    tables = MemoryTables().create("m", "n INT64, s STRING", [(n, n, text) for n, text in enumerate(STRINGS)])
+    for pattern in ("%o%", "o%", "%k", "ok", "%%b", "%", "", "%a_b%", "%5%6%", "%!%%", "50!%", "%ß%", "%\\%"):
+        parts = re.findall("!?.", pattern)
+        regex = "".join({"%": ".*", "_": "."}.get(part) or re.escape(part[-1]) for part in parts)
+        expected = [(None if text is None else bool(re.fullmatch(regex, text, re.DOTALL)),) for text in STRINGS]
+        assert tables.query(f"SELECT s LIKE '{pattern}' ESCAPE '!' FROM m ORDER BY n")[1] == expected, pattern
+
+
 def test_a_cached_plan_gets_the_patterns_of_each_execution() -> None:
     tables = MemoryTables().create("m", "n INT64, s STRING", [(n, n, text) for n, text in enumerate(STRINGS)])
     for pattern, position in (("o%", 1), ("%", 0), ("a_b", 2), ("%b", 0), ("ok", 1)):
@@ -89,5 +100,14 @@ def test_stored_text_is_filtered_once_all_nodes_can(monkeypatch: pytest.MonkeyPa
                 text = f"SELECT count(*), sum(n), min(time) FROM m WHERE {condition}"
                 assert sql(text) == model.query(text, pushdown=False)[1], condition
         assert {bool(call.args[0].patterns) for call in requests.call_args_list} == {level == LEVEL}
+        stores = [machine.data.store for machine in trial.nodes[1].context.machines.values()]
+        facts = [
+            fact
+            for store in stores
+            for shard in store.shards()
+            for info in store.files_of(shard)
+            for fact in describe_chunk_file(store.files, info.path, check=True)
+        ]
+        assert any("filter_bytes" in fact for fact in facts) == (level == LEVEL)
         assert sql("SELECT time FROM m WHERE raw = X'FF6F6B' AND s LIKE 'o%'") == [(3,)]
         assert sql("SELECT time FROM m WHERE raw IN (X'6F6B', X'FF')") == [(4,)]

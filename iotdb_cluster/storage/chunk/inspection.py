@@ -16,6 +16,7 @@ from iotdb_cluster.runtime.world import FileSystem, file_checksum
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.multi_device_statistics import column_totals
+from iotdb_cluster.storage.chunk.page_filters import WORD_BYTES, filter_admits, probes_of
 from iotdb_cluster.storage.chunk.reader import ChunkFile, RowGroup, text_presence
 from iotdb_cluster.storage.codecs.ids import Codec
 from iotdb_cluster.storage.disk.durable import open_file
@@ -148,7 +149,7 @@ def _page_bounds(group: MultiDeviceGroup, key: SeriesKey | None, page: int) -> d
 
 
 def _describe_page(column_name: str, number: int, record: tuple[int, ...]) -> dict[str, Any]:
-    offset, length, crc, count, codec, version, _ = record
+    offset, length, crc, count, codec, version, filter_words = record
     name = Codec(codec).name if codec in list(Codec) else str(codec)
     description: dict[str, Any] = {
         "what": "page",
@@ -157,7 +158,8 @@ def _describe_page(column_name: str, number: int, record: tuple[int, ...]) -> di
         "offset": offset,
         "bytes": length,
     }
-    return {**description, "cells": count, "codec": name, "codec_version": version, "crc32c": f"{crc:08x}"}
+    description |= {"cells": count, "codec": name, "codec_version": version, "crc32c": f"{crc:08x}"}
+    return description | ({"filter_bytes": WORD_BYTES * filter_words} if filter_words else {})
 
 
 def _statistics(kind: DataType, blocks: Any) -> dict[str, Any]:
@@ -196,8 +198,20 @@ def _check_multi_device_group(group: MultiDeviceGroup) -> None:
                 values = np.asarray(column.values)[column.mask()]
                 if not np.array_equal([*bounds.values()], [values.min(), values.max()], equal_nan=True):
                     raise _mismatch(group, f"bounds of page {page} of {key[0] if key else 'the times'}")
+            if key is not None and column is not None:
+                bits = group.pages.page_filter(group.head.values.item(group.head.columns[key], page))
+                if not _is_covered(column, bits):
+                    raise _mismatch(group, f"bits of the filter of page {page} of {key[0]}")
     if group.has_totals:
         _check_totals(group, times)
+
+
+def _is_covered(column: Column, page_filter: bytes) -> bool:
+    """Return whether a page has no filter, or one that admits all of its strings."""
+    if not page_filter:
+        return True
+    _, strings = column.present()
+    return isinstance(strings, TextColumn) and bool(filter_admits(page_filter, probes_of(strings)).all())
 
 
 def _check_totals(group: MultiDeviceGroup, times: Array) -> None:
@@ -245,6 +259,11 @@ def _check_column(file: ChunkFile, group: RowGroup, column_index: int, key: tupl
         expected = np.zeros(len(stored), BLOCK)
         column = file.cells(group, column_index, kind, page)
         if column is not None:
+            if not _is_covered(column, file.page_filter(group, column_index, page)):
+                raise CorruptData(
+                    f"{file.info.path}: the filter of page {page} of {name} in row group {group.number} does not match "
+                    "the page's content"
+                )
             times, values = file.times(group, page), column.values
             present = np.flatnonzero(column.mask())
             begins = np.searchsorted(present, np.arange(0, len(times), block_rows))

@@ -18,7 +18,7 @@ END_MAGIC = b"KNUHCSTI"
 # The start of a file: magic, version and padding.
 HEADER = struct.Struct("<8sHxxxxxx")
 
-# The location and encoding of a page. A page without values has length 0.
+# The location and encoding of a page. A page without values has length 0. A filter of its strings may follow it.
 PAGE = np.dtype(
     [
         ("offset", "<u8"),
@@ -27,7 +27,7 @@ PAGE = np.dtype(
         ("count", "<u4"),
         ("codec", "u1"),
         ("version", "u1"),
-        ("spare", "<u2"),
+        ("filter_words", "<u2"),
     ]
 )
 

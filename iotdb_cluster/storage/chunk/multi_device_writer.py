@@ -13,6 +13,7 @@ from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
+from iotdb_cluster.storage.chunk.page_filters import TextPages
 from iotdb_cluster.storage.chunk.pages import PageRecord
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
 from iotdb_cluster.storage.codecs.numbers import EncodingHints, encode_lines
@@ -40,9 +41,11 @@ class MultiDeviceWriter:
         hints: EncodingHints,
         statistics: StatisticsWriter | None,
         density: float,
+        text_pages: TextPages,
     ) -> None:
         """Start an empty group. Without `statistics`, it is written in the format of file version 3."""
         self._statistics = statistics
+        self._text_pages = text_pages
         self._page_rows_max = layout.MULTI_DEVICE_PAGE_ROWS
         self._page_bytes_max = PAGE_BYTES_MAX
         if density < 1:
@@ -104,6 +107,7 @@ class MultiDeviceWriter:
 
     def _write_page(self, rows: RowSet) -> None:
         times, lines = np.ascontiguousarray(rows.times), None
+        bytes_before = self._page_bytes
         if self._statistics is not None:
             self._statistics.add_time_page(times)
             lines = encode_lines(times, self._level)
@@ -111,12 +115,17 @@ class MultiDeviceWriter:
         self._page_bitmaps.clear()
         for number, column in enumerate(rows.columns):
             values, bitmap, size = self._write_column_page(number, column)
-            self._values[number].append(values)
+            if values is not None:
+                self._values[number].append(values)
             self._bitmaps[number].append(bitmap)
             self._text_bytes[number].append(size)
+        self._page_bytes += self._text_pages.write(self._page_bytes - bytes_before)
 
-    def _write_column_page(self, number: int, column: Column | None) -> tuple[PageRecord, PageRecord, int]:
-        """Write a page of one column; return the records of its values and its bitmap, and its size in memory."""
+    def _write_column_page(self, number: int, column: Column | None) -> tuple[PageRecord | None, PageRecord, int]:
+        """Write a page of one column; return the records of its values and its bitmap, and its size in memory.
+
+        Strings are left to `TextPages`, which adds their record.
+        """
         if column is None:
             return NO_PAGE, NO_PAGE, 0
         _, values = column.present()
@@ -126,6 +135,9 @@ class MultiDeviceWriter:
         bitmap = NO_PAGE if len(values) == len(column) else self._write_bitmap(column, len(values), len(data))
         if self._statistics is not None and column.type.is_numeric:
             self._statistics.add_value_page(number, np.asarray(values))
+        if isinstance(values, TextColumn):
+            self._text_pages.add(values, (codec, data), self._values[number])
+            return None, bitmap, values.nbytes
         return self._write_encoded(len(values), codec, data), bitmap, values.nbytes
 
     def _write_bitmap(self, column: Column, count: int, values_bytes: int) -> PageRecord:

@@ -15,6 +15,7 @@ from iotdb_cluster.common.sparse_columns import SparseColumn, is_sparse
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import File, FileSystem
 from iotdb_cluster.storage.chunk.caches import FileCache
+from iotdb_cluster.storage.chunk.page_filters import WORD_BYTES
 from iotdb_cluster.storage.codecs.ids import Codec, take_nested
 from iotdb_cluster.storage.codecs.numbers import PageRanges, decode_ranges, decode_slice
 from iotdb_cluster.storage.codecs.pages import decode_bits, decode_values
@@ -22,8 +23,9 @@ from iotdb_cluster.storage.disk.durable import read_fault
 
 LZ4_FACTOR_MAX = 260  # LZ4 never shrinks data by more, which bounds what a corrupt length can allocate
 CHEAP_FACTOR = 64  # STRIDE and RUNS pages that compress this much are cheaper to decode than to cache
+SEALED_CRC = crc32c(bytes(4))  # the CRC32C of any bytes that end with their own
 
-PageRecord = tuple[int, ...]  # offset, length, CRC32C, cells, codec, version, spare
+PageRecord = tuple[int, ...]  # offset, length, CRC32C, cells, codec, version, words of the filter
 NO_BITMAP: PageRecord = (0,) * 7
 
 
@@ -148,6 +150,13 @@ class PageReader:
             numbers = Column(DataType.INT64, np.arange(rows) if valid is None else valid.nonzero()[0])
             self.cache.pages.offer(key, numbers)
         return np.asarray(numbers.values)
+
+    def page_filter(self, record: PageRecord) -> bytes:
+        """Return the bits of the filter that follows a page of strings; none if it has no filter."""
+        if not record[6]:
+            return b""
+        offset, length = record[0] + record[1], WORD_BYTES * record[6]
+        return self.read(offset, length, SEALED_CRC, "a page's filter")[:-WORD_BYTES]
 
     def numbers_into(self, record: PageRecord, rows: slice, out: Array) -> None:
         """Decode consecutive rows of a numeric page without nulls into `out`, bypassing the cache."""

@@ -348,6 +348,10 @@ class ChunkFile:
         self._pages.ranges_into(kind, index.pages[page], ranges, out)
         return True
 
+    def page_filter(self, group: RowGroup, column_index: int, page: int) -> bytes:
+        """Return the bits of the filter of a page of strings; none if it has no filter."""
+        return self._pages.page_filter(self.column(group, column_index).pages[page])
+
     def cells(self, group: RowGroup, column_index: int, kind: DataType, page: int) -> Column | None:
         """Return one page of a row group's column, or None if the page has no values."""
         index = self.column(group, column_index)

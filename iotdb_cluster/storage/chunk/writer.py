@@ -19,6 +19,7 @@ from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.index import encode_directory
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
 from iotdb_cluster.storage.chunk.multi_device_writer import MultiDeviceWriter
+from iotdb_cluster.storage.chunk.page_filters import TextPages
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, pack_nested
 from iotdb_cluster.storage.codecs.numbers import EncodingHints
 from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits, encode_values
@@ -40,11 +41,19 @@ WIDE_COLUMNS = 64  # row groups of more columns have pages of PAGE_ROWS at most
 class ChunkWriter:
     """Writes one chunk file. Add row groups and multi-device groups, then call `finish`.
 
-    Without `page_statistics` the file has version 3, as in release 0.2.0. Tests of the reader use this.
+    Without `page_statistics` the file has version 3, as in release 0.2.0. Tests of the reader use this. With
+    `page_filters`, pages of strings get filters.
     """
 
     def __init__(
-        self, files: FileSystem, path: str, level: int, page_rows: int, *, page_statistics: bool = True
+        self,
+        files: FileSystem,
+        path: str,
+        level: int,
+        page_rows: int,
+        *,
+        page_statistics: bool = True,
+        page_filters: bool = False,
     ) -> None:
         self.page_statistics = page_statistics
         self._version = layout.STATISTICS_VERSION if page_statistics else layout.MULTI_DEVICE_VERSION
@@ -52,6 +61,7 @@ class ChunkWriter:
         self._out = SyncedWriter(files, path)
         self._level = level
         self.hints: EncodingHints = {}
+        self.text_pages = TextPages(self._append, with_filters=page_filters)
         self._crc = 0
         self._devices: dict[str, int] = {}
         self._groups: list[tuple[int, int, int, int, int, int, int]] = []
@@ -136,7 +146,9 @@ class ChunkWriter:
                 group = None
             if group is None:
                 statistics = StatisticsWriter(series, with_totals=with_totals) if self.page_statistics else None
-                group = MultiDeviceWriter(self._append, series, self._level, self.hints, statistics, density)
+                group = MultiDeviceWriter(
+                    self._append, series, self._level, self.hints, statistics, density, self.text_pages
+                )
             group.append(devices, counts, rows)
             yield
         if group is not None:
@@ -219,6 +231,7 @@ class RowGroupWriter:
         self.rows += count
         self.last_time = int(times[-1])
         starts = np.arange(0, count, STATISTICS_ROWS)
+        size_before = self._writer.size
         codec, data = self._time_encoder.encode(times)
         self._time_pages.append(self._writer.write_page(count, codec, data))
         self._time_blocks.append((times[starts], times[np.append(starts[1:], count) - 1]))
@@ -235,6 +248,7 @@ class RowGroupWriter:
                 self._blocks[index].append(block_statistics(kind, None, times, starts)[0])
             else:
                 without_nulls.setdefault(kind, []).append((index, values))
+        self._writer.text_pages.write(self._writer.size - size_before)
         self._append_statistics(without_nulls, times, starts)
 
     def _append_statistics(
@@ -254,7 +268,10 @@ class RowGroupWriter:
             self._pages[index].append((0, 0, 0, 0, 0, CODEC_VERSION, 0))
             return
         codec, data = self._encoders[index].encode(values)
-        self._pages[index].append(self._writer.write_page(len(values), codec, data))
+        if isinstance(values, TextColumn):
+            self._writer.text_pages.add(values, (codec, data), self._pages[index])
+        else:
+            self._pages[index].append(self._writer.write_page(len(values), codec, data))
 
     def _append_sparse(
         self, index: int, kind: DataType, column: Column | None, times: Int64Array, starts: Int64Array

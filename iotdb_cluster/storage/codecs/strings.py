@@ -104,12 +104,17 @@ def _decode_packed(data: bytes, count: int) -> TextColumn:
     return _column(lengths, decode_bytes(codec, version, inner, total), 0)
 
 
-def _decode_dictionary(data: bytes, count: int) -> TextColumn:
+def take_dictionary(data: bytes) -> tuple[TextColumn, int]:
+    """Return the distinct strings of a DICTIONARY page, and the offset of its indexes. Raises CorruptData."""
     if len(data) < 4:
         raise CorruptData(f"a dictionary of {len(data)} bytes")
-    size = int.from_bytes(data[:4], "little")
     codec, version, inner, offset = take_nested(data, 4)
-    dictionary = _decode_plain(codec, version, inner, size)
+    return _decode_plain(codec, version, inner, int.from_bytes(data[:4], "little")), offset
+
+
+def _decode_dictionary(data: bytes, count: int) -> TextColumn:
+    dictionary, offset = take_dictionary(data)
+    size = len(dictionary)
     codec, version, inner, end = take_nested(data, offset)
     numbers = decode_numbers(INT32, codec, version, inner, count)
     if end != len(data) or not size or int(numbers.min()) < 0 or int(numbers.max()) >= size:

@@ -254,7 +254,8 @@ class PageSkipper:
         for tested, page in enumerate(interruptible(pages.nonzero()[0].tolist())):
             if 2 * matched > tested + 1:
                 break
-            cells = file.cells(group, column_index, DataType.TEXT, page)
+            is_admitted = not condition.is_lookup or condition.admits(file.page_filter(group, column_index, page))
+            cells = file.cells(group, column_index, DataType.TEXT, page) if is_admitted else None
             pages[page] = cells is not None and condition.matches(cells).any()
             matched += pages.item(page)
             self.counters.pages_read += cells is not None and not pages.item(page)  # the scan counts the others

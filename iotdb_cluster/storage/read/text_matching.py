@@ -17,6 +17,9 @@ COMPARED_VALUES_MAX = 4  # more whole strings are looked up by their hashes
 SEARCHED_PIECES_MAX = 3  # of the pieces in the middle of a pattern, the longest
 STEP_BYTES = 1 << 19  # searched at a time, which bounds the memory of the candidates
 SAMPLE_BYTES = 2_048  # from which a search learns which bytes are rare
+SAMPLED_CELLS_MIN = 10_000  # of a longer column, ...
+SAMPLE_CELLS = 64  # ... about this many are tested first, ...
+FREQUENT_SHARE = 0.7  # ... and if more than this share matches, all cells pass untested
 _FOLDED_TO_ASCII = [chr(code).encode() for code in (0x130, 0x131, 0x17F, 0x212A)]  # other cases of i, s and k
 
 
@@ -24,6 +27,10 @@ def may_match(strings: TextColumn, patterns: TextPatterns) -> BoolArray:
     """Return a mask that includes all strings that match one of the patterns."""
     if isinstance(strings, DictionaryText):
         return may_match(strings.dictionary, patterns).take(strings.codes)
+    if len(strings) >= SAMPLED_CELLS_MIN:
+        sample = strings[:: len(strings) // SAMPLE_CELLS]
+        if np.count_nonzero(may_match(sample, patterns)) > FREQUENT_SHARE * len(sample):
+            return np.ones(len(strings), np.bool_)
     matches = np.zeros(len(strings), np.bool_)
     alternatives = list(patterns.alternatives)
     if patterns.ignores_case:

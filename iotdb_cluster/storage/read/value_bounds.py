@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from functools import cached_property
 from typing import NamedTuple, TypeAlias
 
 import numpy as np
@@ -12,7 +14,9 @@ from iotdb_cluster.common.columns import Array, BoolArray, Column, TextColumn, s
 from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.text_patterns import ANY_TEXT, TextPatterns
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
+from iotdb_cluster.storage.chunk.page_filters import filter_admits, probes_of
 from iotdb_cluster.storage.read.text_matching import may_match
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 
@@ -56,11 +60,25 @@ class RangeFilter(NamedTuple):
         return ~outside if column.valid is None else column.valid & ~outside
 
 
-class TextFilter(NamedTuple):
+@dataclass(frozen=True)
+class TextFilter:
     """Patterns for the stored bytes of a column of strings."""
 
     key: SeriesKey
     patterns: TextPatterns
+
+    @cached_property
+    def is_lookup(self) -> bool:
+        """Whether it passes only whole strings, so that the filters of pages can rule it out."""
+        return self.patterns.values is not None
+
+    @cached_property
+    def _probes(self) -> Array:
+        return probes_of(TextColumn.of(self.patterns.values or []))
+
+    def admits(self, page_filter: bytes) -> bool:
+        """Return whether a lookup may find a string in a page with this filter, which may be empty."""
+        return not page_filter or bool(filter_admits(page_filter, self._probes).any())
 
     def includes(self, other: ColumnFilter) -> bool:
         """Return whether this filter is known to pass all values that another one does."""
@@ -84,8 +102,12 @@ def admitted_pages(group: MultiDeviceGroup, condition: ColumnFilter, pages: Bool
     head = group.head
     if condition.key not in head.columns:
         return np.zeros_like(pages)
-    admitted: BoolArray = pages & (head.values["count"][head.columns[condition.key]] > 0)
-    if isinstance(condition, RangeFilter) and head.statistics is not None:
+    records = head.values[head.columns[condition.key]]
+    admitted: BoolArray = pages & (records["count"] > 0)
+    if isinstance(condition, TextFilter) and condition.is_lookup:
+        for page in interruptible(np.flatnonzero(admitted & (records["filter_words"] > 0)).tolist()):
+            admitted[page] = condition.admits(group.pages.page_filter(records.item(page)))
+    elif isinstance(condition, RangeFilter) and head.statistics is not None:
         admitted &= condition.admits(*head.statistics.value_bounds[condition.key])
     return admitted
 

@@ -56,6 +56,12 @@ Bound = TypeVar("Bound", int, float)
 MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 BOUND_MAX = 1e30  # larger constants give no bounds, which must be finite as FLOAT
 LOOKUP_CANDIDATES_MIN = 10
+PLAIN_PATTERN_CHARS_MAX = 256  # a search for longer text may take quadratic time
+_LIKE_FUNCTIONS = {
+    (True, True): "contains",
+    (False, True): "starts_with",
+    (True, False): "ends_with",
+}  # by % at each end
 _DANGLING_ESCAPE = "a LIKE pattern must not end with its escape character"
 FLOAT_OVERFLOW = 2.0**128 - 2.0**103  # the least DOUBLE that rounds to an infinite FLOAT
 
@@ -328,15 +334,28 @@ def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None, *, ignores
     if escape is not None and not (isinstance(escape.constant, str) and len(escape.constant) == 1):
         raise semantic_error("ESCAPE needs a string of one character")
     text = widen(value, STRING).sql
+    escape_text = escape.constant if escape else ""
+    facts = pattern_facts(value, like_patterns, pattern, escape_text, ignores_case)
+    if pattern.is_constant and not ignores_case and (function := assume(_like_function, pattern.known, escape_text)):
+        return computed_value(
+            Sql("{}({}, {})", function, text, Literal(derive(str.strip, pattern.known, "%"))), BOOLEAN, facts
+        )
     # DuckDB's LIKE backtracks and cannot be interrupted; its regular expressions run in linear time.
     if pattern.is_constant:
-        expression: Sql = Literal(derive(_like_expression, pattern.known, escape.constant if escape else ""))
+        expression: Sql = Literal(derive(_like_expression, pattern.known, escape_text))
     else:
-        expression = _like_expression_sql(widen(pattern, STRING).sql, escape.constant if escape else "")
+        expression = _like_expression_sql(widen(pattern, STRING).sql, escape_text)
     if ignores_case:
         text, expression = Sql("lower({})", text), Sql("lower({})", expression)
-    facts = pattern_facts(value, like_patterns, pattern, escape.constant if escape else "", ignores_case)
     return computed_value(Sql("regexp_full_match({}, {})", text, expression), BOOLEAN, facts)
+
+
+def _like_function(pattern: str, escape: str) -> str:
+    """Return DuckDB's function for a pattern that is short plain text with % at its ends, or else an empty string."""
+    part = pattern.strip("%")
+    if not 0 < len(part) <= PLAIN_PATTERN_CHARS_MAX or "%" in part or "_" in part or (escape and escape in pattern):
+        return ""
+    return _LIKE_FUNCTIONS.get((pattern[0] == "%", pattern[-1] == "%"), "")
 
 
 def regex_search(symbol: str, value: SqlValue, pattern: SqlValue) -> SqlValue:

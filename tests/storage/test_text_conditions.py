@@ -4,18 +4,24 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Any
 from unittest.mock import patch
 
 import numpy as np
 import pytest
+from crc32c import crc32c
 
 from iotdb_cluster.common.blocks import Devices, Tablet, shape_of
 from iotdb_cluster.common.columns import Column, DictionaryText, TextColumn, concat_values, spread
-from iotdb_cluster.common.text_patterns import TextPatterns, containing, like_patterns, one_of, starting_with
+from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.text_patterns import TextPatterns, containing, either, like_patterns, one_of, starting_with
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.storage import ScanCounters, ValueBounds, scan_devices, scan_shards
-from iotdb_cluster.storage.chunk import layout
+from iotdb_cluster.storage import ScanCounters, Store, ValueBounds, describe_chunk_file, scan_devices, scan_shards
+from iotdb_cluster.storage.chunk import index, layout, page_filters
+from iotdb_cluster.storage.codecs.ids import Codec
+from iotdb_cluster.storage.codecs.string_hashes import string_hashes
+from iotdb_cluster.storage.disk.verification import verify_chunk_file
 from iotdb_cluster.storage.maintenance import rewrite
 from iotdb_cluster.storage.read import rare_values, text_matching
 from iotdb_cluster.storage.read.text_matching import may_match
@@ -59,6 +65,12 @@ def test_patterns_exclude_other_strings(patterns: TextPatterns, expected: list[s
     strings = ["", "ab", "b", "ab\0", "ab%c", "k", "\u212a"]
     matches = may_match(TextColumn.of([text.encode() for text in strings]), patterns)
     assert [text for text, kept in zip(strings, matches, strict=True) if kept] == expected
+
+
+def test_a_long_column_is_tested_unless_most_of_it_matches() -> None:
+    column = TextColumn.of([b"step %d" % (number % 1_009) for number in range(20_180)])
+    assert np.count_nonzero(may_match(column, containing("p 1008"))) == 20
+    assert may_match(column, either(*(containing(f"p {digit}") for digit in "12345678"))).all()
 
 
 def test_dictionary_text_keeps_its_codes_and_equals_the_expanded_strings() -> None:
@@ -112,6 +124,7 @@ def serials(request: pytest.FixtureRequest) -> Iterator[TextHistory]:
         patch.object(rare_values, "GROUP_ROWS_MIN", 1 if request.param == "indexed table groups" else END),
     ):
         history = TextHistory()
+        history.store.writes_page_filters = True
         history.write_serials()
         yield history
 
@@ -125,7 +138,9 @@ def test_a_search_reads_other_columns_only_in_pages_with_a_match(serials: TextHi
 
 
 @pytest.mark.parametrize("flushed", [False, True])
-def test_text_filters_neither_uncover_overwritten_strings_nor_split_rows(serials: TextHistory, flushed: bool) -> None:
+def test_text_conditions_neither_uncover_overwritten_strings_nor_split_rows(
+    serials: TextHistory, flushed: bool
+) -> None:
     serials.flush()
     serials.write_text([(2, 700, "other", None), (4, 5, "SN-2-700", None), (3, 9, None, 7.0)])
     serials.delete(r"root\.sg\.d1\.s", 0, 10)
@@ -144,3 +159,73 @@ def test_an_index_of_rare_strings_serves_only_its_own_patterns(serials: TextHist
     serials.flush()
     for time in (*range(500, 510), 500):
         assert list(serials.search(one_of([f"SN-1-{time}"]))[0]) == [(1, time)]
+
+
+def test_a_lookup_decodes_few_pages_and_finds_every_string(serials: TextHistory) -> None:
+    serials.flush()
+    pages_read = 0
+    for number, time in enumerate(range(0, 4 * PAGE_ROWS, 51)):
+        rows, counters = serials.search(one_of([f"SN-{number % 6}-{time}"]))
+        assert list(rows) == [(number % 6, time)]
+        pages_read += counters.pages_read - 2
+    assert pages_read < 21 * PAGES / 10
+    assert len(serials.search(one_of(f"SN-3-{time}" for time in range(0, 1_000, 100)))[0]) == 10
+
+
+def test_filters_take_a_bounded_share_and_prefer_identifiers() -> None:
+    rng, records, written = random.Random(1), [[], []], []
+    pages = page_filters.TextPages(lambda data: written.append(data) or 0, with_filters=True)
+    for length, own in zip((40, 8), records, strict=True):
+        pages.add(TextColumn.of([rng.randbytes(length) for _ in range(1_000)]), (Codec.PLAIN, bytes(3_000)), own)
+    assert pages.write(4_000) == 6_000
+    assert [own[0][6] > 0 for own in records] == [False, True]
+    assert sum(map(len, written)) <= 6_000 + 1_000
+
+
+def test_filters_follow_the_specification(serials: TextHistory) -> None:
+    def mixed(number: int) -> int:
+        for _ in range(2):
+            number = number * 0x9E3779B97F4A7C15 % 2**64
+            number ^= number >> 32
+        return number
+
+    def hashed(text: bytes) -> int:
+        words = {at: int.from_bytes(text[at : at + 8], "little") for at in range(0, 128, 8)}
+        return mixed(len(text) + sum(mixed(word * (at + 1)) for at, word in words.items()))
+
+    strings = [random.Random(length).randbytes(length) for length in (0, 1, 7, 8, 9, 127, 128, 129, 300)]
+    assert string_hashes(TextColumn.of(strings)).tolist() == list(map(hashed, strings))
+    serials.flush()
+    page = next(fact for fact in serials.facts() if "filter_bytes" in fact)
+    with closing(serials.disk.open(serials.store.files_of(SHARD)[0].path)) as file:
+        data = file.read(page["offset"] + page["bytes"], page["filter_bytes"])
+    hashes, size = [hashed(b"SN-0-%d" % time) for time in range(PAGE_ROWS)], 8 * (len(data) - 4)
+    bits = {(value + probe * (value >> 32)) % 2**32 * size >> 32 for value in hashes for probe in range(4)}
+    assert int.from_bytes(data[:-4], "little") == sum(1 << bit for bit in bits)
+    assert int.from_bytes(data[-4:], "little") == crc32c(data[:-4])
+
+
+def test_flipped_bits_in_a_filter_are_detected(serials: TextHistory) -> None:
+    serials.flush()
+    (info,) = serials.store.files_of(SHARD)
+    page = next(fact for fact in serials.facts() if "filter_bytes" in fact)
+    for distance in (0, page["filter_bytes"] // 2, page["filter_bytes"] - 1):
+        offset = page["offset"] + page["bytes"] + distance
+        serials.store.close()
+        serials.disk.flip(info.path, offset, distance % 8)
+        serials.store = Store.open(serials.disk, "/s")
+        with pytest.raises(CorruptData, match="filter"):
+            list(describe_chunk_file(serials.disk, info.path, check=True))
+        with pytest.raises(CorruptData):
+            list(verify_chunk_file(serials.disk, info))
+        with patch.object(index, "VERIFIED_FILE_BYTES_MAX", 0), pytest.raises(CorruptData, match="filter"):
+            serials.search(one_of(["SN-0-1"]))
+        assert SHARD in serials.store.corrupt
+        serials.disk.flip(info.path, offset, distance % 8)
+
+
+def test_the_file_tool_finds_a_filter_that_lacks_a_string(serials: TextHistory) -> None:
+    with patch.object(page_filters, "string_hashes", lambda strings: string_hashes(strings[40:])):
+        serials.flush()
+    with pytest.raises(CorruptData, match="filter of page 0"):
+        serials.facts()
