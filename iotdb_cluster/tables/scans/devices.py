@@ -11,7 +11,8 @@ import numpy as np
 import pyarrow as pa
 from msgspec import structs
 
-from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.limits import INT64_MIN, MIB
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.devices.sets import DEVICE_BYTES, DeviceSelection, MatchedMeasurementSet
@@ -40,6 +41,12 @@ IDLE_DEVICES_MAX = 75_000  # devices without rows that a query accepts in order 
 INLINE_LISTED_MAX = 120_000  # cached devices that a query on the event loop searches
 NAMED_DEVICES_MAX = 5_000  # devices whose attributes are requested at once
 UNSHARED_DEVICE_BYTES = 32  # query memory for a device whose name is in the node's cache
+MEASUREMENTS_BYTES_MAX = 8 * MIB
+_MEASUREMENT_BYTES = 400
+# An entry keeps its table, so that the id cannot be reused.
+_table_measurements: Cache[int, tuple[Table, tuple[MeasurementInfo, ...]]] = Cache(
+    "table_measurements", bytes_max=MEASUREMENTS_BYTES_MAX
+)
 _LABELS = (Category.TAG, Category.ATTRIBUTE)
 _PLAIN_VALUE = re.compile(r"[\w\- ]+", re.ASCII)  # a node of the tree has this value only if it is spelled the same
 
@@ -162,12 +169,20 @@ class DevicePages:
             )
             arrays.clear()
         self._reservation.add(-self._shared_bytes)  # otherwise concurrent queries would each pay for the same names
-        series = field_series(*table.fields)
-        fields = [MeasurementInfo(name, kind.stored_type, kind.name) for name, kind in series.items()]
-        measurements = (MeasurementInfo(ROW_MARKER, DataType.BOOLEAN, "BOOLEAN"), *fields)
-        members = MatchedMeasurementSet(measurements, (), table.storage_path, database_id, visible_from)
+        members = MatchedMeasurementSet(_measurements(table), (), table.storage_path, database_id, visible_from)
         zeros = np.zeros(len(self._devices), np.int64)
         return DeviceList(table, labels, DeviceSelection(self._devices, zeros, zeros, [members], frozenset()))
+
+
+def _measurements(table: Table) -> tuple[MeasurementInfo, ...]:
+    """Return the series that each device of a table may have."""
+    if (cached := _table_measurements.get(id(table))) is None:
+        fields = [
+            MeasurementInfo(name, kind.stored_type, kind.name) for name, kind in field_series(*table.fields).items()
+        ]
+        cached = table, (MeasurementInfo(ROW_MARKER, DataType.BOOLEAN, "BOOLEAN"), *fields)
+        _table_measurements.put(id(table), cached, _MEASUREMENT_BYTES * len(table.columns))
+    return cached[1]
 
 
 def view_devices(
