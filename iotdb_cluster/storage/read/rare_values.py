@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Hashable, Iterator
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import numpy as np
 from crc32c import crc32c
@@ -99,11 +99,11 @@ def _matches(
         (rows,) = device_set.rows_passing(key, condition.matches).nonzero()
         yield rows, partial(device_set.column, key, rows)
         return
-    assert isinstance(device_set, MultiDeviceGroup)
-    head = device_set.head
-    admitted = admitted_pages(device_set, condition, np.ones(len(head.times), np.bool_))
+    group = cast(MultiDeviceGroup, device_set)
+    head = group.head
+    admitted = admitted_pages(group, condition, np.ones(len(head.times), np.bool_))
     for page in interruptible(admitted.nonzero()[0].tolist()):
         begin, end = head.page_starts[page : page + 2]
-        if (column := device_set.page_cells(key[1], head.columns[key], page, end - begin)) is not None:
+        if (column := group.page_cells(key[1], head.columns[key], page, end - begin)) is not None:
             (rows,) = condition.matches(column).nonzero()
             yield rows + begin, partial(column.__getitem__, rows)

@@ -6,7 +6,7 @@ import math
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias, cast
 
 import numpy as np
 
@@ -87,8 +87,7 @@ class TextFilter:
     def matches(self, column: Column) -> BoolArray:
         """Return a mask of non-null cells that includes all that match."""
         strings = column.cells if isinstance(column, SparseColumn) else column.values
-        assert isinstance(strings, TextColumn)
-        matches = may_match(strings, self.patterns)
+        matches = may_match(cast(TextColumn, strings), self.patterns)
         if isinstance(column, SparseColumn):
             return spread(matches, column.rows, len(column))
         return matches if column.valid is None else matches & column.valid
