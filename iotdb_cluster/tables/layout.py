@@ -38,7 +38,7 @@ DEVICE_CHARS_MAX = PATH_CHARS_MAX - 100  # leaves space for the measurement
 HASHED_ROWS_MIN = 2_048  # among this many rows, those with the same tags are found before paths are built
 HASHED_TAG_BYTES_MAX = 128
 
-_HASH_FACTOR = np.uint64(0x9E3779B97F4A7C15)
+HASH_FACTOR = np.uint64(0x9E3779B97F4A7C15)
 _LOW_BYTES = np.array([(1 << 8 * count) - 1 for count in range(9)], np.uint64)
 _PLAIN_BYTES = (string.ascii_letters + string.digits + " _-:/,@#+=").encode()  # all others become %XX
 _IS_ESCAPED = ~np.isin(np.arange(256), np.frombuffer(_PLAIN_BYTES, np.uint8))
@@ -125,7 +125,7 @@ def _recurring_tags(tags: Sequence[Column], count: int) -> tuple[Int64Array, Int
     words = [word for tag in tags for word in _words(tag)]
     hashes = np.zeros(count, np.uint64)
     for word in words:
-        hashes = (hashes ^ (hashes >> np.uint64(32)) ^ word) * _HASH_FACTOR
+        hashes = (hashes ^ (hashes >> np.uint64(32)) ^ word) * HASH_FACTOR
     bits = count.bit_length() + 1
     slots = (hashes >> np.uint64(64 - bits)).view(np.int64)
     rows = np.arange(count)

@@ -42,7 +42,7 @@ def test_recurring_tags_get_the_device_of_each_row(
     seed: int, hashes_collide: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if hashes_collide:
-        monkeypatch.setattr(layout, "_HASH_FACTOR", np.uint64(0))
+        monkeypatch.setattr(layout, "HASH_FACTOR", np.uint64(0))
     rng = random.Random(seed)
     values = [None, "", "\0", "a", "a\0", "a.b", "12345678", "123456789", "12345678é", "x" * 16 + "1", "x" * 16 + "2"]
     values += [f"m{number}" for number in range(rng.choice([0, 30, 3_000]))]

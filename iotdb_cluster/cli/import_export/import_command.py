@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -142,9 +142,8 @@ def import_command(
     connect = connector(host, port, user, password, compact, zone_name, CURRENT_DIALECT)
     screen = ImportReporter(_print_lines, progress_bar if sys.stderr.isatty() else None)
     try:
-        connection = connect()
-        precision = connection.properties.timestampPrecision
-        connection.close()
+        with closing(connect()) as connection:
+            precision = connection.properties.timestampPrecision
         options = Options(
             time=tuple(time.split(",")) if time else (),
             time_format=time_format,
