@@ -18,7 +18,18 @@ import pyarrow as pa
 from bench.harness.resources import cpu_ms
 from bench.history.reference import Reference, difference
 from bench.live.clients import RestPanels
-from bench.live.workload import FIELDS, GATEWAYS, LIVE_START_MS, PANELS, QUERIES, REPORTS, TABLE, Query, Readings
+from bench.live.workload import (
+    FIELDS,
+    FORMULA_PANELS,
+    GATEWAYS,
+    LIVE_START_MS,
+    PANELS,
+    QUERIES,
+    REPORTS,
+    TABLE,
+    Query,
+    Readings,
+)
 
 CHECKED_PER_PANEL = 30
 PANEL_DAYS_MAX = 8
@@ -39,6 +50,7 @@ PHASES = {
     "ingest": Phase(0.3),
     **{name: Phase(0.3, [name], panel_clients=4) for name in PANELS},
     "saturated": Phase(panel_clients=16),
+    "formulas": Phase(panels=tuple(FORMULA_PANELS), panel_clients=16),
     "dashboards": Phase(panels_per_s=15),
     "with_reports": Phase(1.5, panels_per_s=15, report_clients=2),
 }
@@ -123,7 +135,7 @@ class Traffic:
         with closing(Reference(None, timestamps=False)) as reference:
             reference.write({TABLE: pa.concat_tables([*self._readings.history(days), *live_rows])})
             for name, responses in self._responses.items():
-                sample_size = min(len(responses), CHECKED_PER_PANEL if name in PANELS else 1)
+                sample_size = min(len(responses), 1 if name in REPORTS else CHECKED_PER_PANEL)
                 for query, response in self._random.sample(responses, sample_size):
                     expected, _ = reference.query(query.sql("duckdb"))
                     if problem := difference(self._client.columns(response), expected, ordered=QUERIES[name].ordered):

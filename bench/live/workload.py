@@ -50,6 +50,22 @@ PANELS = {
     "site_now": QueryType(_LATEST, HOUR_MS),
     "alarms": QueryType("SELECT {time}, meter, volts FROM {alarms} ORDER BY 1 DESC", DAY_MS),
 }
+_IN_FORMULA = {  # the value of each panel, and an expression around it that no server rounds differently
+    "current": ("{field}", "round({field}, 3)"),
+    "meter_raw": ("{field}", "{field} * 1000"),
+    "meter_week": ("avg({field})", "avg({field}) / 4"),
+    "site_day": ("max({field})", "round(max({field}), 3)"),
+    "alarms": ("volts FROM", "volts - 230 FROM"),
+}
+FORMULA_PANELS = {
+    **{
+        f"{name}_formula": PANELS[name]._replace(template=str(PANELS[name].template).replace(*change))
+        for name, change in _IN_FORMULA.items()
+    },
+    "site_now_formula": PANELS["site_now"]._replace(
+        template={dialect: sql.replace(" FROM", " * 1000 FROM") for dialect, sql in _LATEST.items()}
+    ),
+}
 REPORTS = {
     "spread": QueryType("SELECT site, stddev_samp(volts * amps) FROM {history} GROUP BY site"),
     "largest_step": QueryType(
@@ -57,7 +73,7 @@ REPORTS = {
         "AS previous FROM {history}) AS steps GROUP BY meter"
     ),
 }
-QUERIES = PANELS | REPORTS
+QUERIES = PANELS | FORMULA_PANELS | REPORTS
 
 
 class Query(NamedTuple):

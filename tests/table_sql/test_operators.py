@@ -2,6 +2,7 @@
 
 import math
 import random
+import re
 from datetime import UTC, date
 from unittest.mock import patch
 from zoneinfo import ZoneInfo
@@ -72,6 +73,17 @@ class RandomPanels:
             )
         )
 
+    def formula(self, operands):
+        first, second = self.rng.choices(operands, k=2)
+        rounded = f"round(({first})::numeric, 1)" if self.is_postgres else f"round({first}, 1)"
+        return self.rng.choice(
+            (
+                *(rounded, f"round({first})", f"{first} * 1000", f"{first} / 2.5 + {second}", f"{first} / {second}"),
+                *(f"abs({first}) > 1", f"coalesce({first}, -1)", f"CAST({first} AS BIGINT)", f"sqrt(abs({first}))"),
+                f"CASE WHEN {first} > 0 THEN {second} END",
+            )
+        )
+
     def order(self, *keys):
         choice = self.rng.choice
         terms = (f"{key} {choice(('', 'DESC'))} {choice(('', 'NULLS FIRST', 'NULLS LAST'))}" for key in keys)
@@ -83,14 +95,16 @@ class RandomPanels:
 
     def rows(self):
         listed = self.rng.sample([*FIELDS, *IDENTITY, "7", "'k'", "true", "1e3", *WINDOWS[self.is_postgres][1:2]], 3)
+        listed += [self.formula("dfin") for _ in range(self.rng.choice((0, 0, 1, 2)))]
         source = self.rng.choice((self.source(), f"FROM t WHERE {self.condition()}"))
-        keys = self.rng.sample(FIELDS, self.rng.randrange(3)) + self.rng.sample(IDENTITY, 3)
+        keys = self.rng.sample([*FIELDS, self.formula("df")], self.rng.randrange(3)) + self.rng.sample(IDENTITY, 3)
         return f"SELECT {', '.join(listed)} {source} {self.order(*keys)}"
 
     def groups(self):
         rng = self.rng
         keys = rng.sample(["site", "unit", rng.choice(WINDOWS[self.is_postgres])], rng.randrange(4))
         calls = [f"{name}({rng.choice('dfin')})" for name in ("avg", "sum", "min", "max", "count")]
+        calls += [self.formula(calls) for _ in range(4)]
         calls += ["count(*)", "max(time)", *(f"{end}({rng.choice(FIELDS)}, time)" for end in ("first", "last"))]
         calls += [] if self.is_postgres else ["last_by(time, d)", "last_by(s, time)"]
         numbers = [str(number + 1) for number in range(len(keys))]
@@ -140,7 +154,13 @@ def test_operators_agree_with_the_engine(seed, is_postgres):
         with patch.object(EngineConnection, "start", autospec=True, side_effect=EngineConnection.start) as start:
             actual = outcome(run, text, zone=zone, rules=rules)
         without_engine += not start.called and isinstance(actual[1], list)
-        assert actual == outcome(run, text, zone=zone, rules=tuple(r for r in rules if r is not bypass_engine)), text
+        expected = outcome(run, text, zone=zone, rules=tuple(r for r in rules if r is not bypass_engine))
+        if isinstance(expected[1], str) and isinstance(actual[1], list) and text.split()[-2] in ("LIMIT", "OFFSET"):
+            # The engine failed on a row that is not in the result, so it must fail for the whole result too.
+            whole = re.sub(r"(LIMIT|OFFSET) \d+", "", text)
+            assert isinstance(outcome(run, whole, zone=zone, rules=rules)[1], str), text
+        else:
+            assert actual == expected, text
     assert without_engine >= 50
 
 
@@ -158,6 +178,9 @@ def test_operators_agree_with_the_engine(seed, is_postgres):
         "SELECT site, max(d) FROM t GROUP BY site HAVING max(d) > 1.5 ORDER BY 2 DESC LIMIT 3",
         "SELECT DISTINCT site FROM t ORDER BY 1",
         "SELECT time, unit, d FROM t WHERE d > 1 ORDER BY 1 DESC",
+        "SELECT round(d), i / 2.0 FROM t WHERE unit = '2' ORDER BY time DESC LIMIT 1",
+        "SELECT {window}, abs(avg(f)) * 2 FROM t WHERE site = 'n' GROUP BY 1 ORDER BY 1",
+        "SELECT unit, abs(last(d, time)) FROM t WHERE site = 'n' GROUP BY unit ORDER BY 2",
         "SELECT * FROM t WHERE (d < -1.5 OR d >= 2) AND s = 'a' AND i IS NOT NULL",
     ],
 )
@@ -167,3 +190,40 @@ def test_common_panels_need_no_engine(text):
         tables.query(text.format(window=WINDOWS[False][0]))
         tables.postgres_query(text.format(window=WINDOWS[True][0]))
     assert all(scan.fragment.row_filter for scan in tables.requests if hasattr(scan, "fragment"))
+
+
+def numbers_table(values, kind="INT64"):
+    tables = MemoryTables()
+    tables.create("t", f"unit STRING TAG, n {kind}", [(time, "u", value) for time, value in enumerate(values)])
+    return tables
+
+
+@pytest.mark.parametrize(
+    ("text", "function"),
+    [
+        ("SELECT n * 3 FROM t ORDER BY time", lambda values: [3 * value for value in values]),
+        ("SELECT sum(n * 3) OVER () FROM t", lambda values: [3 * sum(values)] * len(values)),
+    ],
+)
+def test_a_repeated_query_reads_the_rows_of_each_execution(text, function):
+    for values in ([1, 2], [5], [], [INT64_MAX], [7, 8, 9], list(range(5_000)), [4]):
+        if INT64_MAX in values:
+            with pytest.raises(CallerError, match="overflow"):
+                numbers_table(values).query(text)
+        else:
+            assert [cell for (cell,) in numbers_table(values).query(text)[1]] == function(values)
+
+
+def test_a_decimal_formula_of_postgres_needs_no_engine():
+    with patch.object(EngineConnection, "start", side_effect=AssertionError("the engine ran")):
+        _, rows = numbers_table([1, 1, 2], "DOUBLE").postgres_query("SELECT round(avg(n)::numeric, 2) FROM t")
+    assert [str(cell) for (cell,) in rows] == ["1.33"]
+
+
+@pytest.mark.parametrize(
+    "expression",
+    ["length(repeat('x', n::int))", "length(lpad(n::text, 10000, 'x'))", "length(unit) + n", "n + random()"],
+)
+def test_formulas_leave_strings_and_random_numbers_to_the_engine(expression):
+    with patch.object(EngineConnection, "prepared_batch", side_effect=AssertionError("it ran as a formula")):
+        assert len(numbers_table([1, 2]).postgres_query(f"SELECT {expression} FROM t")[1]) == 2

@@ -127,6 +127,9 @@ class EnginePool:
 
     def _load(self) -> None:
         load_engine_modules(MODULES)
+        from iotdb_cluster.table_sql.execute.formulas import shared_engine
+
+        shared_engine()
         files, directory = self._node.world.files, self._node.settings.system_path
         for name in files.list(directory):
             if name.startswith(SPILL_PREFIX):  # left by a crash

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -60,6 +60,8 @@ LONG_STRING_BYTES = 4 * KIB  # a result row with more is reserved before DuckDB 
 WIDE_COLUMNS = 64
 COLUMN_BLOCK_BYTES = 256 * KIB  # what an operator may allocate per column; a few rows touch little of it
 LARGE_INPUT_ROWS = 10_000_000  # the estimate that DuckDB gets for an input of unknown size
+PREPARED_QUERIES_MAX = 16  # of one engine
+PREPARED_SQL_CHARS_MAX = 4 * KIB
 # The types whose values return unchanged from Arrow.
 _EXACT_TYPES = {"boolean", "smallint", "integer", "bigint", "float", "double", "decimal", "varchar", "blob", "date"}
 _FAILURE = re.compile(r"iotdb(\w{5})?: (.*)", re.DOTALL)  # from `values.failure`
@@ -109,7 +111,8 @@ class Engine:
         self.limits = limits
         self.profile: QueryProfile | None = None  # set while a query runs
         self.is_broken = False  # after an internal error DuckDB refuses all further queries
-        self._lock = counter_lock()  # guards `_control`
+        self._lock = counter_lock()  # guards `_control` and `_prepared`
+        self._prepared: dict[Hashable, _PreparedQuery] = {}  # those not in use, the least recently used first
         self._applied = self._settings()
         config = _SETTINGS | self._applied | {"temp_directory": limits.spill_path}
         self._database = duckdb.connect(":memory:", config=config)
@@ -130,6 +133,18 @@ class Engine:
     def connect_nested(self) -> EngineConnection:
         """Return a further connection for the query that is running."""
         return EngineConnection(self, self._database.cursor())
+
+    def take_prepared(self, sql: str, inputs: Mapping[str, EngineInput]) -> _PreparedQuery:
+        """Return a query for inputs with these schemas. It is reused only after it is passed to `keep_prepared`."""
+        key = (sql, *((name, *source.schema.names, *source.schema.types) for name, source in inputs.items()))
+        with self._lock:
+            return self._prepared.pop(key, None) or _PreparedQuery(key, sql, self._database.cursor())
+
+    def keep_prepared(self, query: _PreparedQuery) -> None:
+        with self._lock:
+            self._prepared[query.key] = query
+            if len(self._prepared) > PREPARED_QUERIES_MAX:
+                self._prepared.pop(next(iter(self._prepared))).cursor.close()
 
     def _settings(self) -> dict[str, str]:
         limits, profile = self.limits, self.profile
@@ -201,6 +216,10 @@ def out_of_disk() -> CallerError:
         "the query needs more temporary disk space than the node has above disk_free_min_bytes: select fewer rows, "
         "or free disk space"
     )
+
+
+def _closed() -> CallerError:
+    return CallerError(Status.QUERY_PROCESS_ERROR, "the query was closed")
 
 
 _current_connection: ContextVar[EngineConnection] = ContextVar("calling connection")
@@ -297,21 +316,56 @@ class _Stream:
     """Exports an input as an Arrow C stream, and keeps its exceptions, which DuckDB would reduce to text."""
 
     def __init__(self, source: EngineInput, failures: list[BaseException]) -> None:
-        self._source, self._failures = source, failures
+        self.source = source
+        self.failures = failures
 
     def __arrow_c_schema__(self) -> object:
-        return self._source.schema.__arrow_c_schema__()
+        return self.source.schema.__arrow_c_schema__()
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        reader = pa.RecordBatchReader.from_batches(self._source.schema, self._batches())
+        reader = pa.RecordBatchReader.from_batches(self.source.schema, self._batches())
         return reader.__arrow_c_stream__(requested_schema)
 
     def _batches(self) -> Iterator[pa.RecordBatch]:
         try:
-            yield from self._source.batches()
+            yield from self.source.batches()
         except Exception as failure:
-            self._failures.append(failure)
+            self.failures.append(failure)
             raise
+
+
+class _PreparedQuery:
+    """A parsed query with its own cursor, in which its inputs stay registered between executions.
+
+    Parsing and registering cost more than executing over the few rows of a dashboard panel.
+    """
+
+    def __init__(self, key: Hashable, sql: str, cursor: duckdb.DuckDBPyConnection) -> None:
+        self.key = key
+        self.cursor = cursor
+        self._sql = sql
+        self._streams: dict[str, _Stream] = {}
+        self._relation: duckdb.DuckDBPyRelation | None = None
+
+    def over(self, inputs: Mapping[str, EngineInput], failures: list[BaseException]) -> duckdb.DuckDBPyRelation:
+        """Return the query over these inputs, whose exceptions are added to `failures`."""
+        if self._relation is None:
+            for name, source in inputs.items():
+                self._streams[name] = _Stream(source, failures)
+                self.cursor.register(name, self._streams[name])
+            self._relation = self.cursor.sql(self._sql)
+        for name, stream in self._streams.items():
+            stream.source = inputs[name]
+            stream.failures = failures
+        return self._relation
+
+    def drop_inputs(self) -> None:
+        for stream in self._streams.values():
+            stream.source = _without_rows(stream.source.schema)
+
+
+def _without_rows(schema: pa.Schema) -> EngineInput:
+    return EngineInput(schema, lambda: iter(()))
 
 
 class EngineNeededError(Exception):
@@ -328,6 +382,8 @@ class EngineConnection:
         self._attached = engine
         self._cursor = cursor
         self._reader: pa.RecordBatchReader | None = None
+        self._prepared: _PreparedQuery | None = None  # the one whose cursor is `_cursor`
+        self._has_ended = False  # the last batch was returned
         self._failures: list[BaseException] = []
         self._closing = counter_lock()
         self._strings = Reservation("the strings of its result")
@@ -382,7 +438,7 @@ class EngineConnection:
     def exact_schema(self, sql: str, inputs: Mapping[str, pa.Schema]) -> pa.Schema | None:
         """Return the Arrow schema of a query's result, or None if another query could not read it unchanged."""
         with self._call():
-            empty = {name: EngineInput(schema, lambda: iter(())) for name, schema in inputs.items()}
+            empty = {name: _without_rows(schema) for name, schema in inputs.items()}
             relation = self._relation(sql, empty)
             is_exact = all(kind.id in _EXACT_TYPES for kind in relation.types)
             return relation.limit(0).to_arrow_table().schema if is_exact else None
@@ -390,6 +446,9 @@ class EngineConnection:
     def start(self, sql: str, inputs: Mapping[str, EngineInput], profile: QueryProfile) -> None:
         self._engine.profile = profile
         with self._call():
+            if profile.is_small and profile.width <= WIDE_COLUMNS and len(sql) <= PREPARED_SQL_CHARS_MAX:
+                self._reader = self._prepared_relation(sql, inputs).to_arrow_reader(profile.batch_rows)
+                return
             if not profile.is_small and self._cursor is not None:
                 self._cursor.execute(f"SET max_streaming_buffer_size = '{MIB}B'")
                 sql = _with_string_reservations(sql, profile.types)
@@ -418,6 +477,7 @@ class EngineConnection:
         """Return the next batch of the query that was started, or None at its end."""
         with self._call():
             batch = None if self._reader is None else next(self._reader, None)
+        self._has_ended = batch is None
         if batch is not None and self._unread_bytes:
             self._unread_bytes = max(0, self._unread_bytes - batch.get_total_buffer_size())
         return batch
@@ -426,6 +486,13 @@ class EngineConnection:
         """Return the whole result of a small query."""
         with self._call():
             return self._relation(sql, inputs).to_arrow_table()
+
+    def prepared_batch(self, sql: str, inputs: Mapping[str, EngineInput]) -> pa.RecordBatch:
+        """Return the whole result of a small query that is likely to be repeated."""
+        with self._call():
+            table = self._prepared_relation(sql, inputs).to_arrow_table()
+        self._has_ended = True
+        return pa.RecordBatch.from_arrays([column.combine_chunks() for column in table.columns], schema=table.schema)
 
     def try_table(self, sql: str, inputs: Mapping[str, EngineInput]) -> pa.Table | None:
         """Return the result of a small query that only serves to read less, or None if a value makes it fail.
@@ -451,26 +518,41 @@ class EngineConnection:
         """Free the query's memory, spill files and inputs."""
         with self._closing:
             cursor, self._cursor = self._cursor, None
+            prepared, self._prepared = self._prepared, None
             unfinished = list(self._nested)
         for nested in unfinished:
             nested.close()
         reader, self._reader = self._reader, None
         if reader is not None:
             reader.close()
-        if cursor is not None:
+        if prepared is not None and self._has_ended:
+            prepared.drop_inputs()
+            self._engine.keep_prepared(prepared)
+        elif cursor is not None:
             cursor.close()
         self._failures.clear()
 
+    def _prepared_relation(self, sql: str, inputs: Mapping[str, EngineInput]) -> duckdb.DuckDBPyRelation:
+        """Return a query that the engine keeps for its next execution, and continue with the query's cursor."""
+        with self._closing:
+            if self._cursor is None:
+                raise _closed()
+            self._cursor.close()
+            self._has_ended = False
+            prepared = self._prepared = self._engine.take_prepared(sql, inputs)
+            self._cursor = prepared.cursor
+        return prepared.over(inputs, self._failures)
+
     def _relation(self, sql: str, inputs: Mapping[str, EngineInput]) -> duckdb.DuckDBPyRelation:
         if self._cursor is None:
-            raise CallerError(Status.QUERY_PROCESS_ERROR, "the query was closed")
+            raise _closed()
+        self._prepared = None  # its inputs may be replaced here, so it must not be reused
         has_small = not all(source.is_large for source in inputs.values())
         for name, source in inputs.items():
             if source.is_large and has_small:
                 # A join should keep its small side in memory. An empty cross product raises the other's estimate.
                 self._cursor.register(f"all_{name}", _Stream(source, self._failures))
-                empty = EngineInput(source.schema, lambda: iter(()))
-                self._cursor.register(f"no_{name}", _Stream(empty, self._failures))
+                self._cursor.register(f"no_{name}", _Stream(_without_rows(source.schema), self._failures))
                 padding = f"SELECT no_{name}.* FROM range({LARGE_INPUT_ROWS}), no_{name}"
                 self._cursor.execute(f"CREATE OR REPLACE TEMP VIEW {name} AS FROM all_{name} UNION ALL {padding}")
             else:

@@ -121,7 +121,7 @@ class _Request:
         query: Translation = trace.values[result.slot] if isinstance(result, Variable) else result
         if query.is_reusable:
             replay = trace.replay_of(result)
-            chars = len(query.sql) + sum(map(len, query.probes.values()))
+            chars = len(query.sql) + sum(map(len, (*query.probes.values(), *query.formulas)))
             chars += 2 * len(query.sql) if query.staged else 0
             chars += sum(len(scan.fragment.sql) for scan in query.scans if scan.fragment)
             size = 100 * length + 4 * chars + SCAN_BYTES * len(query.scans) + STEP_BYTES * len(replay.steps)
