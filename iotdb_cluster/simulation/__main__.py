@@ -43,6 +43,7 @@ def _seeds(seed: int, seeds: int | None, deadline: float) -> Iterator[int]:
 @click.option("--tables", is_flag=True, help="Run table clients in every seed of the swarm.")
 @click.option("--rollups", "focus", flag_value="rollups", help="Run the workloads of materialized views in every seed.")
 @click.option("--corrections", "focus", flag_value="corrections", help="Run those of UPDATE and DELETE in every seed.")
+@click.option("--signals", "focus", flag_value="signals", help="Run that of a wide, sparse table in every seed.")
 @click.option("--mistakes", is_flag=True, help="Mistyped TTLs and wrong clocks instead of the swarm.")
 @click.option("--zones", type=click.IntRange(6), help="Form a cluster of this many nodes and lose a zone.")
 @click.option("--precision", type=click.Choice(list(PER_MS)), default="ms", show_default=True, help="Timestamp unit.")

@@ -10,6 +10,7 @@ from iotdb_cluster.simulation.nodes import NAMES, PARTITION_MS, node_settings, s
 from iotdb_cluster.simulation.tables.clients import MODELS, TableClients, small_steps
 from iotdb_cluster.simulation.tables.corrections import CORRECTION_MODELS
 from iotdb_cluster.simulation.tables.models import ChurnWorkload, TableWorkload
+from iotdb_cluster.simulation.tables.signals import SignalWorkload
 from iotdb_cluster.simulation.world import NodeMain, Simulation
 
 
@@ -49,6 +50,6 @@ def run_workload(model: type[TableWorkload], seed: int, bursts: int = 8) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("model", [*MODELS, *CORRECTION_MODELS])
+@pytest.mark.parametrize("model", [*MODELS, *CORRECTION_MODELS, SignalWorkload])
 def test_table_workload_matches_its_model_despite_coordinator_crashes(model: type[TableWorkload]) -> None:
     run_workload(model, seed=1)

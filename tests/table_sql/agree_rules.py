@@ -27,7 +27,7 @@ from iotdb_cluster.cli.local_cluster import loopback
 from tests.support.processes import Processes
 from tests.table_sql.agree import QUERIES_PER_DATABASE, TableClient, table_script
 from tests.table_sql.combined_queries import CombinedQueries
-from tests.table_sql.random_queries import random_rows, same_rows
+from tests.table_sql.random_queries import FIELDS, random_rows, same_rows
 from tests.table_sql.series_queries import SeriesQueries
 
 PARTITION_S = 30 * 86_400
@@ -45,6 +45,16 @@ def moving_units(rng: random.Random, count: int) -> list[tuple]:
     return rows
 
 
+def with_rare_values(rng: random.Random, rows: Sequence[tuple]) -> list[tuple]:
+    """Return rows in which about half of the fields are nearly always null."""
+    first_field = len(rows[0]) - len(FIELDS)
+    kept_shares = [1.0] * first_field + [rng.choice((1.0, 1.0, 0.15, 0.04)) for _ in FIELDS]
+    return [
+        tuple(cell if rng.random() < share else None for cell, share in zip(row, kept_shares, strict=True))
+        for row in rows
+    ]
+
+
 def generate_round(seed: int, number: int, count: int) -> tuple[list[str], list[str]]:
     """Return the statements that load a round's tables, and its queries."""
     rng = random.Random(f"{seed} {number}")
@@ -53,6 +63,8 @@ def generate_round(seed: int, number: int, count: int) -> tuple[list[str], list[
     times = sorted({row[0] for row in tables["n"]})[::2]
     shared = dict(zip(times, rng.sample(sorted({row[0] for row in tables["m"]}), len(times)), strict=True))
     tables["n"] = [(shared.get(at, at), *cells) for at, *cells in tables["n"]]
+    if number % 4 >= 2:
+        tables = {name: with_rare_values(rng, rows) for name, rows in tables.items()}
     script = [statement for name, rows in tables.items() for statement in table_script(name, rows)[0]]
     generators = CombinedQueries(rng), SeriesQueries(rng), SeriesQueries(rng)
     return script, [rng.choice(generators).query() for _ in range(count)]

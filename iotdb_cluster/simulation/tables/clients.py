@@ -18,12 +18,17 @@ from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.simulation.tables.corrections import CORRECTION_MODELS
 from iotdb_cluster.simulation.tables.models import ROLLUP_MODELS, STATEMENT_MODELS, TableWorkload
 from iotdb_cluster.simulation.tables.sessions import SimulatedTableSession
+from iotdb_cluster.simulation.tables.signals import SignalWorkload
 from iotdb_cluster.simulation.world import Simulation
 from iotdb_cluster.tables.layout import INTERNAL_SERIES, field_series
 from iotdb_cluster.tables.parsing.parser import table_parser
 
 MODELS = (*STATEMENT_MODELS, *ROLLUP_MODELS)  # a seed draws from these, so adding one would change known seeds
-FOCUSED_MODELS = {"rollups": ROLLUP_MODELS, "corrections": CORRECTION_MODELS}  # by the option that selects them
+FOCUSED_MODELS: dict[str, Sequence[type[TableWorkload]]] = {  # by the option that selects them
+    "rollups": ROLLUP_MODELS,
+    "corrections": CORRECTION_MODELS,
+    "signals": (SignalWorkload,),
+}
 MODELS_PER_SEED = 2
 FOCUSED_BURSTS = 24  # in a run whose workloads are selected
 CLIENTS = 3  # they run the same workload at the same time, so that their requests race
