@@ -142,6 +142,20 @@ def test_import_infers_type_from_all_values_of_a_column(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.parametrize("other", ["12", "1.1", '"1,5"', '"1 234"', "ok"])
+@pytest.mark.parametrize("is_first", [False, True])
+def test_codes_keep_their_zeros_beside_any_other_value(tmp_path: Path, other: str, is_first: bool) -> None:
+    cells = ["007", "07", "7", "008", "009"]
+    cells.insert(0 if is_first else len(cells), other)
+    _, batch = read(tmp_path, "Time,code\n" + "".join(f"{index},{cell}\n" for index, cell in enumerate(cells)))
+    assert batch.tablets[0].columns[0].tolist() == [cell.strip('"').encode() for cell in cells]
+
+
+def test_decimals_that_are_padded_with_zeros_are_numbers(tmp_path: Path) -> None:
+    _, batch = read(tmp_path, "Time,kw\n1,007.5\n2,012.0\n3,0\n")
+    assert batch.tablets[0].columns[0].tolist() == [7.5, 12.0, 0.0]
+
+
 def test_rejected_rows_are_reported_with_line_numbers(tmp_path: Path) -> None:
     content = 'Time,Device,i(INT32),t(TEXT)\n1,root.e,1,"x\ny"\n2,root.e,2.5,y\n\n3,,3,z\n4,root.e,4\nsoon,root.e,5,z\n'
     _, batch = read(tmp_path, content)

@@ -35,6 +35,8 @@ _AMBIGUOUS_POINT = r"^[+-]?[1-9]\d{0,2}\.\d{3}$"
 _GROUPED = rf"\d{{1,3}}(?:[{GROUP_SEPARATORS}]\d{{3}})+"
 _WITH_UNIT = rf"^[+-]?(?:[\d.,]*\d|{_GROUPED}(?:[.,]\d+)?)\s?(?P<u>[^\d\s.,:/+-][^\d\s]{{0,7}})$"
 CODE = r"^[+-]?0[\dxX]"  # 007 and 0x1f are identifiers: as numbers they would lose their form
+_PADDED = r"^[+-]?0\d+$"  # a code even among decimals, unlike the measurement 007.5
+_WHOLE_CODE = rf"{_PADDED}|^[+-]?\d{{19,}}$"
 # How exports write the types that are not numbers or quoted strings.
 _EXPORTED_FORMS = {
     ValueClass.BINARY: r"^0x(?:[0-9a-fA-F]{2})*$",
@@ -137,12 +139,8 @@ class ColumnEvidence:
         self.is_huge |= max(extent["max"], -extent["min"]) > 1 << 53
 
     def _add_decimals(self, strings: Any, numbers: Any) -> None:
-        if (
-            np.abs(numbers.to_numpy(zero_copy_only=False)) >= 1e18
-        ).any():  # perhaps a code, too long for a whole number
-            self.has_codes = self.has_codes or bool(
-                pc.any(pc.match_substring_regex(strings, r"^[+-]?\d{19,}$")).as_py()
-            )
+        if not self.has_codes:  # the pattern is slow, so it sees only whole numbers
+            self.has_codes = _any_match(pc.filter(strings, pc.equal(numbers, pc.floor(numbers))), _WHOLE_CODE)
         self.has_decimals = True
         self.has_decimal_point = self.has_decimal_point or _any_match(strings, _CERTAIN_POINT)
         if not self.has_decimal_point and not self.ambiguous_point:
@@ -171,6 +169,7 @@ class ColumnEvidence:
             self.ambiguous_comma = self.ambiguous_comma or _first_match(with_separators, _AMBIGUOUS_COMMA)
             self.ambiguous_point = self.ambiguous_point or _first_match(with_separators, _AMBIGUOUS_POINT)
         if numbers:
+            self.has_codes = self.has_codes or _any_match(distinct, _PADDED)
             integers = try_cast(plain, pa.int64())
             if integers is None:
                 self.has_decimals = True

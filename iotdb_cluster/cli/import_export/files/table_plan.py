@@ -241,7 +241,9 @@ def reconcile_table_plans(
         for name in (*target_table.name_tags, *target_table.tags):
             category = columns.setdefault(name, TableColumn(name, ClientType.STRING, Category.TAG)).category
             if category is not Category.TAG:
-                raise DataFileError(f"{name} cannot be a tag: it is a {category.name} column of the table")
+                raise DataFileError(
+                    f"{name} cannot be a tag: it is a {category.name} column of the table, so import into a new one"
+                )
         if clashes := target_table.name_tags.keys() & target_table.tags:
             raise DataFileError(f"{plan.source.title} has its own column {min(clashes)}: give the tag another name")
     reserved = [name for name, column in columns.items() if column.category in (Category.TAG, Category.TIME)]

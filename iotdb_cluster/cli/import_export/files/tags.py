@@ -89,7 +89,8 @@ def is_value_name(header: str, *, state: bool = False) -> bool:
 def tag_columns(table: InputTable, unassigned: Sequence[int], options: Options) -> TagColumns:
     """Choose the tag columns among the `unassigned` ones: by the options, by the format, or by the headers."""
     names = table.layout.names
-    devices = [resolve_column(text, names, "--device-column") for text in options.device_columns]
+    option = "--device-column" if options.database is None else "--tag"
+    devices = [resolve_column(text, names, option) for text in options.device_columns]
     quantity = None
     if options.measurement_column is not None:
         quantity = resolve_column(options.measurement_column, names, "--measurement-column")
