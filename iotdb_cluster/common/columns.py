@@ -8,7 +8,7 @@ Arrays that storage returns are native and contiguous.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
 from operator import itemgetter
@@ -28,6 +28,7 @@ T = TypeVar("T")
 
 _PADDED_GATHER_BYTES_MIN = 32_768
 LONG_STRING_BYTES = 64  # bytes; longer strings are copied one by one, as an index per byte takes 8 times their memory
+_LOW_BYTES = np.array([(1 << 8 * size) - 1 for size in range(9)], np.uint64)  # masks, by the bytes that they keep
 
 
 def offsets_of(lengths: Array) -> Int64Array:
@@ -206,6 +207,16 @@ class DictionaryText(TextColumn):
 
     def equal_to(self, text: bytes) -> BoolArray:
         return self.dictionary.equal_to(text).take(self.codes)
+
+
+def text_words(strings: TextColumn, width: int) -> Iterator[Array]:
+    """Yield the first `width` bytes of each string, eight at a time, as little-endian uint64 padded with zeros."""
+    lengths = strings.lengths
+    starts = strings.offsets[:-1] - strings.offsets[0]
+    data = strings.packed() + bytes(width + 8)
+    at_each_byte = np.ndarray(len(data) - 7, "<u8", data, strides=1)
+    for start in range(0, width, 8):
+        yield at_each_byte[start:][starts] & _LOW_BYTES.take(lengths - start, mode="clip")
 
 
 def coded_text(dictionary: TextColumn, codes: Array) -> TextColumn:

@@ -20,7 +20,17 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 
 from iotdb_cluster.common.blocks import Devices
-from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, factorize, offsets_of, spread
+from iotdb_cluster.common.columns import (
+    Array,
+    BoolArray,
+    Column,
+    Int64Array,
+    TextColumn,
+    factorize,
+    offsets_of,
+    spread,
+    text_words,
+)
 from iotdb_cluster.common.limits import PATH_CHARS_MAX
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.common.widened_series import TYPE_LETTERS, earlier_series
@@ -39,7 +49,6 @@ HASHED_ROWS_MIN = 2_048  # among this many rows, those with the same tags are fo
 HASHED_TAG_BYTES_MAX = 128
 
 HASH_FACTOR = np.uint64(0x9E3779B97F4A7C15)
-_LOW_BYTES = np.array([(1 << 8 * count) - 1 for count in range(9)], np.uint64)
 _PLAIN_BYTES = (string.ascii_letters + string.digits + " _-:/,@#+=").encode()  # all others become %XX
 _IS_ESCAPED = ~np.isin(np.arange(256), np.frombuffer(_PLAIN_BYTES, np.uint8))
 _ESCAPES = [chr(byte) if byte in _PLAIN_BYTES else f"%{byte:02X}" for byte in range(256)]
@@ -143,13 +152,9 @@ def _recurring_tags(tags: Sequence[Column], count: int) -> tuple[Int64Array, Int
 def _words(tag: Column) -> Iterator[Array]:
     """Yield arrays of 64-bit words that are all equal for two rows only if their values are."""
     strings = _strings(tag)
-    lengths, starts = strings.lengths, strings.offsets[:-1] - strings.offsets[0]
+    lengths = strings.lengths
     yield (lengths if tag.valid is None else np.where(tag.valid, lengths, -1)).view(np.uint64)
-    width = int(lengths.max())
-    data = strings.packed() + bytes(width + 8)
-    at_each_byte = np.ndarray(len(data) - 7, "<u8", data, strides=1)
-    for start in range(0, width, 8):
-        yield at_each_byte[start:][starts] & _LOW_BYTES.take(lengths - start, mode="clip")
+    yield from text_words(strings, int(lengths.max()))
 
 
 def _strings(column: Column) -> TextColumn:
