@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 
 MANUAL = (ROOT / "docs" / "mqtt.md").read_text()
 RULES = re.findall(r"^CREATE MQTT RULE.*?;", MANUAL, re.MULTILINE | re.DOTALL)
-(BRIDGE,) = re.findall(r"^connection iotdb[^`]*", MANUAL, re.MULTILINE)
+(BRIDGE,) = re.findall(r"^connection iotdb[^`]*", (ROOT / "docs" / "mqtt-delivery.md").read_text(), re.MULTILINE)
 MOSQUITTO = shutil.which("mosquitto", path=f"{os.environ['PATH']}:/usr/sbin")
 T0 = 1_772_341_200_000  # 2026-03-01T05:00:00Z
 # The topic, the payload and the expected row, which has no time if that is the time of arrival.
