@@ -107,6 +107,7 @@ class MemoryTables:
         return self
 
     def table(self, database, name):
+        name = name.lower()
         if name not in self.tables or database not in (None, "db"):
             raise unknown_table(database or "db", name)
         return self.tables[name]

@@ -32,6 +32,7 @@ from iotdb_cluster.tables.scans.interface import (
 )
 from iotdb_cluster.tables.scans.row_scans import RowCursor
 from iotdb_cluster.tables.scans.state_scans import AggregateCursor, LatestCursor
+from iotdb_cluster.tables.spellings import stored_name
 
 
 class ClusterTableReader:
@@ -97,7 +98,8 @@ class PostgresReader(ClusterTableReader):
     """The reader of a PostgreSQL session, in which the tables of the session's database form the schema `public`."""
 
     def table(self, database: str | None, name: str) -> Table:
-        """Return a table. `database` is the name of its schema, if the query has one."""
+        """Return a table. `database` is the name of its schema, if the query has one. `name` may have capitals."""
         if database not in (None, "public"):
             raise unknown_table(database, name, "the tables of the connected database are in the schema public")
-        return super().table(None, name)
+        tables = self._access.tables(self._database) if self._database and name != name.lower() else ()
+        return super().table(None, stored_name(name, tables))

@@ -38,6 +38,7 @@ from iotdb_cluster.table_sql.functions.strings import string_parameter
 _TIME, _WIDTH = Parameter("time", AS_TIME), Parameter("width", AS_DURATION)
 _ORIGIN, _ZONE = Parameter("origin", AS_TIME, optional=True), string_parameter("zone", optional=True)
 _UNIT, _TEMPLATE = string_parameter("unit"), string_parameter("template")
+_OFFSET = Parameter("offset", AS_DURATION, optional=True)
 _PREVIOUS = Parameter("prev", optional=True)
 _GAPS = "[gaps](table-time.md#filling-gaps)"
 _WINDOW = "[time window](table-time.md#time-windows)"
@@ -64,7 +65,7 @@ TIME_FUNCTIONS = (
     _entry("date_trunc", (_UNIT, _TIME, _ZONE), TIMESTAMP,
            f"The start of the local hour, day, week, month or other {_WINDOW}.",
            "date_trunc('second', time + 998) -> 0, 1000, 1000", binder=date_trunc),
-    _entry("time_bucket", (_WIDTH, _TIME, _ZONE, _ORIGIN), TIMESTAMP,
+    _entry("time_bucket", (_WIDTH, _TIME, _ZONE, _ORIGIN, _OFFSET), TIMESTAMP,
            f"The start of a {_WINDOW} on the wall clock of a zone, by default UTC.",
            "time_bucket('4 ms', time) -> 0, 0, 4", binder=time_bucket),
     _entry("time_bucket_gapfill", (_WIDTH, _TIME, _ZONE, _ORIGIN), TIMESTAMP,

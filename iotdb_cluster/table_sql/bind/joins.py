@@ -8,7 +8,7 @@ from sqlglot import exp
 
 from iotdb_cluster.table_sql.bind.conditions import bound_conditions
 from iotdb_cluster.table_sql.bind.expressions import COMPARISONS, SqlCompiler
-from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, only_field
+from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, only_field, stored_field
 from iotdb_cluster.table_sql.errors import shorten, unsupported
 from iotdb_cluster.table_sql.expressions.operators import MIRRORED, comparable
 from iotdb_cluster.table_sql.expressions.tree import Sql
@@ -62,17 +62,21 @@ def _using(
     if len(set(names)) < len(names):
         raise semantic_error("a column appears twice among the join columns")
     merged, equalities = [], []
+    labels: set[str] = set()
     for name in names:
-        left_field, right_field = only_field(left.fields, name), only_field(right.fields, name)
+        left_field, right_field = (
+            only_field(relation.fields, name) or stored_field(relation.fields, name) for relation in (left, right)
+        )
         if left_field is None or right_field is None:
             raise unknown_column(shorten(name))
         equalities.append(compiler.rules.compare("=", left_field.value, right_field.value))
         first, second = compiler.rules.unify((left_field.value, right_field.value), "USING")
         either = computed_value(Sql("coalesce({}, {})", first, second), first.type)
         value = {"RIGHT": second, "FULL": either}.get(side, first)
-        merged.append(RelationField(left_field.label, value, is_time=left_field.is_time))
+        merged.append(RelationField(left_field.label, value, is_time=left_field.is_time, stored=left_field.stored))
+        labels.update((field.label or name).lower() for field in (left_field, right_field))
     rest = [
-        replace(field, hidden=True) if field.label and field.label.lower() in names else field
+        replace(field, hidden=True) if field.label and field.label.lower() in labels else field
         for field in (*left.fields, *right.fields)
     ]
     return [*merged, *rest], equalities

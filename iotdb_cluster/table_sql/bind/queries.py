@@ -31,6 +31,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     is_numeric,
 )
 from iotdb_cluster.table_sql.expressions.values import SqlValue, check_comparable, comparison_key
+from iotdb_cluster.table_sql.parse.names import decode_names
 from iotdb_cluster.table_sql.parse.parser import Fill, WindowTable, allow_only, unsupported_node
 from iotdb_cluster.table_sql.plan.nodes import (
     PlanNode,
@@ -249,9 +250,10 @@ class _Binder:
         if cte is not None:
             relation, cte.unused = cte.unused, None
             return relation or self._apply_alias(self.query(cte.node.this, cte.context, derived=True), cte.node)
-        if name not in self.tables:
-            self.tables[name] = self._lookup(*name)
-        return self._scan(self.tables[name])
+        written = name[0], decode_names(name[1])
+        if written not in self.tables:
+            self.tables[written] = self._lookup(*written)
+        return self._scan(self.tables[written], name[1])
 
     def _apply_alias(self, relation: Relation, node: exp.Expr) -> Relation:
         """Apply the node's table alias, which may also name the columns."""
@@ -269,16 +271,22 @@ class _Binder:
             labels[: len(alias.columns)] = [column.name for column in alias.columns]
         qualifier = (alias.name.lower(),)
         fields = [
-            replace(field, label=label, qualifier=qualifier, is_whole_row=field.is_whole_row and len(fields) == 1)
+            replace(
+                field,
+                label=label,
+                qualifier=qualifier,
+                is_whole_row=field.is_whole_row and len(fields) == 1,
+                stored=field.stored if label == field.label else None,
+            )
             for field, label in zip(fields, labels, strict=True)
         ]
         fields += [replace(field, qualifier=qualifier) for field in relation.fields if field.is_system]
         return replace(relation, fields=fields)
 
-    def _scan(self, table: Table) -> Relation:
+    def _scan(self, table: Table, label: str) -> Relation:
         workspace = self._workspace
         schema = workspace.dialect.clauses.schema
-        qualifier = schema if schema and not table.is_system else table.database, table.name
+        qualifier = schema if schema and not table.is_system else table.database, label
         fields = [
             RelationField(
                 column.name,
@@ -286,6 +294,7 @@ class _Binder:
                 qualifier,
                 hidden=column.name.startswith(UNNAMED_PREFIX),
                 is_time=column.category is Category.TIME,
+                stored=column,
             )
             for column in table.columns
         ]
@@ -331,7 +340,8 @@ class _Binder:
             values = self._workspace.rules.unify(
                 (first.value.literal or first.value, second.value.literal or second.value), operation
             )
-            fields.append(RelationField(first.label, self._workspace.new_column(values[0].type), is_time=first.is_time))
+            column = self._workspace.new_column(values[0].type)
+            fields.append(RelationField(first.label, column, is_time=first.is_time, stored=first.stored))
             if operation != "UNION ALL":
                 check_comparable(values[0].type)
             columns[fields[-1].value.name] = values[0], values[1]
@@ -444,7 +454,9 @@ def recursive_union(
     """Return the rows of `start` and of all steps. Each step reads the rows of the previous one."""
     rules = workspace.rules
     fields = [
-        RelationField(field.label, workspace.new_column(_general_type(field.value.type)), field.qualifier)
+        RelationField(
+            field.label, workspace.new_column(_general_type(field.value.type)), field.qualifier, stored=field.stored
+        )
         for field in start.fields
     ]
     columns = [field.value for field in fields]

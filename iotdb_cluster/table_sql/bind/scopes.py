@@ -24,6 +24,7 @@ from iotdb_cluster.table_sql.expressions.types import Type
 from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue, column_value
 from iotdb_cluster.table_sql.expressions.variables import Late
 from iotdb_cluster.table_sql.parse.literals import QueryText
+from iotdb_cluster.table_sql.parse.names import decode_names, has_encoded_capitals
 from iotdb_cluster.table_sql.parse.parser import allow_only
 from iotdb_cluster.table_sql.plan.nodes import PlanNode
 from iotdb_cluster.table_sql.plan.scans import AllRows, ScanPlan, SystemRows
@@ -31,6 +32,7 @@ from iotdb_cluster.table_sql.plan.subqueries import Subqueries
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_column
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
+from iotdb_cluster.tables.spellings import stored_name
 
 SCANS_MAX = 100  # table references in one query, with its CTEs expanded
 
@@ -50,6 +52,7 @@ class RelationField:
     is_whole_row: bool = False  # the only result of a function, which the alias of the function also denotes
     is_system: bool = False  # a hidden column that an alias keeps and `alias.*` omits
     is_listing_key: bool = False  # it sorts the rows of a statement that has no ORDER BY
+    stored: TableColumn | None = None  # the column of a table that it is, if no alias has renamed it
 
     def belongs_to(self, qualifier: tuple[str, ...]) -> bool:
         return self.qualifier[-len(qualifier) :] == qualifier if qualifier else self.is_system or not self.hidden
@@ -82,6 +85,20 @@ def only_field(fields: Sequence[RelationField], name: str, qualifier: tuple[str,
         for column in fields
         if column.label is not None and column.label.lower() == folded and column.belongs_to(qualifier)
     ]
+    return _unambiguous(matches, name)
+
+
+def stored_field(fields: Sequence[RelationField], name: str, qualifier: tuple[str, ...] = ()) -> RelationField | None:
+    """Return the field of the stored column that a quoted name with capitals denotes, or None. Raises CallerError."""
+    if not has_encoded_capitals(name):
+        return None
+    candidates = [(column, column.stored) for column in fields if column.stored and column.belongs_to(qualifier)]
+    written = decode_names(name)
+    wanted = stored_name(written, (stored for _, stored in candidates))
+    return _unambiguous([column for column, stored in candidates if stored.name == wanted], name)
+
+
+def _unambiguous(matches: Sequence[RelationField], name: str) -> RelationField | None:
     if any(match.value.sql != matches[0].value.sql for match in matches):
         raise semantic_error(f"column '{shorten(name)}' is ambiguous: qualify it with its table, or rename it", "42702")
     return matches[0] if matches else None
@@ -103,15 +120,21 @@ class ColumnScope:
         return fields
 
     def find(self, node: exp.Column) -> RelationField | None:
-        """Return the innermost column with a name, or None. Raises CallerError if the name is ambiguous."""
+        """Return the innermost column with a name, or None. Raises CallerError if the name is ambiguous.
+
+        A quoted name with capitals also denotes a stored column, unless an alias at any level is spelled exactly so.
+        """
+        name = node.name
         qualifier = tuple(part.lower() for part in (node.db, node.table) if part)
         scope: ColumnScope | None = self
+        stored = None
         while scope is not None:
-            match = only_field(scope._by_name.get(node.name.lower(), ()), node.name, qualifier)
+            match = only_field(scope._by_name.get(name.lower(), ()), name, qualifier)
             if match is not None:
-                return match
+                return match if match.stored is None else stored or match
+            stored = stored or stored_field(scope.fields, name, qualifier)
             scope = scope.outer
-        return None
+        return stored
 
     def resolve(self, node: exp.Column) -> RelationField:
         if not isinstance(node.this, exp.Identifier):

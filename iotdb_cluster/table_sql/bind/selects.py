@@ -49,6 +49,7 @@ from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import Compute, Filter, PlanNode, Select, Window, WindowColumn
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
 from iotdb_cluster.table_sql.plan.table_rows import table_rows
+from iotdb_cluster.tables.catalog import TableColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 
 # DuckDB moves a condition into a subquery by copying the expressions of its columns, which is exponential in a chain of
@@ -80,6 +81,15 @@ class _Item:
         if isinstance(self.source, RelationField):
             return self.source.value.sql
         return self._compiler(compiler).spelling(self.source)
+
+    def stored_column(self, scope: ColumnScope) -> TableColumn | None:
+        """Return the column of a table that the entry selects under its own name, if any."""
+        if isinstance(self.source, RelationField):
+            return self.source.stored
+        if not isinstance(self.source, exp.Column) or isinstance(self.source.parent, exp.Alias):
+            return None
+        field = scope.find(self.source)
+        return None if field is None else field.stored
 
     def key(self, compiler: SqlCompiler) -> GroupKey:
         value = self.value(compiler)
@@ -191,7 +201,9 @@ class SelectBinder:
             grouping.record(fields)
             rows = grouping.groups(rows, self._conditions, having)
             resolve = grouping.resolve
-            fields = [RelationField(field.label, grouping.resolve_value(field.value)) for field in fields]
+            fields = [
+                RelationField(field.label, grouping.resolve_value(field.value), stored=field.stored) for field in fields
+            ]
             order = [key._replace(sql=resolve(key.sql)) for key in order]
             keys = [grouping.resolve_value(key) for key in keys]
         elif state.gap_filled:
@@ -302,6 +314,8 @@ class SelectBinder:
         """Translate an entry of the select list. A subquery that ORDER BY might repeat is computed beforehand."""
         value, order = item.value(compiler), self._node.args.get("order")
         has_windows = self._select_state.window_calls
+        if self._node.parent is not None and (stored := item.stored_column(compiler.scope)) is not None:
+            return RelationField(item.label, value, stored=stored)
         if order is None or value.is_repeatable or isinstance(item.source, RelationField) or has_windows:
             return RelationField(item.label, value)
         has_expression = any(not isinstance(key.this, exp.Column | exp.Literal) for key in order.expressions)
@@ -487,6 +501,7 @@ class SelectBinder:
                 field.label,
                 replace(column, literal=field.value) if field.value.is_untyped else column,
                 is_time=field.value.sql in times,
+                stored=field.stored,
             )
             for field, column in zip(fields, columns, strict=True)
         ]

@@ -34,7 +34,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     DecimalType,
     Type,
 )
-from iotdb_cluster.table_sql.postgres.names import decode_names
+from iotdb_cluster.table_sql.parse.names import decode_names
 from iotdb_cluster.table_sql.postgres.type_names import postgres_type, type_of_oid
 from iotdb_cluster.tables.arrays import ARROW_TYPES
 from iotdb_cluster.tables.errors import semantic_error

@@ -15,11 +15,12 @@ from iotdb_cluster.table_sql.bind.temporal.translations import TIME_NODES
 from iotdb_cluster.table_sql.expressions.calls import Dialects
 from iotdb_cluster.table_sql.functions.registry import functions_by_name
 from iotdb_cluster.table_sql.parse.literals import QueryText
+from iotdb_cluster.table_sql.parse.names import decode_names
 from iotdb_cluster.table_sql.postgres.aggregates import POSTGRES_AGGREGATES
 from iotdb_cluster.table_sql.postgres.json.dialect import JSON_FUNCTIONS, with_json
 from iotdb_cluster.table_sql.postgres.lexer import split_query
 from iotdb_cluster.table_sql.postgres.math_functions import MATH_FUNCTIONS, MATH_OPERATORS
-from iotdb_cluster.table_sql.postgres.names import column_label, decode_names
+from iotdb_cluster.table_sql.postgres.names import column_label
 from iotdb_cluster.table_sql.postgres.nodes import GENERAL_FUNCTIONS, POSTGRES_NODES
 from iotdb_cluster.table_sql.postgres.patterns import PATTERN_FUNCTIONS, PATTERN_OPERATORS
 from iotdb_cluster.table_sql.postgres.strings import BYTEA_FUNCTIONS, POSTGRES_STRING_FUNCTIONS

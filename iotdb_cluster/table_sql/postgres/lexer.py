@@ -13,7 +13,8 @@ from iotdb_cluster.common.postgres.tokens import SqlToken, tokenize
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.table_sql.errors import shorten, too_complex
 from iotdb_cluster.table_sql.parse.literals import LiteralToken, QueryText, query_text
-from iotdb_cluster.table_sql.postgres.names import encode_name, truncated_name
+from iotdb_cluster.table_sql.parse.names import encode_name
+from iotdb_cluster.table_sql.postgres.names import truncated_name
 from iotdb_cluster.table_sql.postgres.parser import POSTGRES_GRAMMAR, POSTGRES_OPERATORS
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 

@@ -1,22 +1,16 @@
-"""Identifiers and the names of result columns.
-
-The translator compares names without regard to case. To keep quoted names distinct, the lexer replaces each upper-case
-letter with a zero byte and its code point, which no query can contain. Results and errors show the original again.
-"""
+"""The length of identifiers, and the names of result columns."""
 
 from __future__ import annotations
-
-import re
 
 from sqlglot import exp
 
 from iotdb_cluster.common.postgres.quoting import quote_name, unquote
+from iotdb_cluster.table_sql.parse.names import decode_names, encode_name
 from iotdb_cluster.table_sql.parse.parser import Conversion
 
 NAME_BYTES_MAX = 63
 UNNAMED = "?column?"
 
-_ENCODED = re.compile("\0([0-9a-f]{6})", re.IGNORECASE)
 _FUNCTION_LIKE: dict[type, str] = {
     exp.Extract: "extract",
     exp.StrPosition: "position",
@@ -35,17 +29,6 @@ _TRANSPARENT = (
     exp.Subquery,
     exp.SetOperation,
 )
-
-
-def encode_name(name: str) -> str:
-    """Return a form of a name that `str.lower` does not change."""
-    if name == name.lower():
-        return name
-    return "".join(letter if letter == letter.lower() else f"\0{ord(letter):06x}" for letter in name)
-
-
-def decode_names(text: str) -> str:
-    return _ENCODED.sub(lambda letter: chr(int(letter[1], 16)), text).replace("\0", "")
 
 
 def truncated_name(token: str) -> str:

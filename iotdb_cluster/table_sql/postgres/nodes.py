@@ -57,10 +57,10 @@ from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive, 
 from iotdb_cluster.table_sql.functions.arrays import concatenate_arrays
 from iotdb_cluster.table_sql.functions.registry import SCALARS, postgres_functions
 from iotdb_cluster.table_sql.parse.literals import string_content
+from iotdb_cluster.table_sql.parse.names import decode_names
 from iotdb_cluster.table_sql.parse.parser import Conversion, UnaryPlus, operands, unsupported_node
 from iotdb_cluster.table_sql.postgres.casts import DATE_TIMES, apply_modifiers, is_number
 from iotdb_cluster.table_sql.postgres.math_functions import bitwise_not
-from iotdb_cluster.table_sql.postgres.names import decode_names
 from iotdb_cluster.table_sql.postgres.numerics import fixed_scale
 from iotdb_cluster.table_sql.postgres.patterns import PATTERN_NODES
 from iotdb_cluster.table_sql.postgres.rules import INFINITE_TIMES, is_unknown, number_type, rules_of, shared_type

@@ -100,7 +100,7 @@ def _is_finite(_rules: TypeRules, value: SqlValue) -> SqlValue:
 
 
 _stable = partial(bound_function, volatility=Volatility.STABLE)
-_FIELDS = "year, month, day, hour, min, sec"
+_FIELDS = "year, month, mday, hour, min, sec"
 POSTGRES_TIME_FUNCTIONS = postgres_functions(
     "Time",
     _stable("current_timestamp([precision])", partial(_clock, current_time), "The start of the transaction."),

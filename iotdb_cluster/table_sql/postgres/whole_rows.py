@@ -37,7 +37,7 @@ def whole_row(compiler: SqlCompiler, node: exp.Column) -> WholeRow | None:
     fields = [
         field for field in compiler.scope.fields if field.belongs_to((node.table or node.name,)) and not field.is_system
     ]
-    if not fields or fields[0].is_whole_row:
+    if not fields or fields[0].is_whole_row or (not node.is_star and compiler.scope.find(node) is not None):
         return None
     names = {field.value.name for field in fields}
     for scan in compiler.workspace.scans:

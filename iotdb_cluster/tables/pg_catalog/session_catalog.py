@@ -20,6 +20,7 @@ from iotdb_cluster.tables.pg_catalog.relations import (
     CatalogRelation,
     user_relation,
 )
+from iotdb_cluster.tables.spellings import stored_name
 
 ADMINISTRATOR_OID = 10
 FIRST_HASHED_OID = 1 << 30  # above the OIDs of tables, and below 2^31 for clients that read OIDs as int4
@@ -114,7 +115,11 @@ class SessionCatalog:
     def find_relation(self, schema: str | None, name: str) -> CatalogRelation | None:
         """Return a visible relation by name. Without a schema, use the search path."""
         for candidate in self.searched_schemas if schema is None else (schema,):
-            relation = self.user_relations.get(name) if candidate == PUBLIC else SYSTEM_RELATIONS.get((candidate, name))
+            relation = self._user_relation(name) if candidate == PUBLIC else SYSTEM_RELATIONS.get((candidate, name))
             if relation is not None:
                 return relation
         return None
+
+    def _user_relation(self, name: str) -> CatalogRelation | None:
+        tables = (relation.table for relation in self.user_relations.values() if relation.table is not None)
+        return self.user_relations.get(stored_name(name, tables))

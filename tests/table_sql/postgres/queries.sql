@@ -104,8 +104,12 @@ SELECT coalesce(n, site) FROM readings
 SELECT sum(ok) FROM readings
 SELECT no_such_function(1)
 SELECT 1::no_such_type
-SELECT "N" FROM readings
-SELECT * FROM "Readings"
+SELECT make_date(2025, day => 3, month => 2), make_timestamptz(2025, 2, 3, sec => 1.5, min => 4, hour => 5, timezone => 'Europe/Berlin')
+SELECT make_timestamptz(2025, 2, 3, 4, 5, timezone => 'UTC')
+SELECT "N" FROM (SELECT 1 AS n) s
+SELECT "Step" FROM readings r(step)
+WITH recent AS (SELECT 1) SELECT * FROM "Recent"
+SELECT (SELECT count(*) FROM readings WHERE n > "N") FROM (SELECT n AS "N" FROM readings WHERE n IS NOT NULL ORDER BY id LIMIT 3) s
 SELECT * FROM plant.readings
 SELECT x.id FROM readings
 SELECT meter FROM readings, events

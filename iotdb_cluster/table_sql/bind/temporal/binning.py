@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC
 from fractions import Fraction
+from typing import NamedTuple
 
 from sqlglot import exp
 
@@ -160,28 +162,67 @@ def _is_zone(option: SqlValue) -> bool:
     return option.type in STRING_TYPES and assume(lambda text: not re.match("[0-9]{4}-", text or ""), option.known)
 
 
+class _BucketCall(NamedTuple):
+    """The arguments of `time_bucket` or `time_bucket_gapfill`. The `options` have TimescaleDB's names."""
+
+    name: str
+    width: exp.Expr
+    time: exp.Expr
+    options: Mapping[str, SqlValue]
+
+
+def _unnamed_options(compiler: SqlCompiler, node: exp.Anonymous) -> list[SqlValue]:
+    return [compiler.value(option) for option in node.expressions[2:] if not isinstance(option, exp.Kwarg)]
+
+
+def _bucket_call(
+    compiler: SqlCompiler, node: exp.Anonymous, unnamed: Sequence[SqlValue], names: Sequence[str]
+) -> _BucketCall:
+    """Collect a call's arguments. `names` has those of all options, starting with those of the `unnamed` ones."""
+    given = named_arguments(node, ("bucket_width", "ts", *names))
+    if "bucket_width" not in given or "ts" not in given:
+        raise semantic_error(f"{node.name} needs a width and a time, whose names are bucket_width and ts", "42883")
+    named = {name: compiler.value(given[name]) for name in names[len(unnamed) :] if name in given}
+    return _BucketCall(
+        node.name.lower(), given["bucket_width"], given["ts"], dict(zip(names, unnamed, strict=False)) | named
+    )
+
+
+def _option_names(unnamed: Sequence[SqlValue]) -> tuple[str, ...]:
+    """Return the names of the options of `time_bucket`, in the order in which a call with these types passes them."""
+    zone = ("timezone",) if unnamed and _is_zone(unnamed[0]) else ()
+    is_offset = len(unnamed) == len(zone) + 1 and unnamed[-1].type in (INTERVAL, DURATION)
+    names = (*zone, "offset", "origin") if is_offset else (*zone, "origin", "offset")
+    return names if zone else (*names, "timezone")
+
+
 def time_bucket(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
-    """Translate `time_bucket(width, time [, zone] [, origin or offset])`, whose windows follow UTC by default."""
-    return _bucket(compiler, node, [compiler.value(option) for option in node.expressions[2:]], fills_gaps=False)
+    """Translate `time_bucket(width, time [, zone] [, origin] [, offset])`, whose windows follow UTC by default."""
+    unnamed = _unnamed_options(compiler, node)
+    return _bucket(compiler, _bucket_call(compiler, node, unnamed, _option_names(unnamed)), fills_gaps=False)
 
 
 def time_bucket_gapfill(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     """Translate a call with the arguments of `time_bucket`, or with TimescaleDB's `[, timezone] [, start, finish]`."""
-    options = [compiler.value(option) for option in node.expressions[2:] if not isinstance(option, exp.Kwarg)]
-    has_zone = bool(options) and _is_zone(options[0])
-    if len(options) == 2 and options[0].placeholder and options[0].is_untyped:  # before a time, it is the start
-        has_zone = options[1].type is INTERVAL
-    if len(options) == len(node.expressions) - 2 and len(options) <= has_zone + 1:
-        return _bucket(compiler, node, options, fills_gaps=True)
-    names = ("timezone", "start", "finish") if has_zone else ("start", "finish", "timezone")
-    given = named_arguments(node, ("width", "time", *names))
-    start, finish = (_gap_bound(compiler, given.get(name)) for name in ("start", "finish"))
+    unnamed = _unnamed_options(compiler, node)
+    has_zone = bool(unnamed) and _is_zone(unnamed[0])
+    if len(unnamed) == 2 and unnamed[0].placeholder and unnamed[0].is_untyped:  # before a time, it is the start
+        has_zone = unnamed[1].type is INTERVAL
+    bounds = ("start", "finish")
+    has_named_bound = any(isinstance(each, exp.Kwarg) and each.this.name.lower() in bounds for each in node.expressions)
+    if not has_named_bound and len(unnamed) <= has_zone + 1:
+        return _bucket(compiler, _bucket_call(compiler, node, unnamed, _option_names(unnamed)), fills_gaps=True)
+    names = ("timezone", *bounds) if has_zone else (*bounds, "timezone")
+    call = _bucket_call(compiler, node, unnamed, (*names, "origin", "offset"))
+    if len(unnamed) > len(names):
+        raise semantic_error("after start and finish, origin and offset of time_bucket_gapfill need names", "42883")
+    start, finish = (_gap_bound(compiler, call.options.get(name)) for name in bounds)
     compiler.select_state.gap_bounds = start, None if finish is None else derive(lambda end: end - 1, finish)
-    return _bucket(compiler, node, [compiler.value(given["timezone"])] if "timezone" in given else [], fills_gaps=True)
+    return _bucket(compiler, call, fills_gaps=True)
 
 
-def _gap_bound(compiler: SqlCompiler, node: exp.Expr | None) -> Late[int] | None:
-    if node is None or (value := compiler.value(node)).type is None:
+def _gap_bound(compiler: SqlCompiler, value: SqlValue | None) -> Late[int] | None:
+    if value is None or value.type is None:
         return None
     time = compiler.rules.cast(time_argument(value, compiler.rules, "time_bucket_gapfill"), TIMESTAMP).known
     if time is None:
@@ -189,34 +230,42 @@ def _gap_bound(compiler: SqlCompiler, node: exp.Expr | None) -> Late[int] | None
     return derive(int, time)
 
 
-def _bucket(compiler: SqlCompiler, node: exp.Anonymous, options: list[SqlValue], *, fills_gaps: bool) -> SqlValue:
-    name, rules, session = node.name.lower(), compiler.rules, compiler.workspace.calendar
-    months, micros = _width(compiler, node.expressions[0], name)
-    time = time_argument(compiler.value(node.expressions[1]), rules, name)
+def _offset_micros(offset: SqlValue, rules: TypeRules, function: str) -> int:
+    if offset.type in STRING_TYPES and offset.is_constant:
+        offset = rules.cast(offset, INTERVAL)
+    if offset.type not in (INTERVAL, DURATION):
+        raise semantic_error(f"the offset of {function} cannot be {type_name(offset.type)}: use an interval", "42883")
+    if offset.constant is None or (isinstance(offset.constant, Interval) and offset.constant.months):
+        raise semantic_error(f"the offset of {function} must be a constant without months")
+    return int(micros_of(offset, rules.calendar).constant)
+
+
+def _bucket(compiler: SqlCompiler, call: _BucketCall, *, fills_gaps: bool) -> SqlValue:
+    name, rules, session = call.name, compiler.rules, compiler.workspace.calendar
+    months, micros = _width(compiler, call.width, name)
+    time = time_argument(compiler.value(call.time), rules, name)
     calendar = replace(session, zone=UTC)
+    options = call.options
     row_zone = start = None
-    if options and _is_zone(options[0]):
-        zone, *options = options
+    if (zone := options.get("timezone")) is not None:
+        options = {key: value for key, value in options.items() if value.type is not None}  # null is the default
         time = to_instant(time, session)
         if is_row_zone(zone) and not fills_gaps:
             row_zone = zone
         else:
             calendar = zone_argument(zone, rules)
-    if len(options) > 1:
-        raise semantic_error(f"wrong arguments for {name}(width, time [, zone] [, origin])", "42883")
     if micros.denominator > 1 or micros > WINDOW_YEARS_MAX * 366 * DAY_US:
         raise semantic_error(f"the width of {name} must be whole microseconds, and at most {WINDOW_YEARS_MAX} years")
     is_date, origin = time.type is DATE, YEAR_2000_US if months else MONDAY_US
     time = to_local(time, session) if is_date else time
-    if options and options[0].type in (INTERVAL, DURATION):
-        offset = options[0].constant
-        if offset is None or (isinstance(offset, Interval) and offset.months):
-            raise semantic_error(f"the offset of {name} must be a constant without months")
-        origin += micros_of(options[0], session).constant
-    elif options:
-        start = _origin(options[0], time, rules, name)
+    if "origin" in options:
+        start = _origin(options["origin"], time, rules, name)
         is_local = time.type is LOCAL_TIMESTAMP
         origin = (to_local(start, session) if is_local else to_local(to_instant(start, session), calendar)).constant
+    if "offset" in options:
+        if start is not None and row_zone is not None:
+            raise unsupported(f"{name} with an origin, an offset and a zone that is not constant")
+        origin += _offset_micros(options["offset"], rules, name)
     time = _precise_enough(time, session, micros, origin)
     bins = Bins(_calendar_for(time, calendar), time.sql, months, origin=origin, span_us=int(micros))
     if row_zone is not None or fixed_offset(bins.calendar.zone) is None:

@@ -134,16 +134,25 @@ def _elapsed(hours: SqlValue, minutes: SqlValue, micros: SqlValue) -> SqlValue:
     return combine(combine(combine(hours, "*", HOUR_US), "+", combine(minutes, "*", MINUTE_US)), "+", micros)
 
 
+def _fields(compiler: SqlCompiler, node: exp.Anonymous, *names: str) -> list[SqlValue]:
+    """Translate the arguments of a call in the order of their names. Only the last ones may be left out."""
+    given = named_arguments(node, names)
+    if missing := [name for name in names[: len(given)] if name not in given]:
+        raise semantic_error(f"{node.name} needs the argument {missing[0]}", "42883")
+    return [compiler.value(given[name]) for name in names[: len(given)]]
+
+
 def make_date(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     year, month, day = (
-        number_argument(value, compiler.rules, "make_date", INT64) for value in compiler.arguments(node)
+        number_argument(value, compiler.rules, "make_date", INT64)
+        for value in _fields(compiler, node, "year", "month", "day")
     )
     return date_from_fields(year, month, day, compiler.workspace.calendar)
 
 
 def make_timestamp(compiler: SqlCompiler, node: exp.Anonymous, *, as_instant: bool = False) -> SqlValue:
     rules, name, calendar = compiler.rules, node.name.lower(), compiler.workspace.calendar
-    values = compiler.arguments(node)
+    values = _fields(compiler, node, "year", "month", "mday", "hour", "min", "sec", "timezone")
     year, month, day, hour, minute = (number_argument(value, rules, name, INT64) for value in values[:5])
     clock = clock_from_fields(
         hour, minute, _seconds_as_micros(number_argument(values[5], rules, name, DOUBLE)), calendar

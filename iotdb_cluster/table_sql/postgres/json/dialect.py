@@ -36,9 +36,9 @@ from iotdb_cluster.table_sql.expressions.types import (
 from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value, constant
 from iotdb_cluster.table_sql.functions.arrays import ARRAY_AGG, array_to_string, typed_argument
 from iotdb_cluster.table_sql.functions.registry import postgres_functions
+from iotdb_cluster.table_sql.parse.names import decode_names
 from iotdb_cluster.table_sql.postgres.casts import DATE_TIMES, is_number
 from iotdb_cluster.table_sql.postgres.json import documents
-from iotdb_cluster.table_sql.postgres.names import decode_names
 from iotdb_cluster.table_sql.postgres.numerics import from_text
 from iotdb_cluster.table_sql.postgres.rules import converts_implicitly, no_operator
 from iotdb_cluster.table_sql.postgres.system.rules import CatalogRules

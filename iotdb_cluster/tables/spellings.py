@@ -1,0 +1,20 @@
+"""Finds the table or column that a case-sensitive name denotes. Stored names are in lower case."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from iotdb_cluster.tables.catalog import Table, TableColumn
+
+
+def stored_name(written: str, candidates: Iterable[Table | TableColumn]) -> str:
+    """Return the stored name for a name that may have capitals. No candidate needs to have the returned name.
+
+    That is the name in lower case, unless a sender's spelling was stored with a suffix: if `Battery` was written after
+    `battery`, it denotes `battery__2`.
+    """
+    folded = written.lower()
+    if folded == written:
+        return written
+    spelled = [each for each in candidates if each.spelling == written and each.name.startswith(folded)]
+    return min(spelled, key=lambda each: (each.name != folded, each.id)).name if spelled else folded
