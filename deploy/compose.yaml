@@ -5,7 +5,7 @@
 name: iotdb
 
 x-node: &node
-  image: iotdb-cluster
+  # Compose gives each service its own image. With a shared tag, its parallel builds could collide.
   build:
     context: ..
     dockerfile: deploy/Dockerfile

@@ -11,6 +11,7 @@ from contextlib import closing, suppress
 from functools import partial
 from itertools import count
 from typing import Any, TypeVar
+from urllib.parse import urlsplit
 
 import boto3
 import botocore.session
@@ -29,6 +30,7 @@ PAUSE_S_MIN, PAUSE_S_MAX = 0.1, 4.0
 CANCEL_POLL_S = 0.1
 ARCHIVE_CLASSES = ("GLACIER", "DEEP_ARCHIVE")  # their objects must be retrieved before they can be read
 
+_AWS_DOMAINS = (".amazonaws.com", ".amazonaws.com.cn")
 _ERRORS = (exceptions.BotoCoreError, exceptions.ClientError, ResponseParserError, ValueError)
 _NETWORK_ERRORS = (exceptions.ConnectionError, exceptions.HTTPClientError, exceptions.IncompleteReadError)
 _TLS_MISCONFIGURATIONS = ("CERTIFICATE_VERIFY_FAILED", "WRONG_VERSION_NUMBER")
@@ -36,6 +38,9 @@ _THROTTLING_CODES = ("SlowDown", "Throttling", "ThrottlingException", "TooManyRe
 _TRANSIENT_CODES = (*_THROTTLING_CODES, "InternalError", "RequestTimeout", "OperationAborted", "IncompleteBody")
 _CHECK_KEYS = "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment of every node"
 _CHECK_ENDPOINT = "check AWS_ENDPOINT_URL and AWS_DEFAULT_REGION in the environment of every node"
+_OMIT_CHECKSUMS = (
+    "if the server rejects checksum headers, set AWS_REQUEST_CHECKSUM_CALCULATION=when_required on every node"
+)
 _ADVICE = {
     code: advice
     for codes, advice in (
@@ -49,10 +54,7 @@ _ADVICE = {
             "the object is in an archive storage class: retrieve all objects, and remove the lifecycle rule",
         ),
         (("PermanentRedirect", "AuthorizationHeaderMalformed", "InvalidRegion", "301"), _CHECK_ENDPOINT),
-        (
-            ("NotImplemented", "XAmzContentSHA256Mismatch", "MissingContentLength", "BadDigest"),
-            "if the server rejects checksum headers, set AWS_REQUEST_CHECKSUM_CALCULATION=when_required on every node",
-        ),
+        (("NotImplemented", "XAmzContentSHA256Mismatch", "MissingContentLength", "BadDigest"), _OMIT_CHECKSUMS),
         (
             ("QuotaExceeded", "XMinioStorageFull", "InsufficientStorage", "507"),
             "the store is full: prune the repository, or add space",
@@ -86,6 +88,9 @@ class S3Store:
             self._client = boto3.Session(botocore_session=session).client("s3", config=config)
         except _ERRORS as error:
             raise _as_os_error(error, f"s3://{bucket}/{prefix}") from None
+        is_aws = (urlsplit(self._client.meta.endpoint_url).hostname or "").endswith(_AWS_DOMAINS)
+        sends_checksums = session.get_config_variable("request_checksum_calculation") != "when_required"
+        self._may_reject_checksums = sends_checksums and not is_aws
 
     def _key(self, folder: str, name: str) -> str:
         return "/".join(filter(None, (self._prefix, folder, name)))
@@ -104,7 +109,7 @@ class S3Store:
                 except _ERRORS as error:
                     is_last = next(attempts) == self._attempts_max or time.monotonic() - began_s >= self._retry_s
                     if is_last or not _is_transient(error):
-                        raise _as_os_error(error, url) from None
+                        raise _as_os_error(error, url, may_reject_checksums=self._may_reject_checksums) from None
                     if not reason:
                         logger.warning("%s: %s; retrying for up to %d s", url, _describe(error), self._retry_s)
                     reason = _describe(error)
@@ -186,8 +191,8 @@ def _describe(error: Exception) -> str:
     return f"the server responded with {code}" if code else f"the request failed with {type(error).__name__}"
 
 
-def _as_os_error(error: Exception, url: str) -> OSError:
-    code, _ = _code_and_status(error)
+def _as_os_error(error: Exception, url: str, *, may_reject_checksums: bool = False) -> OSError:
+    code, status = _code_and_status(error)
     if code in ("NoSuchKey", "404"):
         return FileNotFoundError(errno.ENOENT, "No such object", url)
     if isinstance(error, exceptions.FlexibleChecksumError):
@@ -204,4 +209,8 @@ def _as_os_error(error: Exception, url: str) -> OSError:
         advice = "the server is failing: try again when it has recovered"
     else:
         advice = "look up this code in the server's manual" if code else "check the AWS settings of every node"
+    # Servers that lack checksum headers report them with many codes, or compute another signature.
+    is_unexplained = code == "SignatureDoesNotMatch" or (code not in _ADVICE and status in (400, 403, 411, 501))
+    if may_reject_checksums and is_unexplained and not _is_transient(error):
+        advice += f"; {_OMIT_CHECKSUMS}"
     return OSError(f"{url}: {_describe(error)}: {advice}")

@@ -124,6 +124,18 @@ def test_advice_fits_the_error_and_only_transient_errors_are_retried(proxy: Faul
         assert ("AWS_ACCESS_KEY_ID" in str(failure.value)) == (advice in ("permissions", "AWS_SECRET_ACCESS_KEY"))
 
 
+@pytest.mark.parametrize(("status", "code"), [(403, "SignatureDoesNotMatch"), (400, "InvalidArgument"), (400, "Other")])
+def test_a_refusal_by_another_server_than_aws_names_the_checksum_setting(
+    proxy: FaultyS3, monkeypatch: pytest.MonkeyPatch, status: int, code: str
+) -> None:
+    proxy.fault = lambda *_: s3_error(status, code)
+    for calculation in ("when_supported", "when_required"):
+        monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", calculation)
+        with pytest.raises(OSError, match=code) as failure:
+            new_store(seconds=1).put("f", "a", b"data")
+        assert ("AWS_REQUEST_CHECKSUM_CALCULATION" in str(failure.value)) == (calculation == "when_supported")
+
+
 def test_a_listing_has_all_pages(proxy: FaultyS3) -> None:
     small_pages = "provide-client-params.s3.ListObjectsV2", lambda params, **_: params.update(MaxKeys=2)
     with patch.object(handlers, "BUILTIN_HANDLERS", [*handlers.BUILTIN_HANDLERS, small_pages]):

@@ -87,6 +87,11 @@ def test_compose_publishes_listening_ports_on_loopback(tmp_path: Path, name: str
     assert all(everything.count(port) == 1 for _, port, _ in published)
 
 
+def test_no_two_compose_services_build_the_same_tag() -> None:
+    tags = [service.get("image", name) for name, service in SERVICES.items() if "build" in service]
+    assert len(set(tags)) == len(tags) == len(SERVICES)
+
+
 @pytest.mark.parametrize("target", ["/mnt/share/backup", "/var/backups/iotdb/monday", "/tmp/backup"])
 def test_systemd_unit_permits_writing_to_backup_directories(target: str) -> None:
     unit = dict(re.findall(r"^(\w+)=(.*)$", (ROOT / "deploy/iotdb.service").read_text(), re.MULTILINE))

@@ -42,6 +42,10 @@ class TableAccess:
     def _is_visible(self, scope: GrantScope) -> bool:
         return scope.database == INFORMATION_SCHEMA or self._node.meta.state.auth.sees_table(self._user, scope)
 
+    def sees(self, table: Table) -> bool:
+        """Return whether a message to the user may name a table or view, and quote its definition."""
+        return self._is_visible(GrantScope(table.database, table.name))
+
     def _require_any(self, scope: GrantScope) -> None:
         if not self._is_visible(scope):
             raise CallerError(

@@ -45,7 +45,7 @@ class DefinitionStatements:
     _widenings: AnnouncedWidenings
     _dropped_columns: DroppedColumnPurger
     _before_change: Callable[[StatementCall, Table, changes.AnyChange], Awaitable[str]]
-    _view_field_types: Callable[[Table], Awaitable[tuple[changes.ViewFieldType, ...]]]
+    _view_field_types: Callable[[TableAccess, Table], Awaitable[tuple[changes.ViewFieldType, ...]]]
     _update_tree: Callable[[Session, tree.ChangePrivileges], Awaitable[object]]
 
     def __post_init__(self) -> None:
@@ -73,7 +73,7 @@ class DefinitionStatements:
             warning = await self._before_change(call, before, change) or warning
         if isinstance(change, changes.SetColumnType) and before is not None:
             widened = with_column_type(before, change.column, change.new_type)
-            change = structs.replace(change, view_fields=await self._view_field_types(widened))
+            change = structs.replace(change, view_fields=await self._view_field_types(access, widened))
         deadline = node.write_deadline()
         starts = []
         if isinstance(change, changes.SetColumnType) and before is not None:

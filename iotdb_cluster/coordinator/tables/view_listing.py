@@ -9,8 +9,15 @@ from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before
 from iotdb_cluster.meta.records import NO_OWNER
 from iotdb_cluster.query.requests import ListRollups, Steps
-from iotdb_cluster.tables.catalog import Rollup
+from iotdb_cluster.tables.catalog import Rollup, Table
 from iotdb_cluster.tables.information_schema import Row
+
+
+def view_label(access: TableAccess, view: Table) -> str:
+    """Return the words for a materialized view in a message, with its name only if the user may see it."""
+    if access.sees(view):
+        return f"the materialized view '{view.full_name}'"
+    return "a materialized view on which you have no privilege"
 
 
 def failure_text(access: TableAccess, rollup: Rollup, failure: RefreshFailure) -> str:

@@ -15,7 +15,7 @@ from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_rollup, current_view, frozen_before
-from iotdb_cluster.coordinator.tables.view_listing import failure_text
+from iotdb_cluster.coordinator.tables.view_listing import failure_text, view_label
 from iotdb_cluster.coordinator.views import health
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.coordinator.views.waiting import REFRESH_TIMEOUT_MS, refresh_order, wait_until_current
@@ -48,8 +48,11 @@ class HistoryStatements:
 
     def _error(self, call: StatementCall, view: Table, failure: RefreshFailure) -> CallerError:
         _, rollup = current_view(self._node.meta.state, view.database, view.id)
-        reason = failure_text(TableAccess(self._node, call.session), rollup, failure)
-        text = f"cannot refresh '{view.full_name}': {reason}"
+        access = TableAccess(self._node, call.session)
+        if access.sees(view):
+            text = f"cannot refresh '{view.full_name}': {failure_text(access, rollup, failure)}"
+        else:
+            text = f"cannot refresh a source of this view, which is {view_label(access, view)}: ask the administrator"
         return semantic_error(text) if failure.is_lasting else CallerError(Status.TIME_OUT, text)
 
     async def _wait(self, call: StatementCall, views: list[Table]) -> None:

@@ -11,7 +11,9 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
+from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.view_binding import with_query_names
+from iotdb_cluster.coordinator.tables.view_listing import view_label
 from iotdb_cluster.coordinator.views.waiting import lacks_disk_space, refresh_order, wait_until_current
 from iotdb_cluster.meta.column_types import with_wider_fields
 from iotdb_cluster.rpc.handler import Session
@@ -26,7 +28,17 @@ from iotdb_cluster.tables.changes import ViewFieldType
 from iotdb_cluster.tables.errors import semantic_error
 
 
-async def view_field_types(node: NodeContext, queries: TableQueries, table: Table) -> tuple[ViewFieldType, ...]:
+class _ViewWouldFail(Exception):
+    """A view could not be refreshed with the next definition of its source. The reason may quote its query."""
+
+    def __init__(self, view: Table, reason: str) -> None:
+        super().__init__(reason)
+        self.view = view
+
+
+async def view_field_types(
+    node: NodeContext, queries: TableQueries, access: TableAccess, table: Table
+) -> tuple[ViewFieldType, ...]:
     """Return the new types in all views that are computed from a table, given its next definition.
 
     Raises CallerError if a view could not be refreshed with that definition.
@@ -36,7 +48,14 @@ async def view_field_types(node: NodeContext, queries: TableQueries, table: Tabl
         return ()
     await queries.load()
     types = _changed_types(table, views, node.settings.timestamp_precision)
-    return await node.world.workers.run(lambda: tuple(types), pool=Pool.LONG)
+    try:
+        return await node.world.workers.run(lambda: tuple(types), pool=Pool.LONG)
+    except _ViewWouldFail as failure:
+        reason = f" ({failure})" if access.sees(failure.view) else ""
+        raise semantic_error(
+            f"the type was not changed, because {view_label(access, failure.view)} would fail{reason}: add a CAST to "
+            "its query with CREATE OR REPLACE MATERIALIZED VIEW, or drop the view"
+        ) from None
 
 
 def _changed_types(source: Table, views: Sequence[Table], precision: str) -> Iterator[ViewFieldType]:
@@ -59,19 +78,12 @@ def _view_types(view: Table, rollup: Rollup, source: Table, precision: str) -> I
     try:
         plan = plan_rollup(rollup.query, ParseContext(zone_info(rollup.zone), precision=precision), lambda *_: bound)
     except CallerError as error:
-        raise _refusal(view, error.message) from None
+        raise _ViewWouldFail(view, error.message) from None
     for column, result in zip(view.columns, plan.columns, strict=False):
         if column.widens_to(result.type):
             yield ViewFieldType(view.database, view.id, column.id, result.type)
         elif column.type is not result.type:
-            raise _refusal(view, f"'{column.name}' would change from {column.type.name} to {result.type.name}")
-
-
-def _refusal(view: Table, reason: str) -> CallerError:
-    return semantic_error(
-        f"the type was not changed, because the materialized view '{view.full_name}' would fail ({reason}): add a CAST "
-        "to its query with CREATE OR REPLACE MATERIALIZED VIEW, or drop the view"
-    )
+            raise _ViewWouldFail(view, f"'{column.name}' would change from {column.type.name} to {result.type.name}")
 
 
 def short_ttl_warning(rollup: Rollup, ttls_ms: Iterable[int | None], precision: str) -> str:
@@ -136,13 +148,15 @@ class SourceChangeGuard:
         for member in refresh_order(self._node, view):
             if (failure := await wait_until_current(self._node, self._executor, call, member)) is None:
                 continue
+            access = TableAccess(self._node, call.session)
+            label = view_label(access, member)
             if lacks_disk_space(failure):  # the TTL may be the only way to free space
+                name = f"'{member.full_name}'" if access.sees(member) else label
                 warning = (
-                    f"The disk is too full to refresh '{member.full_name}': it will lack the latest changes to rows "
-                    "that now expire."
+                    f"The disk is too full to refresh {name}: it will lack the latest changes to rows that now expire."
                 )
                 continue
-            text = f"the TTL was not changed, because the materialized view '{member.full_name}' has not read all rows"
+            text = f"the TTL was not changed, because {label} has not read all rows"
             if not failure.is_lasting:
                 raise CallerError(Status.TIME_OUT, f"{text}: try again")
             if not failure.is_stopped:

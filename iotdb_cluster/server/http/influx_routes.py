@@ -8,6 +8,7 @@ from functools import partial
 from typing import Protocol, TypeAlias, TypeVar
 from urllib.parse import parse_qsl
 
+import msgspec
 from aiohttp import web
 
 import iotdb_cluster
@@ -17,6 +18,7 @@ from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.rejected_writes import WriteInterface
+from iotdb_cluster.server.http.influx_phrases import with_retry_phrase
 from iotdb_cluster.server.http.rest.bodies import HttpError
 from iotdb_cluster.server.http.rest.calls import CallService
 from iotdb_cluster.tables.errors import PartialWrite, RejectedLines, TableStatus
@@ -44,6 +46,7 @@ _V3_UNITS_NS = {
     **dict.fromkeys(("millisecond", "ms"), 10**6),
     **dict.fromkeys(("second", "s"), 10**9),
 }
+_MSGPACK = "application/x-msgpack"
 _V3_WRITE = "/api/v3/write_lp"
 _WRITE_PATHS = ("/write", "/api/v2/write", _V3_WRITE)
 # The clients of InfluxDB 3 recognize these two messages.
@@ -98,7 +101,7 @@ def _handler(site: Site, respond: Callable[[Site, web.Request], Awaitable[web.Re
         except CallerError as error:
             if request.path in _WRITE_PATHS:
                 site.count_rejection("Line protocol", request, error)
-            response = _error_response(error, is_v2=request.path.startswith("/api/v2/"))
+            response = _error_response(request, error)
         response.headers.update(_HEADERS)
         return response
 
@@ -118,10 +121,18 @@ def _status(error: CallerError, is_v2: bool) -> int:
     return 422 if is_v2 and error.code is not Status.SQL_PARSE_ERROR else 400
 
 
-def _error_response(error: CallerError, is_v2: bool) -> web.Response:
-    status, message = _status(error, is_v2), error.message or error.code.name
+def _error_response(request: web.Request, error: CallerError) -> web.Response:
+    is_v2 = request.path.startswith("/api/v2/")
+    is_v1_write = request.path == "/write"
+    status = _status(error, is_v2)
+    message = error.message or error.code.name
+    if is_v1_write:
+        message = with_retry_phrase(message, status, error.code)
     body = {"code": _V2_CODES.get(status, "invalid"), "message": message} if is_v2 else {"error": message}
     headers = {503: {"Retry-After": str(RETRY_AFTER_S)}, 401: {"WWW-Authenticate": 'Basic realm="IoTDB"'}}
+    if is_v1_write and request.headers.get("Accept") == _MSGPACK:  # influxdb-java then cannot read JSON, and retries
+        packed = msgspec.msgpack.encode({"error": message.encode(errors="replace").decode()})
+        return web.Response(body=packed, status=status, headers=headers.get(status), content_type=_MSGPACK)
     return web.json_response(body, status=status, headers=headers.get(status))
 
 

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 
 import influxdb
 import influxdb_client
+import msgspec
 import pytest
 import requests
 from click.testing import CliRunner
@@ -17,7 +18,9 @@ from influxdb_client.rest import ApiException
 
 from iotdb_cluster.cli.client.connection import LoginOptions, ServerConnection
 from iotdb_cluster.cli.doctor import doctor
+from iotdb_cluster.common.errors import Status
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.server.http.influx_phrases import with_retry_phrase
 from tests.support.processes import Processes
 from tests.support.write_interfaces import reserved_port, rows_of
 
@@ -159,7 +162,8 @@ def test_influx_endpoints_enforce_table_privileges(server: Server) -> None:
         response = requests.post(f"{server.url}/query", {"q": f'CREATE DATABASE "{database}"'}, auth=user)
         assert response.status_code == status
     response = server.write("guarded", "m v=3 3\nm v=4,w=1 4\nother v=1 1", user)
-    assert (response.status_code, response.json()["error"][-9:]) == (403, "dropped=2")
+    assert response.status_code == 403
+    assert response.json()["error"].endswith("dropped=2 (user is not authorized to write to database)")
     assert server.rows("SELECT v FROM guarded.m ORDER BY time") == [(1.0,), (3.0,)]
     for body, status in ("m w=1 5", 403), ("m w=1 5\nm v=6 6", 422):
         assert (
@@ -172,6 +176,30 @@ def test_influx_endpoints_enforce_table_privileges(server: Server) -> None:
         for statement in "DROP DATABASE guarded", "SHOW RETENTION POLICIES ON another":
             with pytest.raises(influxdb.exceptions.InfluxDBClientError, match="403"):
                 client.query(statement)
+
+
+def test_every_final_error_of_write_has_a_phrase_that_stops_the_retries_of_the_java_client(server: Server) -> None:
+    server.sql.execute("CREATE DATABASE final WITH (TTL=86400000)")
+    soon = 4_000_000_000_000_000_000
+    responses = [
+        (server.write("final", "m v=1 5"), "points beyond retention policy"),
+        (server.write("final", f"m v=1 {soon + 1}\nm v=2 {soon + 2}", precision="ns"), "unable to parse"),
+        *((server.write("final", line), "unable to parse") for line in ("m,a=1,a=2 v=1", "m,time=1 v=1", "m v=")),
+        (server.write("final", f"{'m' * 300} v=1"), "unable to parse"),
+        (server.write("final", "m v=1", precision="days"), "unable to parse"),
+        (server.write("final", "m v=1", headers={"Content-Encoding": "br"}), "unable to parse"),
+        (server.write("final", "m v=1", ("root", "wrong")), "authorization failed"),
+    ]
+    for response, phrase in responses:
+        assert 400 <= response.status_code < 500
+        assert response.json()["error"].count(phrase) == 1
+    packed = server.write("final", "m v=1 5", headers={"Accept": "application/x-msgpack"})
+    assert "points beyond retention policy" in msgspec.msgpack.decode(packed.content)["error"]
+
+
+def test_a_temporary_error_has_no_final_phrase_even_in_a_name() -> None:
+    message = with_retry_phrase("'unable to parse' keeps changing: try again", 503, Status.STORAGE_GROUP_NOT_READY)
+    assert message == "'unable_to_parse' keeps changing: try again"
 
 
 def test_influxql_creates_lists_and_drops_databases(server: Server) -> None:
