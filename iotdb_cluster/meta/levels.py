@@ -38,6 +38,7 @@ class Features(NamedTuple):
     text_patterns: bool  # a table fragment names the text that the strings of its rows must have
     zone_fragments: bool  # a table fragment can convert times with the time zone rules of its coordinator
     fenced_widenings: bool  # ALTER COLUMN is refused if a node has started since it was announced
+    mqtt_rule_extensions: bool  # an MQTT rule can name a list, the rest of a topic, and topics to ignore
     sparse_columns: bool  # an insert stores only the values of a column that is mostly null
 
 
@@ -53,6 +54,7 @@ FEATURE_LEVELS: Final = {
     "text_patterns": 8,
     "zone_fragments": 8,
     "fenced_widenings": 8,
+    "mqtt_rule_extensions": 8,
     "sparse_columns": 8,
 }
 

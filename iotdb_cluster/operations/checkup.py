@@ -95,6 +95,7 @@ class Checkup:
             findings=[
                 *node.line_counters.findings(node.world.clock.monotonic_ms()),
                 *_mqtt_findings(node, self._published),
+                *_rule_findings(node, self._published),
                 *correction_findings(node),
                 *self._maintenance.comparison.findings(),
                 *self._maintenance.scrubber.findings(),
@@ -160,6 +161,22 @@ def _mqtt_findings(node: NodeContext, published: PublishedMessages) -> Iterator[
         yield Finding(
             False, f"{count_of(others, 'more MQTT messages')} rejected", "SHOW MQTT REJECTIONS lists the topics"
         )
+
+
+def _rule_findings(node: NodeContext, published: PublishedMessages) -> Iterator[Finding]:
+    """Yield advice on the rules whose messages have no errors, but probably give fewer values than intended."""
+    current = {(rule.name, rule.created_ms) for rule in node.meta.state.mqtt_rules.all()}
+    for counts in published.rule_counts():
+        if (counts.name, counts.created_ms) not in current:
+            continue
+        if counts.ignored and not counts.stored:
+            description = f"the MQTT rule '{counts.name}' has ignored {count_of(counts.ignored, 'messages')}"
+            remedy = "check its options 'fields' and 'ignore' with PREVIEW MQTT RULE"
+            yield Finding(False, f"{description} and stored none", remedy)
+        if counts.replaced:
+            description = f"{count_of(counts.replaced, 'messages')} of the MQTT rule '{counts.name}' replaced values"
+            remedy = "unless they are corrections, add a tag or send finer times; SHOW MQTT RULES has an example"
+            yield Finding(False, f"{description} with the same time and tags", remedy)
 
 
 def _creation_gaps(state: MetaState) -> list[nodetool.CreationGap]:

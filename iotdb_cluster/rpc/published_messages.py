@@ -6,10 +6,11 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.common.mqtt_rules import MqttRule
+from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome
 
 TOPICS_MAX = 200  # the topic that was rejected longest ago is forgotten
@@ -35,7 +36,11 @@ class RejectedTopic(NamedTuple):
 
 
 class RuleCounts(msgspec.Struct):
-    """The messages under one version of a rule."""
+    """The messages under one version of a rule.
+
+    `ignored` had nothing to store, and `replaced` are the stored ones that replaced a value of a recent message. These
+    two are sent to other nodes since level 8.
+    """
 
     name: str
     created_ms: int
@@ -43,6 +48,8 @@ class RuleCounts(msgspec.Struct):
     rejected: int = 0
     last_error_ms: int = 0
     last_error: str = ""
+    ignored: int | UnsetType = UNSET
+    replaced: int | UnsetType = UNSET
 
 
 class PublishedMessages:
@@ -63,6 +70,18 @@ class PublishedMessages:
                 del self._rules[next(iter(self._rules))]
             counts = self._rules[key] = RuleCounts(*key)
         return counts
+
+    def add_accepted(self, message: RuleMessage) -> None:
+        """Count a message under a rule that had no error."""
+        counts = self.counts_of(message.rule)
+        if message.is_ignored:
+            counts.ignored = (counts.ignored or 0) + 1
+            return
+        counts.stored += 1
+        if message.replacement:
+            counts.replaced = (counts.replaced or 0) + 1
+            counts.last_error_ms = self._wall_ms()
+            counts.last_error = f"{message.topic[:TEXT_CHARS_MAX]}: {message.replacement[:TEXT_CHARS_MAX]}"
 
     def add_dropped(self, topic: str, payload: bytes, rule: MqttRule | None, sender: str, error: CallerError) -> None:
         """Record a message that is not stored in full, and that its sender will not repeat with success."""

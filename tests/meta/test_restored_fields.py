@@ -25,7 +25,8 @@ from tests.support.meta_model import apply
 RESTORED = {
     "MetaState": "_databases auth ttl_rules templates continuous tables mqtt_rules",
     "MqttRules": "_by_name",
-    "MqttRule": "name topic database table time time_unit time_zone tags fields max_columns created_ms",
+    "MqttRule": "name topic database table time time_unit time_zone tags fields max_columns created_ms "
+    "list_path ignored",
     "TableCatalog": "_databases _tables",
     "Database": "name ttl_ms policies",
     "DefaultPolicy": "database name ttl_ms",
@@ -68,7 +69,9 @@ TABLE_CHANGES = (
     changes.AddColumns("plant", table="pumps", columns=(TableColumn("starts", ClientType.INT32, Category.FIELD),)),
     changes.SetColumnType("plant", table="pumps", column="starts", new_type=ClientType.INT64),
 )
-MQTT_RULE = MqttRule("plugs", "tele/{id}", "plant", "plugs", "ts", "s", "Z", (("a.b", "b"),), ("c",), 9, 1)
+MQTT_RULE = MqttRule(
+    "plugs", "tele/{id}", "plant", "plugs", "ts", "s", "Z", (("a.b", "b"),), ("c",), 9, 1, "c", ("tele/x",)
+)
 DATABASES = ("root.plant", "root.fleet")
 
 

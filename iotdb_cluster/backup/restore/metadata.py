@@ -17,6 +17,7 @@ from iotdb_cluster.common.nodetool import RestoreResult
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta import MetaState, commands, portable
+from iotdb_cluster.meta.mqtt_rules import require_supported
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.tables.catalog import Table
 
@@ -80,6 +81,8 @@ class MetadataRestore:
                 f"{administrator} is the administrator here but an ordinary user in the backup: "
                 "create the new cluster with another admin_name",
             )
+        for rule in self._backup.mqtt_rules.all():
+            require_supported(rule, target.features)
         known = dict(self._backup.ttl_rules)  # an earlier attempt may have installed these
         foreign = [path for path, _ in target.ttl_rules if path not in known]
         if foreign:

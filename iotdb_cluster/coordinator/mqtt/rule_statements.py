@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from msgspec import structs
+from msgspec import UNSET, structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, ResponseT, messages
@@ -16,18 +16,23 @@ from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.results import columns_result, rows_result
 from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.mqtt_rules import require_supported
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session
 from iotdb_cluster.rpc.published_messages import TOPICS_MAX, PublishedMessages, RejectedTopic, RuleCounts
 from iotdb_cluster.rpc.zones import canonical_zone, zone_info
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.mqtt.definitions import options_text
-from iotdb_cluster.tables.mqtt.rows import ReadContext, preview_columns
+from iotdb_cluster.tables.mqtt.definitions import options_text, shared_series_warning
+from iotdb_cluster.tables.mqtt.preview import preview_columns
+from iotdb_cluster.tables.mqtt.rows import ReadContext
 
 COLLECT_TIMEOUT_MS = 1_000  # a node that does not respond within this time is left out
 _OPERATION = "MANAGE_MQTT_RULES"
-_RULE_TITLES = "name topic database table_name options stored:INT64 rejected:INT64 last_error_time:TIMESTAMP last_error"
+_RULE_TITLES = (
+    "name topic database table_name options stored:INT64 rejected:INT64 last_error_time:TIMESTAMP last_error "
+    "ignored:INT64 replaced:INT64"
+)
 _REJECTION_TITLES = "topic rule messages:INT64 last_time:TIMESTAMP sender error sample"
 _PORT_IS_OFF = "This node's MQTT port is off: set enable_mqtt_service=true on the nodes that devices connect to."
 
@@ -68,12 +73,14 @@ class MqttStatements:
                 raise semantic_error(error.message) from None
             raise
         await node.meta.settle(deadline)
-        if isinstance(statement, st.CreateMqttRule) and not node.settings.mqtt_enabled:
-            return Completion(_PORT_IS_OFF)
-        return None
+        if isinstance(statement, st.DropMqttRule):
+            return None
+        warnings = shared_series_warning(statement.rule), "" if node.settings.mqtt_enabled else _PORT_IS_OFF
+        return Completion(" ".join(filter(None, warnings))) if any(warnings) else None
 
     def _resolve(self, session: Session, rule: MqttRule) -> MqttRule:
         """Check a rule against the catalog, and return it with its zone and its time of creation."""
+        require_supported(rule, self._node.meta.state.features)
         catalog = self._node.meta.state.tables
         catalog.check_restorable(rule.database, (), is_renamed=True)  # the database exists or can be created
         table = catalog.get(rule.database, rule.table)
@@ -123,9 +130,12 @@ class MqttStatements:
             by_node = by_rule.get((rule.name, rule.created_ms), [])
             stored = sum(counts.stored for counts in by_node)
             rejected = sum(counts.rejected for counts in by_node)
+            ignored = sum(counts.ignored or 0 for counts in by_node)
+            replaced = sum(counts.replaced or 0 for counts in by_node)
             error_ms, error = max(((counts.last_error_ms, counts.last_error) for counts in by_node), default=(0, ""))
             definition = rule.name, rule.topic, rule.database, rule.table, options_text(rule)
-            rows.append((*definition, stored, rejected, error_ms * self._per_ms or None, error or None))
+            last_error = error_ms * self._per_ms or None, error or None
+            rows.append((*definition, stored, rejected, *last_error, ignored, replaced))
         return rows_result(_RULE_TITLES, rows)
 
     async def _rejections(self) -> ResultSet:
@@ -143,7 +153,10 @@ class MqttStatements:
         return rows_result(_REJECTION_TITLES, rows)
 
     async def _serve_counts(self, _: None, __: Deadline) -> list[RuleCounts]:
-        return self._published().rule_counts()
+        by_rule = self._published().rule_counts()
+        if self._node.meta.state.features.mqtt_rule_extensions:
+            return by_rule
+        return [structs.replace(counts, ignored=UNSET, replaced=UNSET) for counts in by_rule]
 
     async def _serve_rejections(self, _: None, __: Deadline) -> list[RejectedTopic]:
         return self._published().rejected_topics()

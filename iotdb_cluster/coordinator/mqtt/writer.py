@@ -28,6 +28,7 @@ from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import TableStatus
+from iotdb_cluster.tables.mqtt.overlaps import RecentRows
 from iotdb_cluster.tables.mqtt.rows import (
     MessageRow,
     MessageRows,
@@ -56,6 +57,7 @@ class RuleWriter:
         self._tables = tables
         self._writes = writes
         self._arrivals = ArrivalTimes(lambda: node.world.clock.wall_ns() // self._unit_ns)
+        self._recent = RecentRows()
         self._creating = asyncio.Lock()  # a fleet that starts at once must not propose a column for each device
 
     @property
@@ -64,7 +66,16 @@ class RuleWriter:
 
     async def write(self, session: Session, messages: Sequence[RuleMessage]) -> Errors:
         """Write the messages. Return for each None if all its values are durable, and otherwise its worst error."""
-        access = TableAccess(self._node, session)
+        for message in messages:
+            message.is_ignored = message.rule.ignores(message.topic)
+        wanted = [message for message in messages if not message.is_ignored]
+        errors = await self._write_tables(TableAccess(self._node, session), wanted)
+        if len(wanted) == len(messages):
+            return errors
+        by_message = dict(zip(map(id, wanted), errors, strict=True))
+        return [by_message.get(id(message)) for message in messages]
+
+    async def _write_tables(self, access: TableAccess, messages: Sequence[RuleMessage]) -> Errors:
         by_table: dict[GrantScope, list[RuleMessage]] = {}
         scopes = [GrantScope(message.rule.database, message.rule.table) for message in messages]
         for scope, message in zip(scopes, messages, strict=True):
@@ -83,6 +94,8 @@ class RuleWriter:
                 converted = await self._convert(access, scope, messages)
                 if converted.lacks_columns:
                     converted = await self._add_columns(access, scope, messages, deadline)
+                for number in converted.without_values:
+                    messages[number].is_ignored = True
                 if converted.table is None or not converted.rows:
                     return converted.errors
                 await self._store(converted.table, converted, deadline)
@@ -158,6 +171,7 @@ class RuleWriter:
         world = self._node.world
         unit_ns = self._unit_ns
         cost = len(converted.rows) / INLINE_ITEMS_MAX
+        await run_by_cost(world.workers, cost, self._recent.admit, converted)
         timed = await run_by_cost(world.workers, cost, assign_times, converted, unit_ns, self._arrivals)
         if timed.is_truncated and not table.has_truncated_times:
             await self._mark_truncated(table, deadline)

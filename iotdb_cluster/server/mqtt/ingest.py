@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX, MQTT_BATCH_ROWS
-from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
+from iotdb_cluster.common.mqtt_rules import RuleMessage
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, most_severe, outcome_of
 from iotdb_cluster.rpc.clients.service import ClientService
@@ -170,8 +170,7 @@ class Ingest:
             # Keeping one device's message until a GRANT would stop all other devices behind a bridge.
             blocks_others = is_bridge and isinstance(error, CreationDenied)
             errors[index] = CallerError(error.code, error.message) if error and blocks_others else error
-            rule = by_rule[index].rule if index in by_rule else None
-            self._record(session, client_id, messages[index], rule, errors[index])
+            self._record(session, client_id, messages[index], by_rule.get(index), errors[index])
         return errors
 
     def record_oversized(self, session: Session, client_id: str, reason: str) -> None:
@@ -242,7 +241,7 @@ class Ingest:
         return await self._write(session, rows[:middle]) + await self._write(session, rows[middle:])
 
     def _record(
-        self, session: Session, client_id: str, message: Publish, rule: MqttRule | None, error: CallerError | None
+        self, session: Session, client_id: str, message: Publish, ruled: RuleMessage | None, error: CallerError | None
     ) -> None:
         """Count the outcome of a message, and log why it is not stored."""
         outcome, clients = outcome_of(error), self._node.clients
@@ -251,9 +250,10 @@ class Ingest:
             if error is not None:
                 clients.rejected_writes.add("MQTT", session, error)
                 if outcome.is_final or not message.qos:
+                    rule = None if ruled is None else ruled.rule
                     clients.published.add_dropped(message.topic, message.payload, rule, _sender(session), error)
-            elif rule is not None:
-                clients.published.counts_of(rule).stored += 1
+            elif ruled is not None:
+                clients.published.add_accepted(ruled)
             if error is not None and outcome is WriteOutcome.REJECTED:
                 clients.published.rejections[_REASONS.get(error.code, "schema")] += 1
         if error is None:

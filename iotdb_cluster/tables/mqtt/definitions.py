@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
+from msgspec import UNSET, structs
+
 from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
 from iotdb_cluster.common.mqtt_rules import DEVICE_COLUMNS_DEFAULT, TABLE_COLUMNS_BY_RULES_MAX, MqttRule
@@ -15,8 +17,9 @@ from iotdb_cluster.tables.mqtt.times import UNITS_NS
 
 CLAUSE_CHARS_MAX = 1_000
 LEVELS_MAX = 32
-_OPTIONS = ("time", "time_unit", "time_zone", "tags", "fields", "max_columns")
+_OPTIONS = ("list", "time", "time_unit", "time_zone", "tags", "fields", "ignore", "max_columns")
 _LEVEL = re.compile(r"\{\w+\}|\+|[^{}+#\x00]*")
+_REST = re.compile(r"\{\w+#\}|#")
 _ALIAS = re.compile(r"\s+as\s+", re.IGNORECASE)
 
 
@@ -42,7 +45,23 @@ def define_rule(name: str, topic: str, table: GrantScope, options: Mapping[str, 
         raise semantic_error(f"a name may have at most {TABLE_NAME_CHARS_MAX} characters")
     time = options.get("time", "").strip()
     zone = options.get("time_zone", "")
-    return MqttRule(name, topic, *table, time, unit, zone, tags, _paths(options, "fields"), int(max_columns))
+    rule = MqttRule(name, topic, *table, time, unit, zone, tags, _paths(options, "fields"), int(max_columns))
+    return structs.replace(rule, list_path=_list_path(options) or UNSET, ignored=_ignored_filters(options) or UNSET)
+
+
+def _list_path(options: Mapping[str, str]) -> str:
+    paths = _paths(options, "list")
+    if len(paths) > 1:
+        raise semantic_error("the option 'list' takes one path: for a list inside a list, write 'outer.inner'")
+    return "".join(paths)
+
+
+def _ignored_filters(options: Mapping[str, str]) -> tuple[str, ...]:
+    filters = _paths(options, "ignore")
+    for topic_filter in filters:
+        if _level_names(topic_filter):
+            raise semantic_error(f"the ignored topic '{abbreviate(topic_filter)}' has a named level: use + or #")
+    return filters
 
 
 def _level_names(topic: str) -> list[str]:
@@ -50,13 +69,13 @@ def _level_names(topic: str) -> list[str]:
     levels = topic.split("/")
     if not 0 < len(topic) <= CLAUSE_CHARS_MAX or len(levels) > LEVELS_MAX:
         raise semantic_error(f"a topic must have 1 to {CLAUSE_CHARS_MAX} characters and at most {LEVELS_MAX} levels")
-    for level in levels[:-1] if levels[-1] == "#" else levels:
+    for level in levels[:-1] if _REST.fullmatch(levels[-1]) else levels:
         if not _LEVEL.fullmatch(level):
             raise semantic_error(
                 f"the topic level '{abbreviate(level)}' is invalid: a whole level is a text, a {{name}} or +, "
-                "and the last one may be #"
+                "and the last one may be # or {name#}"
             )
-    return [level[1:-1].lower() for level in levels if level.startswith("{")]
+    return [level.strip("{#}").lower() for level in levels if level.startswith("{")]
 
 
 def _paths(options: Mapping[str, str], option: str) -> tuple[str, ...]:
@@ -81,10 +100,21 @@ def _check_tags(names: list[str]) -> None:
             raise semantic_error(f"the rule uses the name '{abbreviate(name)}' twice: rename a level or a tag")
 
 
+def shared_series_warning(rule: MqttRule) -> str:
+    """Return a warning if the pattern's last wildcard is unnamed and no tag of the payload replaces it, or else ''."""
+    wildcards = [level for level in rule.levels if level in ("+", "#") or level.startswith("{")]
+    if rule.tags or not wildcards or wildcards[-1].startswith("{"):
+        return ""
+    names = "{device#} or {field#}" if wildcards[-1] == "#" else "{device} or {field}"
+    return f"Topics that differ only at {wildcards[-1]} share their series: to keep them apart, write {names} there."
+
+
 def options_text(rule: MqttRule) -> str:
     """Return the contents of the rule's WITH clause."""
     tags = ", ".join(path if column == path.lower() else f"{path} AS {column}" for path, column in rule.tags)
     max_columns = "" if rule.max_columns == DEVICE_COLUMNS_DEFAULT else str(rule.max_columns)
-    values = rule.time, rule.time_unit, rule.time_zone, tags, ", ".join(rule.fields), max_columns
+    fields = ", ".join(rule.fields)
+    ignored = ", ".join(rule.ignored or ())
+    values = rule.list_path or "", rule.time, rule.time_unit, rule.time_zone, tags, fields, ignored, max_columns
     escaped = [value.replace("'", "''") for value in values]
     return ", ".join(f"{option}='{value}'" for option, value in zip(_OPTIONS, escaped, strict=True) if value)

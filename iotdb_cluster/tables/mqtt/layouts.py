@@ -2,48 +2,68 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import TypeAlias
+from collections.abc import Callable, Iterator, Sequence
+from math import hypot
+from operator import itemgetter
+from typing import Any, TypeAlias
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
 from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule
 from iotdb_cluster.common.packed_cells import RowPacker
-from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, add_suffix, first_name, numbered_names
 from iotdb_cluster.tables.mqtt.payloads import BARE_KEY, invalid_payload
-from iotdb_cluster.tables.mqtt.values import TEXT_TYPES, Converter, converter
+from iotdb_cluster.tables.mqtt.values import (
+    EXACT_INTEGER_MAX,
+    NEW_TYPES,
+    TEXT_TYPES,
+    Converter,
+    ValueKind,
+    converter,
+    is_quoted_number,
+)
 from iotdb_cluster.tables.rows import compared_shape, stored_shape
 
-ValueTypes: TypeAlias = tuple[ClientType | None, ...]  # None for a null
+ValueKinds: TypeAlias = tuple[ValueKind | None, ...]  # None for a null
+_KeptValue: TypeAlias = tuple[str, int, ValueKind]  # the name of its field, its position and its kind
+ORIGIN_PREFIX = "added by MQTT"  # starts the comment of a field that a rule has added
+TEXT_ONLY_SUFFIX = " (text only)"  # ends it for a text field; those of 0.5.0 also take booleans and quoted numbers
 _ABSENT = -1
 _NO_VALUE = "the payload has no value: it is empty, null or NaN"
 
 
+class NoValues(Exception):
+    """A record has no value that its rule keeps. This is routine, and only a preview reports it."""
+
+
 class RowLayout:
-    """The columns for records with the same keys and value types, under one rule and one version of its table.
+    """The columns for records with the same keys and kinds of values, under one rule and one version of its table.
 
     Positions refer to a list of the record's values, followed by the levels of its topic and by None. `missing` are
     the columns that the table lacks. `error` is set if a key cannot have a column.
     """
 
     def __init__(
-        self, rule: MqttRule, table: Table | None, field_level: str, keys: tuple[str, ...], types: ValueTypes
+        self, rule: MqttRule, table: Table | None, field_level: str, keys: tuple[str, ...], kinds: ValueKinds
     ) -> None:
-        """Match the keys. `field_level` is the topic's `{field}`. Raises CallerError if such records give no row."""
+        """Match the keys. `field_level` is the topic's `{field}`. Raises NoValues or CallerError if there is no row."""
         self.rule = rule
         self.table = table
+        self.keys = keys
         self.missing: list[TableColumn] = []
         self.error: CallerError | None = None
         self.attributes: list[tuple[TableColumn, int]] = []
         self._existing = NEW_TABLE if table is None else table.by_name
         self._used: dict[str, TableColumn] = {}
         self._packers: dict[bool, RowPacker] = {}
-        positions = {key: position for position, key in enumerate(keys) if types[position] is not None}
+        kept = _kept_values(rule, field_level, keys, kinds)
+        self._numbers = _getter([position for _, position, kind in kept if kind is ValueKind.NUMBER])
+        self.texts = _getter([position for _, position, kind in kept if kind is ValueKind.TEXT])
+        positions = {key: position for position, key in enumerate(keys) if kinds[position] is not None}
         if rule.time and rule.time not in positions:
-            raise _lacks("time", rule.time, keys)
+            raise invalid_payload(_lacks("time", rule.time, keys))
         self.time_position = positions[rule.time] if rule.time else None
 
         tags = self._match_tags(positions, keys)
@@ -51,11 +71,20 @@ class RowLayout:
         self.tag_positions = [tags.get(tag.name, _ABSENT) for tag in (table.tags if table else ())]
         has_tags = not self.missing
 
-        fields = sorted(self._match_fields(field_level, keys, types), key=lambda field: field[0].id)
+        fields = sorted(self._match_fields(kept), key=lambda field: field[0].id)
         self.fields = [column for column, _, _ in fields]
         self.field_positions = [position for _, position, _ in fields]
         self.converters = [convert for _, _, convert in fields]
         self.is_storable = has_tags and bool(fields or self.attributes)
+
+    def suits(self, values: list[Any]) -> bool:
+        """Return whether the values certainly have the kinds of their classes: none is a quoted or a long number."""
+        if self.texts is not None and any(map(is_quoted_number, self.texts(values))):
+            return False
+        try:
+            return self._numbers is None or hypot(*self._numbers(values)) < EXACT_INTEGER_MAX
+        except OverflowError:
+            return False
 
     def packer(self, is_compared: bool) -> RowPacker:
         """Return the packer for the fields, the row marker and, if `is_compared`, the remainder of the time."""
@@ -70,33 +99,18 @@ class RowLayout:
         sources = {name: len(keys) + level for name, level in rule.named_levels.items() if name != FIELD_LEVEL}
         sources |= {name: positions[path] for path, name in rule.tags if path in positions}
         if rule.tags and not sources:
-            raise _lacks("tag", rule.tags[0][0], keys)
+            raise invalid_payload(_lacks("tag", rule.tags[0][0], keys))
         tags = {}
         for name, position in sources.items():
-            column = self._column(name, Category.TAG, ClientType.STRING)
+            column = self._column(name, Category.TAG, ValueKind.TEXT)
             if column.category is Category.ATTRIBUTE:
                 self.attributes.append((column, position))
             else:
                 tags[column.name] = position
         return tags
 
-    def _match_fields(
-        self, field_level: str, keys: tuple[str, ...], types: ValueTypes
-    ) -> Iterator[tuple[TableColumn, int, Converter]]:
+    def _match_fields(self, kept: list[_KeptValue]) -> Iterator[tuple[TableColumn, int, Converter]]:
         """Yield the column, position and converter of each value whose field exists."""
-        rule = self.rule
-        reserved = {rule.time or None, *(path for path, _ in rule.tags)}
-        kept = [
-            (name, position, kind)
-            for position, (key, kind) in enumerate(zip(keys, types, strict=True))
-            if kind is not None and key not in reserved and (name := _field_name(rule, field_level, key)) is not None
-        ]
-        if not kept:
-            raise _lacks("value", ", ".join(rule.fields), keys) if rule.fields else invalid_payload(_NO_VALUE)
-        if len(kept) > TABLE_COLUMNS_BY_RULES_MAX:
-            raise invalid_payload(f"a row has over {TABLE_COLUMNS_BY_RULES_MAX:,} values: select some with 'fields'")
-        if len({name.lower() for name, _, _ in kept}) < len(kept):
-            kept.sort(reverse=True)  # keys that differ only in case get the same columns in any order
         for name, position, kind in kept:
             if not 0 < len(name.lower()) <= TABLE_NAME_CHARS_MAX or not name.isprintable():
                 text = f"the key {abbreviate(name)!r} must have 1 to {TABLE_NAME_CHARS_MAX} printable characters"
@@ -108,25 +122,73 @@ class RowLayout:
             elif column.name in self._existing:
                 yield column, position, converter(kind, column.type)
 
-    def _column(self, name: str, category: Category, kind: ClientType) -> TableColumn:
+    def _column(self, name: str, category: Category, kind: ValueKind) -> TableColumn:
         """Choose an existing or new column. A name that is taken gets a suffix, as in line protocol."""
         roles = category, Category.ATTRIBUTE
+        if (taken := self._existing.get(name) or self._used.get(name)) is not None and taken.category not in roles:
+            name = add_suffix(name, category.name)
 
         def is_free(candidate: str) -> bool:
             column = self._existing.get(candidate)
             return candidate not in self._used and (column is None or column.category in roles)
 
-        if (taken := self._existing.get(name) or self._used.get(name)) is not None:
-            if taken.category not in roles:
-                name = add_suffix(name, category.name)
-            elif kind is ClientType.DOUBLE and taken.category is Category.FIELD and taken.type in TEXT_TYPES:
-                name = add_suffix(name, kind.name)  # one device's "unavailable" must not turn all readings into text
-        name = first_name(filter(is_free, numbered_names(name)), name)
+        def is_usable(variant: str) -> bool:
+            typed = self._name_for_kind(variant, kind)
+            return is_free(variant) and is_free(typed) and self._name_for_kind(typed, kind) == typed
+
+        variant = first_name(filter(is_usable, numbered_names(name)), name)
+        name = self._name_for_kind(variant, kind)
         if (column := self._existing.get(name)) is None:
-            column = TableColumn(name, kind, category)
+            column = TableColumn(name, NEW_TYPES[kind], category)
             self.missing.append(column)
-        self._used[name] = column
+        self._used[name] = self._used[variant] = column
         return column
+
+    def _name_for_kind(self, name: str, kind: ValueKind) -> str:
+        """Return the name, with the suffix of a type if it belongs to a field for other kinds of values."""
+        column = self._existing.get(name)
+        if column is None or column.category is not Category.FIELD or column.type is NEW_TYPES[kind]:
+            return name
+        typed_name = add_suffix(name, NEW_TYPES[kind].name)
+        comment = column.comment or ""
+        if column.type in TEXT_TYPES:  # one device's "unavailable" must not turn all readings into text
+            is_converted = kind is not ValueKind.NUMBER and not comment.endswith(TEXT_ONLY_SUFFIX)
+        else:  # a type that a user has chosen is binding, unlike that of whichever value arrived first
+            is_converted = not comment.startswith(ORIGIN_PREFIX) and typed_name not in self._existing
+        return name if is_converted else typed_name
+
+
+def _getter(positions: list[int]) -> Callable[[list[Any]], Sequence[Any]] | None:
+    """Return a function that selects these positions of a list, or None if there are none."""
+    if len(positions) == 1:
+        return itemgetter(slice(positions[0], positions[0] + 1))
+    return itemgetter(*positions) if positions else None
+
+
+def _kept_values(rule: MqttRule, field_level: str, keys: tuple[str, ...], kinds: ValueKinds) -> list[_KeptValue]:
+    """Return the values that become fields, in the order in which they choose their columns."""
+    reserved = {rule.time or None, *(path for path, _ in rule.tags)}
+    present = [
+        (key, position, kind)
+        for position, (key, kind) in enumerate(zip(keys, kinds, strict=True))
+        if kind is not None and key not in reserved
+    ]
+    kept = [
+        (name, position, kind)
+        for key, position, kind in present
+        if (name := _field_name(rule, field_level, key)) is not None
+    ]
+    if not kept:
+        reason = _lacks("value", ", ".join(rule.fields), keys) if rule.fields else _NO_VALUE
+        prefixes = tuple(f"{path.lower()}." for path in rule.fields)
+        if any(f"{key.lower()}.".startswith(prefixes) for key, _, _ in present):
+            raise invalid_payload(f"{reason} (paths are case-sensitive)")
+        raise NoValues(reason)
+    if len(kept) > TABLE_COLUMNS_BY_RULES_MAX:
+        raise invalid_payload(f"a row has over {TABLE_COLUMNS_BY_RULES_MAX:,} values: select some with 'fields'")
+    if len({name.lower() for name, _, _ in kept}) < len(kept):
+        kept.sort(reverse=True)  # keys that differ only in case get the same columns in any order
+    return kept
 
 
 def _field_name(rule: MqttRule, field_level: str, key: str) -> str | None:
@@ -142,5 +204,5 @@ def _field_name(rule: MqttRule, field_level: str, key: str) -> str | None:
     return field_level + key.removeprefix(BARE_KEY) if key.partition(".")[0] == BARE_KEY else f"{field_level}.{key}"
 
 
-def _lacks(role: str, path: str, keys: tuple[str, ...]) -> CallerError:
-    return invalid_payload(f"the payload has no {role} at '{path}'; its keys are: {abbreviate(', '.join(keys))}")
+def _lacks(role: str, path: str, keys: tuple[str, ...]) -> str:
+    return f"the payload has no {role} at '{path}'; its keys are: {abbreviate(', '.join(keys))}"

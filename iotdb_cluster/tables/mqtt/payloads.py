@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import re
+from collections import Counter
 from typing import Any, TypeAlias
 
 import msgspec
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
-from iotdb_cluster.common.nested_json import flatten
+from iotdb_cluster.common.nested_json import add_field, flatten
 
 DEPTH_MAX = 8  # deeper objects are stored as JSON text
 ROWS_MAX = 10_000
@@ -22,17 +23,19 @@ Record: TypeAlias = dict[str, Any]
 _CONTROL = re.compile(r"[\x00-\x08\x0e-\x1a]")
 # The closing quote is optional, so that an unfinished string is scanned only once.
 _STRING_OR_NAN = re.compile(r'("(?>[^"\\]++|\\.)*+"?)|-?\bnan\b', re.IGNORECASE | re.DOTALL)
+_CODE = re.compile(r"[-+]?0[0-9]+|[-+]?[0-9]{16,}")  # as a DOUBLE, it would lose digits
 _WORDS = {"true": True, "false": False, "nan": None, "": None}
 _CONTAINERS = frozenset((dict, list))
 _decode_json = msgspec.json.Decoder().decode
+_encode_json = msgspec.json.Encoder().encode
 
 
 def invalid_payload(reason: str) -> CallerError:
     return CallerError(Status.ILLEGAL_PARAMETER, reason)
 
 
-def read_records(payload: bytes, time_path: str) -> list[Record]:
-    """Return the records of a payload. A bare value has the key `BARE_KEY`. Raises CallerError."""
+def read_records(payload: bytes, list_keys: list[str]) -> list[Record]:
+    """Return the records of a payload; see `MqttRule.list_keys`. A bare value gets `BARE_KEY`. Raises CallerError."""
     try:
         document = _decode(payload)
         if isinstance(document, dict):
@@ -41,9 +44,9 @@ def read_records(payload: bytes, time_path: str) -> list[Record]:
             objects = [item if isinstance(item, dict) else {BARE_KEY: item} for item in _limited(document)]
         else:
             objects = [{BARE_KEY: document}]
-        if "." not in time_path:
+        if len(list_keys) == 1:
             return list(map(_flat, objects))
-        return _limited([record for item in objects for record in _readings(item, time_path)])
+        return _limited([record for item in objects for record in _expand(item, list_keys)])
     except RecursionError:
         raise invalid_payload("the payload is nested too deeply") from None
 
@@ -56,13 +59,30 @@ def _limited(rows: list[Any]) -> list[Any]:
 
 def _decode(payload: bytes) -> Any:
     try:
-        return _decode_json(payload)
+        document = _decode_json(payload)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return _decode_leniently(payload)
+    if type(document) not in _CONTAINERS:
+        return document
+    # Of keys that an object repeats, the fast decoder keeps only the last, which leaves fewer colons.
+    return document if _encode_json(document).count(b":") == payload.count(b":") else _decode_leniently(payload)
+
+
+def _with_distinct_keys(members: list[tuple[str, Any]]) -> Record:
+    """Return an object in which a repeated key has a numeric suffix."""
+    record = dict(members)
+    if len(record) == len(members):
+        return record
+    record = {}
+    counts = Counter[str]()
+    for key, value in members:
+        counts[key] += 1
+        add_field(record, key if counts[key] == 1 else f"{key}_{counts[key]}", value)
+    return record
 
 
 def _decode_leniently(payload: bytes) -> Any:
-    """Decode plain text, or JSON with NaN, a byte order mark or the terminator of a C string."""
+    """Decode plain text, or JSON with NaN, repeated keys, a byte order mark or the terminator of a C string."""
     try:
         text = payload.decode("utf-8-sig").rstrip("\0").strip()
     except UnicodeDecodeError:
@@ -70,11 +90,12 @@ def _decode_leniently(payload: bytes) -> Any:
     if text is None or _CONTROL.search(text):
         raise invalid_payload("the payload is binary: send JSON or text in UTF-8")
     if not text.startswith(("{", "[")):
-        return float(text) if NUMBER.fullmatch(text) else _WORDS.get(text.lower(), text)
+        is_number = NUMBER.fullmatch(text) and not _CODE.fullmatch(text)
+        return float(text) if is_number else _WORDS.get(text.lower(), text)
     if "nan" in text.lower():  # firmware that prints a failed reading writes nan, -nan or NaN
         text = _STRING_OR_NAN.sub(lambda match: match[1] or "null", text)
     try:
-        document = json.loads(text, strict=False)
+        document = json.loads(text, strict=False, object_pairs_hook=_with_distinct_keys)
         json.dumps(document, ensure_ascii=False).encode()  # raises for half a surrogate pair
     except ValueError as error:
         raise invalid_payload(f"the payload is not valid JSON ({error})") from None
@@ -87,21 +108,39 @@ def _flat(document: Record) -> Record:
     return flatten(document, depth_max=DEPTH_MAX, name_chars_max=TABLE_NAME_CHARS_MAX)[0]
 
 
-def _readings(document: Record, time_path: str) -> list[Record]:
-    """Flatten an object. If the time's path leads through a list, each item is a record with the other keys too."""
-    keys = time_path.split(".")
+def _expand(document: Record, keys: list[str]) -> list[Record]:
+    """Flatten an object. If the keys lead through a list, each item is a record with the object's other values too."""
     parent = document
     for depth, key in enumerate(keys[:-1], 1):
         child = parent.get(key)
         if isinstance(child, list) and child and not keys[depth].isdecimal():
-            size = len(msgspec.json.encode(document))
+            size = len(_encode_json(document))
             del parent[key]
             inherited = _flat(document)
-            if len(msgspec.json.encode(inherited)) * len(child) > REPETITION_MAX * size:
+            records = _item_records(_limited(child), ".".join(keys[:depth]), keys[depth:])
+            if len(_encode_json(inherited)) * len(records) > REPETITION_MAX * size:
                 raise invalid_payload(f"each item of '{key}' would repeat too much of the message: send fewer at once")
-            path = ".".join(keys[:depth])
-            return [inherited | _flat({path: item}) for item in _limited(child)]
+            return [_merged(inherited, record) for record in records]
         if not isinstance(child, dict):
             break
         parent = child
     return [_flat(document)]
+
+
+def _item_records(items: list[Any], path: str, inner_keys: list[str]) -> list[Record]:
+    """Return the records of the list at `path`. `inner_keys` may lead through further lists in its items."""
+    if len(inner_keys) == 1:
+        return [_flat({path: item}) for item in items]
+    records = []
+    for item in items:
+        records += _expand({path: item}, [path, *inner_keys]) if isinstance(item, dict) else [_flat({path: item})]
+        _limited(records)
+    return records
+
+
+def _merged(inherited: Record, record: Record) -> Record:
+    merged = inherited | record
+    if len(merged) < len(inherited) + len(record):  # a key with a dot has the name of a nested one
+        for key in filter(record.__contains__, inherited):
+            add_field(merged, key, inherited[key])
+    return merged

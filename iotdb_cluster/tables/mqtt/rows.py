@@ -17,31 +17,31 @@ from iotdb_cluster.common.blocks import RowBlock
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB, TABLE_TAGS_MAX
-from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule, RuleMessage, TopicTree
+from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule, RuleMessage
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.layout import attribute_key, device_of_tags
-from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE
-from iotdb_cluster.tables.mqtt.layouts import RowLayout
+from iotdb_cluster.tables.mqtt.layouts import ORIGIN_PREFIX, TEXT_ONLY_SUFFIX, NoValues, RowLayout, ValueKinds
 from iotdb_cluster.tables.mqtt.payloads import Record, invalid_payload, read_records
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes, read_time_ns
-from iotdb_cluster.tables.mqtt.values import NEW_TYPES, to_text
+from iotdb_cluster.tables.mqtt.values import KINDS, exact_kind, to_text
 
 LAYOUTS_BYTES_MAX = 16 * MIB
 ORIGIN_CHARS_MAX = 300
 _LAYOUT_BYTES = 2_000
 _KEY_BYTES = 400
 _TABLE_COLUMN_BYTES = 50
+_ROW_BYTES = 400
+_VALUE_BYTES = 64
 # A layout keeps its rule and table alive, so their identities are safe keys.
 _layouts = Cache[Hashable, RowLayout]("mqtt_layouts", bytes_max=LAYOUTS_BYTES_MAX)
+_NO_TIME: tuple[object, int] = None, 0
+_kind_of_class = KINDS.__getitem__
 
 _COLLISION = "the row would overwrite another one whose time differs only below the cluster's timestamp_precision"
-
-ROWS_MAX = 100
-ERROR_COLUMN = "Rejected"  # cannot be a table's column, whose names are in lower case
 
 
 class ReadContext(NamedTuple):
@@ -55,6 +55,7 @@ class MessageRow(msgspec.Struct, gc=False):
     """A row of a message. The layout's positions refer to `values`, and `cells` are its converted fields."""
 
     message: int
+    source: RuleMessage
     layout: RowLayout
     device: str
     time_ns: int | None  # None for the time of arrival
@@ -67,7 +68,8 @@ class MessageRows:
 
     `errors` has the first reason why a part of each message cannot be stored. The rows lack the values for
     `new_columns`, so the caller adds those columns and converts the messages again. If `cannot_add` is given, it
-    rejects the values that need a new column.
+    rejects the values that need a new column. `without_values` says why a message has nothing to store, by its
+    number, and `size_bytes` estimates the memory of the rows with their messages.
     """
 
     def __init__(
@@ -77,11 +79,14 @@ class MessageRows:
         self.rows: list[MessageRow] = []
         self.errors: list[CallerError | None] = [None] * len(messages)
         self.new_columns: dict[str, TableColumn] = {}
+        self.without_values: dict[int, str] = {}
+        self.size_bytes = 0
         self.lacks_columns = False
         self._context = context
         self._cannot_add = cannot_add
         self._storage_path = "" if table is None else table.storage_path
         self._latest_layout: tuple[Hashable, RowLayout] | None = None
+        self._latest_time = _NO_TIME
         for number, message in enumerate(messages):
             try:
                 self._add_message(number, message)
@@ -93,24 +98,31 @@ class MessageRows:
 
     def _add_message(self, number: int, message: RuleMessage) -> None:
         rule = message.rule
-        levels = message.topic.split("/")
-        field_level = levels[rule.named_levels[FIELD_LEVEL]] if FIELD_LEVEL in rule.named_levels else ""
+        levels = rule.topic_levels(message.topic)
+        field_level = ""
+        if FIELD_LEVEL in rule.named_levels:
+            field_level = levels[rule.named_levels[FIELD_LEVEL]].replace("/", ".")
         zone = self._context.zone_named(rule.time_zone) if rule.time_zone else UTC
-        levels = levels[: rule.topic.count("/") + 1]  # each row copies them, and `#` can match thousands
-        for record in read_records(message.payload, rule.time):
+        self._latest_time = _NO_TIME  # another rule may have another unit or zone
+        earlier_rows = len(self.rows)
+        no_values = ""
+        self.size_bytes += 2 * (len(message.payload) + len(message.topic))
+        for record in read_records(message.payload, rule.list_keys):
             try:
-                self._add_record(number, rule, record, levels, field_level, zone)
+                self._add_record(number, message, record, levels, field_level, zone)
+            except NoValues as reason:
+                no_values = str(reason)
             except CallerError as error:
                 self.reject(number, error)
+        if no_values and len(self.rows) == earlier_rows and self.errors[number] is None:
+            self.without_values[number] = no_values
 
-    def _layout(self, rule: MqttRule, field_level: str, record: Record) -> RowLayout:
-        keys = tuple(record)
-        types = tuple(map(NEW_TYPES.__getitem__, map(type, record.values())))
-        cache_key = id(rule), id(self.table), field_level, keys, types
+    def _layout(self, rule: MqttRule, field_level: str, keys: tuple[str, ...], kinds: ValueKinds) -> RowLayout:
+        cache_key = id(rule), id(self.table), field_level, keys, kinds
         if self._latest_layout is not None and self._latest_layout[0] == cache_key:
             return self._latest_layout[1]
         if (layout := _layouts.get(cache_key)) is None:
-            layout = RowLayout(rule, self.table, field_level, keys, types)
+            layout = RowLayout(rule, self.table, field_level, keys, kinds)
             size = _LAYOUT_BYTES + _KEY_BYTES * len(keys) + 2 * sum(map(len, (field_level, *keys)))
             size += _TABLE_COLUMN_BYTES * len(self._columns)
             _layouts.put(cache_key, layout, size, evict_first=bool(layout.missing))
@@ -118,20 +130,20 @@ class MessageRows:
         return layout
 
     def _add_record(
-        self, number: int, rule: MqttRule, record: Record, levels: list[str], field_level: str, zone: tzinfo
+        self, number: int, message: RuleMessage, record: Record, levels: list[str], field_level: str, zone: tzinfo
     ) -> None:
-        layout = self._layout(rule, field_level, record)
+        rule = message.rule
         values = [*record.values(), *levels, None]
-        time_ns = None
-        if layout.time_position is not None:
-            try:
-                time_ns = read_time_ns(values[layout.time_position], rule.time_unit, zone, self._context.now_ns)
-            except ValueError as error:
-                raise invalid_payload(f"the time {_shown(values[layout.time_position])} is invalid: {error}") from None
+        layout = self._layout(rule, field_level, tuple(record), tuple(map(_kind_of_class, map(type, record.values()))))
+        if layout.texts is not None:
+            self.size_bytes += sum(map(len, layout.texts(values)))  # the rows of a list each copy an inherited text
+        if not layout.suits(values):
+            layout = self._layout(rule, field_level, layout.keys, tuple(map(exact_kind, record.values())))
+        time_ns = None if layout.time_position is None else self._time_ns(values[layout.time_position], rule, zone)
         try:
             cells = list(map(call, layout.converters, map(values.__getitem__, layout.field_positions)))
         except (ValueError, OverflowError):
-            self._add_record(number, rule, self._without_misfits(number, layout, record), levels, field_level, zone)
+            self._add_record(number, message, self._without_misfits(number, layout, record), levels, field_level, zone)
             return
         if layout.error is not None:
             self.reject(number, layout.error)
@@ -140,7 +152,17 @@ class MessageRows:
         if layout.is_storable:
             tags = list(map(to_text, map(values.__getitem__, layout.tag_positions)))
             device = device_of_tags(self._storage_path, tags)
-            self.rows.append(MessageRow(number, layout, device, time_ns, values, cells))
+            self.rows.append(MessageRow(number, message, layout, device, time_ns, values, cells))
+            self.size_bytes += _ROW_BYTES + _VALUE_BYTES * len(values) + len(device)
+
+    def _time_ns(self, value: object, rule: MqttRule, zone: tzinfo) -> int:
+        """Read a time. The rows of a message often share it, and then it is read once."""
+        if value != self._latest_time[0] or type(value) is not type(self._latest_time[0]):
+            try:
+                self._latest_time = value, read_time_ns(value, rule.time_unit, zone, self._context.now_ns)
+            except ValueError as error:
+                raise invalid_payload(f"the time {shown(value)} is invalid: {error}") from None
+        return self._latest_time[1]
 
     def _without_misfits(self, number: int, layout: RowLayout, record: Record) -> Record:
         """Reject the values that do not fit their columns, and return the record with nulls in their place."""
@@ -152,7 +174,7 @@ class MessageRows:
                 convert(value)
             except (ValueError, OverflowError):
                 fitting[key] = None
-                text = f"the value {_shown(value)} does not fit the {column.type.name} column '{column.name}'"
+                text = f"the value {shown(value)} does not fit the {column.type.name} column '{column.name}'"
                 self.reject(number, CallerError(Status.STORAGE_ENGINE_ERROR, text))
         return fitting
 
@@ -161,8 +183,8 @@ class MessageRows:
         return () if self.table is None else self.table.columns
 
     @cached_property
-    def _fields_by_origin(self) -> Counter[str | None]:
-        return Counter(column.comment for column in self._columns)
+    def _fields_by_origin(self) -> Counter[str]:
+        return Counter((column.comment or "").removesuffix(TEXT_ONLY_SUFFIX) for column in self._columns)
 
     def _request_columns(self, number: int, layout: RowLayout, values: list[Any]) -> None:
         """Add a row's missing columns to `new_columns` as far as the limits allow, and reject the other values.
@@ -172,7 +194,7 @@ class MessageRows:
         """
         self.lacks_columns = True
         tags = sorted(f"{name}={values[position]}" for name, position in layout.identity)
-        origin = " ".join(["added by MQTT", *tags])[:ORIGIN_CHARS_MAX]
+        origin = " ".join([ORIGIN_PREFIX, *tags])[:ORIGIN_CHARS_MAX]
         for column in layout.missing:
             if column.name in self.new_columns:
                 continue
@@ -182,7 +204,8 @@ class MessageRows:
                 return
             is_field = column.category is Category.FIELD
             self._fields_by_origin[origin] += is_field
-            self.new_columns[column.name] = structs.replace(column, comment=origin) if is_field else column
+            comment = origin + TEXT_ONLY_SUFFIX if column.type is ClientType.STRING else origin
+            self.new_columns[column.name] = structs.replace(column, comment=comment) if is_field else column
 
     def _exceeded_limit(self, rule: MqttRule, column: TableColumn, origin: str) -> CallerError | None:
         if len(self._columns) + len(self.new_columns) >= TABLE_COLUMNS_BY_RULES_MAX:
@@ -196,7 +219,7 @@ class MessageRows:
         return None
 
 
-def _shown(value: Any) -> str:
+def shown(value: Any) -> str:
     return abbreviate(repr(value))
 
 
@@ -257,28 +280,3 @@ def attribute_values(rows: Iterable[MessageRow]) -> dict[str, dict[str, bytes]]:
         for column, position in row.layout.attributes:
             values.setdefault(attribute_key(column), {})[row.device] = to_text(row.values[position]) or b""
     return values
-
-
-def preview_columns(
-    message: RuleMessage, table: Table | None, context: ReadContext, unit_ns: int
-) -> list[tuple[str, ClientType, list[Any]]]:
-    """Return the name, type and cells of each column that the message writes. Raises CallerError if it has no row."""
-    rule = message.rule
-    if TopicTree([rule]).match(message.topic) is None:
-        raise semantic_error(f"the topic '{abbreviate(message.topic)}' does not match '{rule.topic}'")
-    table = table or Table(rule.database, rule.table, tuple(NEW_TABLE.values()))
-    while (converted := MessageRows([message], table, context, None)).new_columns:
-        table = structs.replace(table, columns=(*table.columns, *converted.new_columns.values()))
-    (error,) = converted.errors
-    if error is not None and not converted.rows:
-        raise error
-    rows = []
-    for row in converted.rows[:ROWS_MAX]:
-        layout = row.layout
-        cells: dict[str, Any] = {table.time.name: (context.now_ns if row.time_ns is None else row.time_ns) // unit_ns}
-        cells |= {name: to_text(row.values[position]) for name, position in layout.identity}
-        cells |= {column.name: to_text(row.values[position]) for column, position in layout.attributes}
-        rows.append(cells | {column.name: cell for column, cell in zip(layout.fields, row.cells, strict=True)})
-    names = dict.fromkeys(name for cells in rows for name in cells)
-    columns = [(name, table.by_name[name].type, [cells.get(name) for cells in rows]) for name in names]
-    return columns if error is None else [*columns, (ERROR_COLUMN, ClientType.STRING, [error.message] * len(rows))]

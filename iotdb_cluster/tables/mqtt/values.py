@@ -1,28 +1,65 @@
-"""Converts JSON values to the types of columns. A converter raises ValueError or OverflowError for a misfit."""
+"""Classifies JSON values and converts them for columns. A converter raises ValueError or OverflowError for a misfit."""
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Callable
 from datetime import date
+from enum import IntEnum
 from functools import partial
 from types import NoneType
 from typing import Any, TypeAlias
 
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.mqtt.payloads import NUMBER
 
 Converter: TypeAlias = Callable[[Any], Any]
-# The type of a new column, by the class of its first value.
-NEW_TYPES: dict[type, ClientType | None] = {
-    int: ClientType.DOUBLE,
-    float: ClientType.DOUBLE,
-    bool: ClientType.BOOLEAN,
-    str: ClientType.STRING,
+EXACT_INTEGER_MAX = 2**53  # a DOUBLE would round larger integers
+
+
+class ValueKind(IntEnum):
+    """The classes of values that may need different columns."""
+
+    NUMBER = 1
+    BOOLEAN = 2
+    TEXT = 3
+    QUOTED_NUMBER = 4
+    LONG_INTEGER = 5
+    HUGE_INTEGER = 6
+
+
+KINDS: dict[type, ValueKind | None] = {
+    int: ValueKind.NUMBER,
+    float: ValueKind.NUMBER,
+    bool: ValueKind.BOOLEAN,
+    str: ValueKind.TEXT,
     NoneType: None,
 }
+NEW_TYPES = {
+    ValueKind.NUMBER: ClientType.DOUBLE,
+    ValueKind.BOOLEAN: ClientType.BOOLEAN,
+    ValueKind.TEXT: ClientType.STRING,
+    ValueKind.QUOTED_NUMBER: ClientType.DOUBLE,
+    ValueKind.LONG_INTEGER: ClientType.INT64,
+    ValueKind.HUGE_INTEGER: ClientType.STRING,
+}
+# Codes such as 007, +4930123, 12E3 and long serial numbers do not match: as numbers they would lose their form.
+is_quoted_number = re.compile(
+    r" *+(?:-?(?:0|[1-9][0-9]{0,14}|[1-9]e[-+][0-9]{1,2})|[-+]?[0-9]{0,15}\.[0-9]{1,24}(?:[eE][-+]?[0-9]{1,2})?) *+"
+).fullmatch
 TEXT_TYPES = (ClientType.STRING, ClientType.TEXT, ClientType.BLOB)
 _BOOLEANS = {"true": True, "on": True, "1": True, "false": False, "off": False, "0": False}
+
+
+def exact_kind(value: object) -> ValueKind | None:
+    """Return the kind of a value by its content, whereas `KINDS` knows only its class."""
+    if type(value) is str and is_quoted_number(value):
+        return ValueKind.QUOTED_NUMBER
+    if type(value) is int and abs(value) > EXACT_INTEGER_MAX:
+        return ValueKind.LONG_INTEGER if INT64_MIN <= value <= INT64_MAX else ValueKind.HUGE_INTEGER
+    return KINDS[type(value)]
 
 
 def to_text(value: Any) -> bytes | None:
@@ -79,13 +116,14 @@ _CONVERTERS: dict[ClientType, Converter] = {
     ClientType.DATE: _to_date,
     **dict.fromkeys(TEXT_TYPES, to_text),
 }
-_SAME_TYPE: dict[ClientType, Converter] = {
-    ClientType.DOUBLE: float,
-    ClientType.BOOLEAN: bool,
-    ClientType.STRING: str.encode,
+_WITHOUT_CHECKS: dict[tuple[ValueKind, ClientType], Converter] = {
+    (ValueKind.NUMBER, ClientType.DOUBLE): float,
+    (ValueKind.QUOTED_NUMBER, ClientType.DOUBLE): float,
+    (ValueKind.BOOLEAN, ClientType.BOOLEAN): bool,
+    (ValueKind.TEXT, ClientType.STRING): str.encode,
 }
 
 
-def converter(value_type: ClientType, column_type: ClientType) -> Converter:
-    """Return the function that converts values, whose type is one of `NEW_TYPES`, for a column."""
-    return _SAME_TYPE[column_type] if value_type is column_type else _CONVERTERS[column_type]
+def converter(kind: ValueKind, column_type: ClientType) -> Converter:
+    """Return the function that converts values of one kind for a column."""
+    return _WITHOUT_CHECKS.get((kind, column_type), _CONVERTERS[column_type])

@@ -145,13 +145,13 @@ def test_doctor_and_show_report_what_was_dropped(target: Target) -> None:
         assert findings("2 MQTT messages rejected on the topic 'lab/a'") == [True]
         target.run("CREATE MQTT RULE lab TOPIC 'lab/{id}' INTO lab.t")  # in a session of the tree
         assert (rejections(), findings("lab/a")) == ([], [False])
-        for payload in b"1.5", b"high":
+        for payload in b"1.5", b"{high":
             link.exchange(publish(1, payload, topic="lab/a"))
         assert link.exchange(b"\x30\xff\xff\xff\x7f") == CLOSED
-    assert rejections() == [("lab", 3, "high")]
+    assert rejections() == [("lab", 3, "{high")]
     (rule,) = [rule for rule in records(target, "SHOW MQTT RULES") if rule["name"] == "lab"]
     assert (rule["stored"], rule["rejected"]) == (1, 1)
-    assert rule["last_error"] == "lab/a: the value 'high' does not fit the DOUBLE column 'value'"
+    assert rule["last_error"].startswith("lab/a: the payload is not valid JSON")
     assert findings("mqtt_max_message_size") == [True]
 
 

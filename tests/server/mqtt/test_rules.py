@@ -19,6 +19,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.mqtt_rules import MqttRule, TopicTree
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.dialects.write_outcomes import outcome_of
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.server.mqtt.ingest import Ingest
 from iotdb_cluster.server.mqtt.packets import Publish
 from iotdb_cluster.tables.mqtt.times import ARRIVALS_KEPT_MIN, ArrivalTimes, read_time_ns
@@ -28,6 +29,7 @@ from tests.support.simulated_sessions import SqlSession
 from tests.support.write_interfaces import unique
 
 T0 = 1_772_341_200_000  # 2026-03-01T05:00:00Z
+CODES = {"a": "007", "b": "+4930123", "c": "12E3", "d": "8944501234567890123", "e": "1.2.3"}
 
 
 @pytest.fixture(scope="module")
@@ -63,6 +65,11 @@ class Site:
     def publish(self, topic: str, *payloads: Any, **sender: Any) -> list[str]:
         return self.trial.run(self.send(topic, *payloads, **sender))
 
+    def status(self) -> dict[str, Any]:
+        """Return the rule's options, counts and last error."""
+        (row,) = [row for row in self.sql("SHOW MQTT RULES") if row[0] == self.name]
+        return dict(zip(("options", "stored", "rejected", "", "error", "ignored", "replaced"), row[4:], strict=True))
+
     def rows(self, omitted: tuple[str, ...] = ("time", "id")) -> list[dict[str, Any]]:
         names = [row[0] for row in self.sql(f"DESC {self.name}")]
         return [
@@ -82,6 +89,19 @@ class Site:
         ("", [{"a": 1}, {"b": "x"}, {"a": 3}], [{"a": 1}, {"b": "x"}, {"a": 3}]),
         ("", {"ID": 1, "time": 2, "V": 3, "v": 4}, [{"id__field": 1, "time__field": 2, "v__2": 3, "v": 4}]),
         ("", b'{"a":' * 9 + b"1" + b"}" * 9, [{"a.a.a.a.a.a.a.a": '{"a": 1}'}]),
+        ("", b'{"a": 1, "a": 2, "b": {"c": ":", "c": 4}}', [{"a": 1, "a_2": 2, "b.c": ":", "b.c_2": 4}]),
+        ("", b"007", [{"value": "007"}]),
+        ("", {"a": "21.53", "b": " -9", "c": "09.50", "d": "1e-05"}, [{"a": 21.53, "b": -9, "c": 9.5, "d": 1e-5}]),
+        ("", CODES, [CODES]),
+        ("", {"long": 2**53 + 1, "huge": 10**400}, [{"long": 2**53 + 1, "huge": str(10**400)}]),
+        ("list='a'", {"a": [1, 2], "b": 3}, [{"a": 1, "b": 3}, {"a": 2, "b": 3}]),
+        ("list='a'", {"a": [{"b": 1}], "a.b": 2}, [{"a.b": 1, "a.b_2": 2}]),
+        ("list='d', time='d.0', fields='d.1'", {"d": [[T0 + 1, 7], [T0, 8]]}, [{"1": 8}, {"1": 7}]),
+        (
+            "list='a.b', tags='a.n AS n', fields='a.b.v'",
+            {"a": [{"n": "x", "b": [{"v": 1}, {"v": 2}]}, {"n": "y", "b": {"v": None}}]},
+            [{"n": "x", "v": 1}, {"n": "x", "v": 2}],
+        ),
         ("fields='a.b'", {"a": {"b": 1, "bc": 2}}, [{"b": 1}]),
         ("fields='a, c'", {"a": {"b": 1}, "c": 2, "d": 3}, [{"a.b": 1, "c": 2}]),
         ("tags='m.n as no, absent'", {"m": {"n": 2**64 - 1}, "v": 1}, [{"no": str(2**64 - 1), "v": 1}]),
@@ -113,11 +133,9 @@ def test_invalid_messages_are_counted_and_spare_the_others(trial: Trial) -> None
         (b"[" * 200_000, ""),
         ([{}] * 10_001, "10,000 rows"),
         ({"v": 1}, "no time at 'ts'"),
-        ({"ts": T0}, "no value"),
         ({"ts": 86_400, "v": 1}, "time_unit"),
         ({"ts": float("inf"), "v": 1}, "out of range"),
         ({"ts": "noon", "v": 1}, "'noon' is invalid"),
-        ({"ts": T0, "v": 10**400}, "does not fit"),
         ({"ts": T0, "k" * 256: 1, "": 2}, "255 printable"),
         ({"ts": T0 + 0.5, "v": 9}, "would overwrite"),
     ]
@@ -177,6 +195,90 @@ def test_last_message_for_a_time_wins(trial: Trial) -> None:
     site = Site(trial, "time='ts'")
     assert not any(site.publish("a", {"ts": T0, "v": 1}, {"ts": T0, "v": 2, "w": 2}, {"ts": T0, "v": 3}))
     assert site.rows() == [{"v": 3, "w": 2}]
+    assert site.publish("a", {"ts": T0, "v": 3}) == site.publish("a", {"ts": T0, "w": 4}) == [""]
+    assert [site.status()[name] for name in ("stored", "rejected", "replaced")] == [5, 0, 3]
+    assert "replaced 'w'" in site.status()["error"]
+    assert f"3 messages of the MQTT rule '{site.name}' replaced" in str(trial.send_command(1, "checkup"))
+
+
+def test_items_of_a_message_do_not_overwrite_each_other(trial: Trial) -> None:
+    site = Site(trial, "time='ts'")
+    items = [{"ts": T0, "value": 71.5, "name": "Temp"}, {"ts": T0, "value": 3.5, "name": "Flow"}, {"ts": T0, "rpm": 9}]
+    for _ in range(2):
+        assert "add 'name' ('Temp', 'Flow') to the option 'tags'" in site.publish("a", items)[0]
+        assert site.rows() == [{"name": "Temp", "value": 71.5, "rpm": 9}]
+    assert site.publish("b", items[:1] * 2) == [""]
+    preview = site.sql(f"PREVIEW MQTT RULE {site.clauses} FOR '{site.name}/a' PAYLOAD '{json.dumps(items)}'")
+    assert ["add 'name'" in row[-1] for row in preview] == [True, True]
+
+
+def test_topics_under_an_unnamed_level_do_not_overwrite_each_other(trial: Trial) -> None:
+    site = Site(trial, "time='ts'", levels="/+")
+    assert "{device} or {field}" in site.sql.message(f"CREATE OR REPLACE MQTT RULE {site.name} {site.clauses}")
+    assert site.publish("a/1", {"ts": T0, "v": 1}, {"ts": T0 + 1, "v": 2}) == ["", ""]
+    assert site.publish("a/2", {"ts": T0, "w": 3}) == [""]
+    assert f"overwrite 'v' in a row of the topic '{site.name}/a/1'" in site.publish("a/2", {"ts": T0, "v": 4})[0]
+    assert site.rows() == [{"v": 1, "w": 3}, {"v": 2}]
+
+
+@pytest.mark.parametrize("first", range(7))
+def test_each_type_gets_a_column_whichever_arrives_first(trial: Trial, first: int) -> None:
+    sent = [True, 1, "on", "9.50", "007", 2**53 + 1, "1"]
+    stored = [True, 1.0, "on", 9.5, "007", 2**53 + 1, 1.0]
+    site = Site(trial)
+    assert not any(site.publish("a", *({"v": value} for value in sent[first:] + sent[:first])))
+    cells = [cell for row in site.rows() for cell in row.values()]
+    assert list(map(repr, cells)) == list(map(repr, stored[first:] + stored[:first]))
+    assert len({name for row in site.rows() for name in row}) == 4
+
+
+def test_columns_of_earlier_releases_keep_their_values(trial: Trial) -> None:
+    added = "COMMENT 'added by MQTT id=a'"
+    site = Site(trial, columns=f"id TAG, t STRING {added}, n DOUBLE {added}, code STRING")
+    assert site.publish("a", {"t": "21.53", "n": "1.5", "code": "12"}, {"t": 5, "n": "off"}) == ["", ""]
+    assert site.rows() == [{"t": "21.53", "n": 1.5, "code": "12"}, {"t__double": 5, "n__string": "off"}]
+
+
+def test_rest_of_the_topic_names_a_field_or_a_tag(trial: Trial) -> None:
+    fields, tags = Site(trial, levels="/{field#}"), Site(trial, levels="/{Room#}")
+    for site in fields, tags:
+        assert site.publish("a/Dc/Soc", 1) == site.publish("b/Dc", 2) == site.publish("c", 3) == [""]
+    assert fields.rows() == [{"dc.soc": 1}, {"dc": 2}, {"value": 3}]
+    assert [(row["room"], row["value"]) for row in tags.rows()] == [("Dc/Soc", 1), ("Dc", 2), ("", 3)]
+
+
+def test_routine_messages_are_counted_as_ignored(trial: Trial) -> None:
+    site = Site(trial, "time='ts', tags='unit', fields='data'")
+    assert not any(site.publish("a", b"", None, {"ts": T0, "data": None}, {"data": {"v": None}}, {"rssi": -80}))
+    assert [site.status()[name] for name in ("stored", "rejected", "ignored")] == [0, 0, 5]
+    assert f"'{site.name}' has ignored 5 messages and stored none" in str(trial.send_command(1, "checkup"))
+    assert "case-sensitive" in site.publish("a", {"ts": T0, "Data": {"v": 1}})[0]
+    with pytest.raises(CallerError, match="ignored, because the payload has no value at 'data'"):
+        site.sql(f"PREVIEW MQTT RULE {site.clauses} FOR '{site.name}/a' PAYLOAD '1'")
+
+
+def test_rule_ignores_topics_but_takes_none_from_another_rule(trial: Trial) -> None:
+    site = Site(trial)
+    name = site.name
+    options = f"list='l', ignore='{name}/bridge, {name}/#'"
+    site.sql(f"CREATE OR REPLACE MQTT RULE {name} {site.clauses} WITH ({options})")
+    site.sql(f"CREATE MQTT RULE {name}_other TOPIC '+/{{id}}/{name}' INTO {name}")
+    for number, topic in enumerate(("a", "bridge", "a/LWT", f"b/{name}")):
+        assert site.publish(topic, number) == [""]
+    assert site.publish("bridge", b"\xff", user="sender") == [""]
+    assert site.rows() == [{"value": 0}, {"value": 3}]
+    assert [site.status()[key] for key in ("options", "stored", "ignored")] == [options, 1, 3]
+
+
+def test_new_clauses_wait_for_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL)
+    with Trial(1, nodes=1, replication=1) as old:
+        sql = SqlSession(old)
+        for clauses in "'{a#}' INTO t", "'a' INTO t WITH (list='b')", "'a' INTO t WITH (ignore='b')":
+            with pytest.raises(CallerError, match="finish the upgrade"):
+                sql(f"CREATE MQTT RULE new TOPIC {clauses}")
+        site = Site(old, levels="/#")
+        assert (site.publish("a/b", 1, None), site.rows()) == (["", ""], [{"value": 1}])
 
 
 def test_devices_on_two_nodes_create_their_columns_at_once(trial: Trial) -> None:
@@ -240,6 +342,10 @@ def test_rule_is_previewed_replaced_and_dropped(trial: Trial) -> None:
     ("clauses", "reason"),
     [
         ("'a/#/b' INTO t", "level '#'"),
+        ("'{a#}/b' INTO t", "the last one"),
+        ("'a' INTO t WITH (ignore='{b}')", "named level"),
+        ("'a' INTO t WITH (ignore='#/b')", "level '#'"),
+        ("'a' INTO t WITH (list='b, c')", "one path"),
         ("'plug-{id}' INTO t", "whole level"),
         ("'{a}/{A}' INTO t", "twice"),
         ("'{time}' INTO t", "time column"),
