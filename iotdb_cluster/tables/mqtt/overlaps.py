@@ -80,7 +80,9 @@ def _admit_row(
     if row.time_ns is None:
         return True
     key = row.device, row.time_ns
-    sources = [_cells_of(rows[key]) for rows in (written, *reversed(recent)) if key in rows]
+    sources = [_cells_of(rows[key]) for rows in reversed(recent) if key in rows]
+    if key in written:
+        sources.insert(0, written[key])
     own = _cells_of(row)
     replacement = ""
     for name, (cell, _) in own.items() if sources else ():

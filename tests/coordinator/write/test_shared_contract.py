@@ -113,6 +113,10 @@ class Lines(Records):
 class MqttRules(Records):
     tables = True
 
+    def __init__(self, trial: Trial) -> None:
+        super().__init__(trial)
+        self.sql(f"CREATE TABLE IF NOT EXISTS {self.name} (id TAG, v DOUBLE)")  # only a declared type rejects texts
+
     async def send(self, sql: SqlSession, device: str, time: int, field: str, value: Value) -> None:
         rule = MqttRule(self.name, "{id}", "plant", self.name, "ts", "ms")
         payload = json.dumps({"ts": time, field: value}).encode()

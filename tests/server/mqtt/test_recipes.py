@@ -10,8 +10,9 @@ import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 from click.testing import CliRunner
@@ -25,45 +26,42 @@ from tests.support.write_interfaces import PASSWORD, ROOT, Target, reserved_port
 pytestmark = pytest.mark.slow
 
 MANUAL = (ROOT / "docs" / "mqtt.md").read_text()
-RULES = re.findall(r"^CREATE MQTT RULE.*?;", MANUAL, re.MULTILINE | re.DOTALL)
 (BRIDGE,) = re.findall(r"^connection iotdb[^`]*", (ROOT / "docs" / "mqtt-delivery.md").read_text(), re.MULTILINE)
 MOSQUITTO = shutil.which("mosquitto", path=f"{os.environ['PATH']}:/usr/sbin")
 T0 = 1_772_341_200_000  # 2026-03-01T05:00:00Z
-# The topic, the payload and the expected row, which has no time if that is the time of arrival.
-RECIPES = {
-    "home.plugs": (
-        "tele/plug1/SENSOR",
-        '{"Time":"2026-03-01T05:00:00","ENERGY":{"Power":9}}',
-        {"device": "plug1", "time__field": "2026-03-01T05:00:00", "energy.power": 9},
-    ),
-    "home.relays": ("shellies/plug-1/relay/0/power", "41.5", {"device": "plug-1", "channel": "0", "power": 41.5}),
-    "home.switches": (
-        "plug-2/events/rpc",
-        '{"src":"plug-2","params":{"ts":1772341200.37,"switch:0":{"apower":12.5}}}',
-        {"time": T0 + 370, "device": "plug-2", "switch:0.apower": 12.5},
-    ),
-    "home.zigbee": (
-        "zigbee2mqtt/hall",
-        '{"battery":97,"temperature":21.4}',
-        {"device": "hall", "battery": 97, "temperature": 21.4},
-    ),
-    "home.esphome": ("boiler/sensor/flow/state", "61.2", {"device": "boiler", "flow": 61.2}),
-    "farm.tanks": (
-        "application/1/device/0101/event/up",
-        '{"time":"2026-03-01T06:00:00.5+01:00","deviceInfo":{"devEui":"0101"},"object":{"level":1.2}}',
-        {"time": T0 + 500, "device": "0101", "level": 1.2},
-    ),
-    "farm.wells": (
-        "v3/app/devices/t1/up",
-        '{"received_at":"2026-03-01T05:00:00.123456789Z","uplink_message":{"decoded_payload":{"level":1.2}}}',
-        {"time": T0 + 123, "device": "t1", "level": 1.2},
-    ),
-    "plant.machines": (
-        "plant/line1/oven",
-        '{"timestamp":1772341200000,"temperature":181.5}',
-        {"time": T0, "line": "line1", "machine": "oven", "temperature": 181.5},
-    ),
-}
+ARRIVAL = "arrival"
+
+
+class Recipe(NamedTuple):
+    """A rule of the manual, its messages, and the rows that the manual shows for its table and for each query."""
+
+    rule: str
+    messages: list[list[str]]
+    results: dict[str, list[dict[str, str]]]
+
+    @classmethod
+    def parse(cls, section: str) -> Recipe:
+        rule, *queries = re.findall(r"```sql\n(.*?);\n```", section, re.DOTALL)
+        (messages,) = re.findall(r"```text\n(.*?)\n```", section, re.DOTALL)
+        (table,) = re.findall(r" INTO (\S+)", rule)
+        shown = []
+        for text in re.findall(r"(?:^\|.*\n)+", section, re.MULTILINE):
+            names, _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in text.splitlines())
+            shown.append([dict(zip(names, row, strict=True)) for row in rows])
+        results = dict(zip([f"SELECT * FROM {table} ORDER BY time", *queries], shown, strict=True))
+        return cls(rule, [line.split(" ", 1) for line in messages.splitlines()], results)
+
+
+RECIPES = list(map(Recipe.parse, MANUAL.partition("\n## Recipes\n")[2].partition("\n## ")[0].split("\n### ")[1:]))
+
+
+def as_shown(name: str, cell: Any, began_ms: int) -> str:
+    """Write a cell as the manual does."""
+    if name != "time":
+        return "" if cell is None else cell if isinstance(cell, str) else json.dumps(cell)
+    if began_ms <= cell <= time.time() * 1000:
+        return ARRIVAL
+    return datetime.fromtimestamp(cell / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def records(target: Target, sql: str) -> list[dict[str, Any]]:
@@ -99,22 +97,27 @@ def test_each_recipe_stores_its_payload(target: Target, tmp_path: Path, route: s
     user = target.user()
     databases = "home", "farm", "plant"
     run(target, *(f"DROP MQTT RULE {rule['name']}" for rule in records(target, "SHOW MQTT RULES")))
-    run(target, *(f"DROP DATABASE IF EXISTS {name}" for name in databases), *RULES)
+    run(target, *(f"DROP DATABASE IF EXISTS {name}" for name in databases), *(recipe.rule for recipe in RECIPES))
     run(target, *(f"GRANT INSERT, CREATE ON DATABASE {name} TO USER {user}" for name in databases))
+    messages = [message for recipe in RECIPES for message in recipe.messages]
+    assert len(RECIPES) == MANUAL.count(" INTO home.") + MANUAL.count(" INTO farm.") + MANUAL.count(" INTO plant.") > 0
+
+    def handled() -> int:
+        return sum(rule["stored"] + rule["ignored"] + rule["rejected"] for rule in records(target, "SHOW MQTT RULES"))
+
     rejections = target.metric("iotdb_mqtt_rejections_total")
     began_ms = int(time.time() * 1000)
     with (
         closing(Link(target.mqtt_port, connect(user=user))) if route == "direct" else bridged(target, user, tmp_path)
     ) as link:
-        for topic, payload, _ in RECIPES.values():
+        for topic, payload in messages:
             assert link.exchange(publish(1, payload.encode(), topic=topic)) == ack(0x40, 1)
-        until(lambda: all(rule["stored"] + rule["rejected"] for rule in records(target, "SHOW MQTT RULES")), 20)
-    assert [(rule["stored"], rule["last_error"]) for rule in records(target, "SHOW MQTT RULES")] == [(1, None)] * 8
-    for table, (_, _, expected) in RECIPES.items():
-        (row,) = records(target, f"SELECT * FROM {table}")
-        if "time" not in expected:
-            assert began_ms <= row.pop("time") <= time.time() * 1000
-        assert row == expected
+        assert until(lambda: handled() == len(messages), 20)
+    assert {rule["last_error"] for rule in records(target, "SHOW MQTT RULES")} == {None}
+    for recipe in RECIPES:
+        for query, expected in recipe.results.items():
+            rows = records(target, query)
+            assert [{name: as_shown(name, cell, began_ms) for name, cell in row.items()} for row in rows] == expected
     assert target.metric("iotdb_mqtt_rejections_total") == rejections
 
 
