@@ -202,7 +202,7 @@ def test_console_shows_node_failure_and_recovery(page: Any, cluster: Processes) 
     assert page.locator(".nodes tbody tr").count() == 3
     cluster.kill(3)
     page.locator('tr.off[data-node="3"]').wait_for()
-    page.get_by_text("node 3 is not responding").wait_for()
+    page.get_by_text("node 3: does not respond").wait_for()
     cluster.launch(3)
     cluster.wait_for(3)
     page.get_by_text("The cluster is healthy").wait_for()

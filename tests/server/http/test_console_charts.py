@@ -339,6 +339,34 @@ def test_rejected_mqtt_message_leads_to_a_rule_and_a_chart(page: Any, mqtt_port:
     page.get_by_text("None. A rule stores").wait_for()
 
 
+def test_console_agrees_with_doctor_and_suggests_a_row_per_item(page: Any, mqtt_port: int, tmp_path: Path) -> None:
+    def send(topic: str, payload: Any) -> None:
+        with closing(Link(mqtt_port, connect())) as link:
+            assert link.exchange(publish(1, json.dumps(payload).encode(), topic=topic))
+
+    signals = [{"id": f"Line1.S{number}", "v": number + 0.5} for number in range(400)]  # the sample is cut off
+    send("iotgateway", {"timestamp": START_NS // 10**6, "values": signals})
+    send("iotgateway/status", "up")
+    page.get_by_role("link", name="Cluster").click()
+    page.locator(".verdict.bad li.bad", has_text="rejected on the topic 'iotgateway'").wait_for()
+    page.screenshot(path=tmp_path / "verdict.png")
+
+    page.get_by_role("link", name="MQTT", exact=True).click()
+    page.locator(".topics tr", has_text="Line1.S0").get_by_text("Add a rule").click()
+    expect_texts(page.locator(".preview tbody tr").nth(1).locator("td:not(.time)"), ["Line1.S1", "1.5"])
+    options = "list='values', fields='values', tags='values.id AS id', time='timestamp'"
+    assert options in page.locator("form pre").inner_text()
+    page.get_by_role("button", name="Create rule").click()
+    page.locator(".topics tr", has_text="iotgateway/status").get_by_text("Ignore").click()
+    page.get_by_role("button", name="Replace rule").click()
+    expect_texts(page.locator(".topics tr", has_text="iotgateway"), [])
+    send("iotgateway/status", "up")
+    page.get_by_text("1 ignored").wait_for()
+    page.get_by_role("link", name="Cluster").click()
+    page.locator(".verdict li.warn", has_text="rejected on the topic 'iotgateway'").wait_for()
+    assert not page.locator(".verdict li.bad", has_text="MQTT").count()
+
+
 def check_both_widths(page: Any, screenshots: Path) -> None:
     """Check that the page fits a phone and a desktop, and save a screenshot of each."""
     for width in 390, 1280:

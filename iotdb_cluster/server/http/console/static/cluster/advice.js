@@ -1,4 +1,4 @@
-// Describes the cluster's problems and their remedies.
+// Describes the cluster's problems and their remedies: those of `iotdb doctor`, and trends that only this page sees.
 
 import { countOf, span } from "../formats.js";
 
@@ -11,22 +11,8 @@ const SLOW_QUERY_S = 60;
 const listNames = (names) =>
   names.length > 3 ? `${names.slice(0, 3).join(", ")} and ${names.length - 3} more` : names.join(", ");
 
-function* nodeAdvice({ nodes, replication }) {
-  const off = nodes.filter((node) => node.state === "off");
-  if (!off.length) return;
-  const rest =
-    replication > 1
-      ? "The other replicas of its data continue to serve clients."
-      : "Its data has no other replica and is unavailable until it is back.";
-  yield {
-    bad: true,
-    what: `${listNames(off.map((node) => node.name))} ${off.length > 1 ? "are" : "is"} not responding`,
-    todo: `${rest} Restart it; if its machine is lost, see docs/operations.md, A node is dead.`,
-  };
-}
-
 /** Converts the findings of `iotdb doctor` to advice, merging those that are equal on several nodes. */
-export function fromDoctor(findings, nodes) {
+function fromDoctor(findings, nodes) {
   const advice = new Map();
   for (const { wrong, node, what, do: todo } of findings) {
     const key = `${what}\n${todo}`;
@@ -39,8 +25,7 @@ export function fromDoctor(findings, nodes) {
   }));
 }
 
-function* groupAdvice({ groups, nodes, findings }) {
-  yield* fromDoctor(findings, nodes);
+function* lagAdvice({ groups }) {
   const behind = groups.flatMap((group) => group.rows.filter((row) => row.lag > LAG_MAX && row.role !== "off"));
   if (behind.length) {
     const maxLag = Math.max(...behind.map((row) => row.lag));
@@ -78,7 +63,7 @@ function* diskAdvice({ nodes, lasting }) {
     };
 }
 
-function* activityAdvice({ migration, warnings, queries }) {
+function* activityAdvice({ migration, queries }) {
   if (migration.change?.paused)
     yield { what: "A membership change is paused", todo: "Resume it with nodetool resume." };
   for (const text of (migration.waiting ?? []).slice(0, 3))
@@ -89,10 +74,6 @@ function* activityAdvice({ migration, warnings, queries }) {
       what: `${countOf(long.length, "query", "queries")} running for more than a minute`,
       todo: "You can stop them in the list below.",
     };
-  for (const text of warnings) {
-    const [what, ...todo] = text.split(": ");
-    yield { what, todo: todo.join(": ") };
-  }
 }
 
 function* rollupAdvice({ rollups }) {
@@ -103,10 +84,12 @@ function* rollupAdvice({ rollups }) {
   }
 }
 
-/** Returns advice about the cluster as [{ what, todo, bad }], the most severe first. */
-export function adviceOn(cluster) {
-  const advice = [nodeAdvice, groupAdvice, diskAdvice, activityAdvice, rollupAdvice].flatMap((part) => [
-    ...part(cluster),
-  ]);
-  return advice.sort((a, b) => Boolean(b.bad) - Boolean(a.bad));
+/** Returns the `issues` to review, the most severe first, and the doctor's `suggestions`, as [{ what, todo, bad }]. */
+export function adviceOn(cluster, findings) {
+  const checked = fromDoctor(findings, cluster.nodes);
+  const trends = [lagAdvice, diskAdvice, activityAdvice, rollupAdvice].flatMap((part) => [...part(cluster)]);
+  return {
+    issues: [...checked.filter(({ bad }) => bad), ...trends.sort((a, b) => Boolean(b.bad) - Boolean(a.bad))],
+    suggestions: checked.filter(({ bad }) => !bad),
+  };
 }

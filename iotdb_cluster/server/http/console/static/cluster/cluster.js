@@ -1,10 +1,9 @@
 // The Cluster view: the health of the cluster and the load on each node.
 
 import { button, empty, fill, make, makeSvg } from "../dom.js";
-import { age, bytes, countOf, formatTime, short, span } from "../formats.js";
+import { age, bytes, formatTime, short, span } from "../formats.js";
 import { DENIED, NodeUnreachable, RequestError, call, user } from "../server.js";
 import { repeat } from "../ticking.js";
-import { adviceOn, fromDoctor } from "./advice.js";
 import { listRollups, showRejected, showRollups, showStorage } from "./data.js";
 import { showMoves } from "./moves.js";
 import { showGroups, showNodes } from "./nodes.js";
@@ -12,6 +11,7 @@ import { runningQueries, showQueries } from "./queries.js";
 import { Rates, secondsUntilFull } from "./rates.js";
 import { showSlots } from "./slots.js";
 import { refreshStatements } from "./statements.js";
+import { Verdict } from "./verdict.js";
 
 const POLL_MS = 5_000;
 const SHAPES_POLL_MS = 15_000;
@@ -91,16 +91,6 @@ function sparkline(values) {
   );
 }
 
-const adviceList = (advice) =>
-  advice.length > 0 &&
-  make(
-    "ul",
-    { class: "advice" },
-    advice.map((item) =>
-      make("li", { class: item.bad ? "bad" : "warn" }, make("b", {}, `${item.what}.`), " ", item.todo),
-    ),
-  );
-
 /** Lists the devices that receive the most points, each with a link to its series. */
 function showBusiest(parent, devices) {
   const rows = devices
@@ -139,7 +129,6 @@ export function showCluster(view) {
   const parts = Object.fromEntries(
     [
       "verdict",
-      "checkup",
       "tiles",
       "moves",
       "nodes",
@@ -153,15 +142,14 @@ export function showCluster(view) {
     ].map((name) => [name, make("section", { class: `${name} card` })]),
   );
   parts.tiles.className = "tiles";
-  parts.moves.hidden = parts.checkup.hidden = true;
-  let nodes = [];
+  parts.moves.hidden = true;
+  const verdict = new Verdict(parts.verdict);
   let rollups = [];
   const groups = make("div");
   const details = make("details", { class: "card groups" }, make("summary", {}, "Groups and their leaders"), groups);
   fill(
     view,
     parts.verdict,
-    parts.checkup,
     parts.tiles,
     parts.moves,
     parts.nodes,
@@ -171,42 +159,6 @@ export function showCluster(view) {
     details,
   );
   fill(parts.verdict, make("p", { class: "soft" }, "contacting the nodes ..."));
-
-  function showVerdict(cluster) {
-    const advice = adviceOn({ ...cluster, rollups });
-    const worst = advice.some((item) => item.bad) ? "bad" : advice.length ? "warn" : "good";
-    const title = advice.length ? `${countOf(advice.length, "issue")} to review` : "The cluster is healthy";
-    const facts = `${countOf(cluster.nodes.length, "node")}, ${countOf(cluster.replication, "replica")} of all data`;
-    parts.verdict.className = `verdict card ${worst}`;
-    const check = button("Check the machines", checkUp, {
-      title: "clocks, disks, memory, ports, settings: the checks of iotdb doctor",
-    });
-    fill(
-      parts.verdict,
-      make("h1", {}, make("span", { class: "dot" }), title, make("span", { class: "gap" }), check),
-      make("p", { class: "soft" }, advice.length ? facts : `${facts}. No action is needed.`),
-      adviceList(advice),
-    );
-  }
-
-  async function checkUp(event) {
-    event.currentTarget.disabled = true;
-    parts.checkup.hidden = false;
-    fill(
-      parts.checkup,
-      make("p", { class: "soft" }, "Each node is checking its machine and measuring its disk for one second ..."),
-    );
-    const close = button("Close", () => (parts.checkup.hidden = true), { symbol: "close", bare: true, class: "quiet" });
-    try {
-      const findings = fromDoctor((await call("console/checkup")).findings, nodes);
-      const title = findings.length
-        ? `Machine check: ${countOf(findings.length, "finding")}`
-        : "No problems found on the machines";
-      fill(parts.checkup, make("h2", {}, title, close), adviceList(findings));
-    } catch (error) {
-      fill(parts.checkup, make("p", { class: "wrong" }, error.message, close));
-    }
-  }
 
   function showTiles({ nodes, all, lasting, backup }) {
     const free = nodes.filter((node) => node.figures.disk_free_bytes !== undefined);
@@ -236,10 +188,9 @@ export function showCluster(view) {
     );
   }
 
-  function show(cluster) {
+  function show(cluster, signal) {
     view.classList.remove("away");
-    nodes = cluster.nodes;
-    showVerdict(cluster);
+    verdict.show({ ...cluster, rollups }, signal);
     showTiles(cluster);
     showMoves(parts.moves, cluster);
     showNodes(parts.nodes, cluster);
@@ -277,9 +228,10 @@ export function showCluster(view) {
     try {
       const queries = await runningQueries(signal);
       showQueries(parts.queries, queries);
-      show(clusterOf(await call("console/overview", {}, signal), queries, rates));
+      show(clusterOf(await call("console/overview", {}, signal), queries, rates), signal);
     } catch (error) {
       if (error.name === "AbortError") return;
+      verdict.suspend();
       if (error instanceof RequestError && error.code === DENIED) return showDenied();
       parts.verdict.className = "verdict card bad";
       view.classList.add("away");

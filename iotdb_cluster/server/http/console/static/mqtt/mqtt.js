@@ -8,7 +8,7 @@ import { SYSTEM_DATABASE, quoteName } from "../schema/tables.js";
 import { DENIED, executeUpdate, perMs, records, toMs } from "../server.js";
 import { repeat } from "../ticking.js";
 import { ruleForm } from "./rule_form.js";
-import { draftOf, suggestRule } from "./suggestions.js";
+import { closestRule, completed, draftOf, suggestRule } from "./suggestions.js";
 
 const POLL_MS = 3_000;
 const ROWS_MAX = 1_000;
@@ -27,16 +27,18 @@ export function showMqtt(view) {
   let dropping = null; // the name of the rule that waits for confirmation
   fill(view, failure, editor, rejectedCard, rulesCard);
 
-  /** Opens the form for a rule, or else for a new one. `message` is the sample for the preview. */
-  function edit(rule, message = { topic: "", sample: "" }) {
+  /** Opens the form for a rule, or else for a new one. `message` is the sample, and `ignored` a topic to ignore. */
+  function edit(rule, message = { topic: "", sample: "" }, ignored = "") {
     const done = (isSaved) => {
       fill(editor).hidden = true;
       if (!isSaved) return;
       note("The rule is saved, and applies from the next message on.");
       load();
     };
-    const draft = rule ? draftOf(rule) : suggestRule(message, rules);
-    fill(editor, ruleForm({ ...draft, topic: message.topic, sample: message.sample }, Boolean(rule), done));
+    const example = { topic: message.topic, sample: completed(message.sample) };
+    const draft = rule ? draftOf(rule) : suggestRule(example, rules);
+    const ignore = [draft.ignore, ignored].filter(Boolean).join(", ");
+    fill(editor, ruleForm({ ...draft, ...example, ignore }, Boolean(rule), done));
     editor.hidden = false;
     editor.querySelector("input").focus();
   }
@@ -56,7 +58,12 @@ export function showMqtt(view) {
     return [
       [make("b", {}, message.topic), make("small", {}, `${countOf(message.messages, "message")}; ${latest}`)],
       [make("code", {}, shortened(message.sample)), make("small", {}, message.error)],
-      button(rule ? "Edit rule" : "Add a rule", () => edit(rule, message)),
+      [
+        button(rule ? "Edit rule" : "Add a rule", () => edit(rule, message)),
+        " ",
+        rules.length > 0 &&
+          button("Ignore", () => edit(rule ?? closestRule(message.topic, rules), undefined, message.topic)),
+      ],
     ];
   }
 
@@ -67,7 +74,9 @@ export function showMqtt(view) {
     return [
       [make("b", {}, rule.name), " → ", link, make("small", {}, rule.topic), make("small", {}, rule.options)],
       [
-        rule.stored || rule.rejected ? `${number(rule.stored)} stored` : "Waiting for a message",
+        rule.stored || rule.rejected || rule.ignored ? `${number(rule.stored)} stored` : "Waiting for a message",
+        rule.ignored > 0 && `, ${number(rule.ignored)} ignored`,
+        rule.replaced > 0 && make("span", { class: "warn" }, `, ${number(rule.replaced)} replaced earlier values`),
         rule.rejected > 0 && make("span", { class: "bad" }, `, ${number(rule.rejected)} rejected`),
         error && make("small", {}, `${age(toMs(rule.last_error_time, unitsPerMs))}, ${error}`),
       ],

@@ -12,14 +12,18 @@ const BROWSER_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 const REQUIRED = { pattern: "Topic pattern", name: "Rule name", database: "Database", table: "Table" };
 // option -> [label, placeholder]
 const OPTIONS = {
+  list: ["List with a row per item", "none"],
   fields: ["Part to keep", "everything"],
   tags: ["Tags from the payload", "path AS name"],
   time: ["Path of the time", "time of arrival"],
   time_unit: ["Time unit (s, ms, us, ns)", "automatic"],
   time_zone: ["Time zone", BROWSER_ZONE],
+  ignore: ["Topics to ignore", "filters with + and #"],
   max_columns: ["New columns per device", "200"],
 };
-const PATTERN_HELP = "A level {name} becomes a tag, {field} names the column, and + matches any level.";
+const PATTERN_HELP =
+  "A level {name} becomes a tag, {field} names the column, and + matches any level. " +
+  "At the end, {name#} and {field#} take the rest of the topic.";
 
 function clausesOf(draft) {
   const timing = draft.time ? { time_zone: draft.time_zone || BROWSER_ZONE } : { time_zone: "", time_unit: "" };

@@ -1,26 +1,109 @@
 // Suggests a rule for a rejected message. A draft has the text of each input of the rule's form.
 
-// The topics of common senders, each with its table and options.
+// The topics of common senders, each with its table and options. They follow the recipes in docs/mqtt.md.
+const ZIGBEE_ROUTINE = ["availability", "set/#", "get/#"].flatMap((end) => [`+/${end}`, `+/+/${end}`]);
 const SENDERS = [
-  ["tele/{device}/SENSOR", "tasmota"],
-  ["shellies/{device}/relay/{channel}/{field}", "relays"],
-  ["{device}/events/rpc", "shelly", { time: "params.ts", fields: "params" }],
-  ["zigbee2mqtt/{device}", "zigbee"],
-  ["{device}/sensor/{field}/state", "esphome"],
-  ["application/+/device/{device}/event/up", "chirpstack", { time: "time", fields: "object" }],
-  ["v3/+/devices/{device}/up", "uplinks", { time: "received_at", fields: "uplink_message.decoded_payload" }],
+  ["tele/{device}/SENSOR", "tasmota", { ignore: "tele/+/+, stat/#, cmnd/#, tasmota/discovery/#" }],
+  [
+    "shellies/{device}/{part}/{channel}/{field#}",
+    "shellies",
+    { ignore: "shellies/announce, shellies/+/announce, shellies/+/online" },
+  ],
+  ["{device}/events/rpc", "shelly", { time: "params.ts", fields: "params", ignore: "+/online" }],
+  [
+    "zigbee2mqtt/{device#}",
+    "zigbee",
+    { ignore: ["bridge/#", ...ZIGBEE_ROUTINE].map((end) => `zigbee2mqtt/${end}`).join(", ") },
+  ],
+  ["{device}/sensor/{field}/state", "esphome", { ignore: "+/status, +/debug" }],
+  [
+    "N/{portal}/{service}/{instance}/{field#}",
+    "victron",
+    { fields: "value", ignore: "N/+/settings/#, N/+/+, R/#, W/#", max_columns: "1000" },
+  ],
+  [
+    "application/+/device/{device}/event/up",
+    "chirpstack",
+    { time: "time", fields: "object", ignore: "application/+/device/#" },
+  ],
+  [
+    "v3/+/devices/{device}/up",
+    "uplinks",
+    { time: "received_at", fields: "uplink_message.decoded_payload", ignore: "v3/+/devices/#" },
+  ],
 ];
-const TIME_KEY = /^(?:time|timestamp|ts|datetime|received_at)$/i;
+const TIME_KEY = /^(?:t|ts|time|datetime|received_at|.*timestamp)$/i;
 const ABSOLUTE_TIME = /^(?:\d{10}(?:\d{3})*(?:\.\d+)?|\d{4}-\d\d-\d\d.*(?:Z|[+-]\d\d:?\d\d))$/; // needs no unit or zone
+const IDENTITY_KEY = /^(?:n|key|tag|signal|sensor|metric|channel|address|.*name|(?:.*_|node|tag|device|sensor)?id)$/i;
+const NESTING_MAX = 8;
 
-const matches = (pattern, topic) => new RegExp(`^${pattern.replace(/\{\w+\}|\+/g, "[^/]*")}$`).test(topic);
+function matches(pattern, topic) {
+  const expression = pattern.replace(/\/\{\w+#\}$/, "(?:/.*)?").replace(/\{\w+\}|\+/g, "[^/]*");
+  return new RegExp(`^${expression}$`).test(topic);
+}
 
-function parseObject(sample) {
+const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
+const isScalar = (value) => typeof value !== "object";
+const isListOfObjects = (value) => Array.isArray(value) && value.length > 0 && value.every(isObject);
+
+function parsed(sample) {
   try {
-    const [value] = [JSON.parse(sample)].flat();
-    return typeof value === "object" ? value : null;
+    return JSON.parse(sample);
   } catch {
-    return null; // a bare text
+    return undefined; // a bare text, or a sample that was cut off
+  }
+}
+
+/** Returns a sample that was cut off inside a list without its last item, so that it is valid JSON again. */
+export function completed(sample) {
+  if (parsed(sample) !== undefined) return sample;
+  const lastBorder = [...sample.matchAll(/\}\s*,\s*\{/g)].at(-1);
+  if (!lastBorder) return sample;
+  const start = sample.slice(0, lastBorder.index + 1);
+  const endings = ["]", "]}", "]}}", "]}]", "]}]}"];
+  return endings.map((ending) => start + ending).find((text) => parsed(text) !== undefined) ?? sample;
+}
+
+/** Returns the paths of an object's values. Lists count as values. */
+const entriesOf = (object, prefix, depth = 1) =>
+  Object.entries(object).flatMap(([key, value]) =>
+    isObject(value) && depth < NESTING_MAX ? entriesOf(value, `${prefix}${key}.`, depth + 1) : [[prefix + key, value]],
+  );
+
+const lastKey = (path) => path.split(".").at(-1);
+const isTime = ([path, value]) => TIME_KEY.test(lastKey(path)) && isScalar(value) && ABSOLUTE_TIME.test(value);
+
+/** Returns the path that tells the items of a list apart, by its name or else by its distinct texts. */
+function identityOf(items, prefix) {
+  const records = items.map((item) => new Map(entriesOf(item, prefix)));
+  const valuesAt = (path) => records.map((record) => record.get(path) ?? null);
+  const paths = [...records[0]].filter((entry) => !isTime(entry)).map(([path]) => path);
+  const named = paths.filter((path) => IDENTITY_KEY.test(lastKey(path)) && valuesAt(path).every(isScalar));
+  const isDistinct = (path) => items.length > 1 && new Set(valuesAt(path)).size === items.length;
+  const isText = (path) => valuesAt(path).every((value) => typeof value === "string" && Number.isNaN(Number(value)));
+  return named.find(isDistinct) ?? named[0] ?? paths.find((path) => isText(path) && isDistinct(path));
+}
+
+/** Returns the options for a payload. Each item of a list gets a row, because its position may change. */
+function optionsOf(payload) {
+  let [items, list, outside] = [[payload].flat().filter(isObject), "", []];
+  if (!items.length) return {};
+  let tags = Array.isArray(payload) ? [identityOf(items, "")] : [];
+  for (;;) {
+    const entries = entriesOf(items[0], list && `${list}.`);
+    const inner = entries.find(([, value]) => isListOfObjects(value));
+    const identity = inner && identityOf(inner[1], `${inner[0]}.`);
+    if (!inner || !(identity || entriesOf(inner[1][0], "").some(isTime))) {
+      tags = tags.filter(Boolean);
+      const hasOtherValues = outside.some((entry) => !isTime(entry) && !tags.includes(entry[0]));
+      const isUnique = (path) => tags.filter((other) => lastKey(other) === lastKey(path)).length === 1;
+      const withAlias = (path) => (path.includes(".") && isUnique(path) ? `${path} AS ${lastKey(path)}` : path);
+      const [time] = [...entries, ...outside].find(isTime) ?? [];
+      return { list, time, tags: tags.map(withAlias).join(", "), fields: hasOtherValues ? "" : list };
+    }
+    outside = [...entries.filter((entry) => entry !== inner), ...outside];
+    [list, items] = inner;
+    tags.push(identity);
   }
 }
 
@@ -28,14 +111,20 @@ function parseObject(sample) {
 function guess(topic, sample) {
   const levels = topic.split("/");
   const first = Math.max(0, levels.findIndex(Boolean));
-  const payload = parseObject(sample);
-  const lastNames = payload ? ["device"] : ["field", "device"];
+  const payload = parsed(sample);
+  const lastNames = [payload].flat().some(isObject) ? ["device"] : ["field#", "device"];
   const pattern = levels.map((level, index) =>
     index <= first ? level : `{${lastNames[levels.length - 1 - index] ?? `level${index + 1}`}}`,
   );
-  const isTime = ([key, value]) => TIME_KEY.test(key) && typeof value !== "object" && ABSOLUTE_TIME.test(value);
-  const [time] = Object.entries(payload ?? {}).find(isTime) ?? [];
-  return [pattern.join("/"), levels[first].toLowerCase().replace(/[^\p{L}\p{N}]+/gu, "_") || "readings", { time }];
+  const table = levels[first].toLowerCase().replace(/[^\p{L}\p{N}]+/gu, "_") || "readings";
+  return [pattern.join("/"), table, optionsOf(payload)];
+}
+
+/** Returns the rule whose pattern has most in common with a topic, as the one that should ignore it. */
+export function closestRule(topic, rules) {
+  const levels = topic.split("/");
+  const score = (rule) => rule.topic.split("/").filter((level, index) => level === levels[index]).length;
+  return rules.reduce((best, rule) => (score(rule) > score(best) ? rule : best));
 }
 
 /** Returns the draft of a new rule for a message. Its name differs from those of the existing `rules`. */
