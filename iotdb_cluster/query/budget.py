@@ -51,7 +51,8 @@ class NodeBudget:
 
     `shortages` counts reservations that did not fit for now. `headroom` returns how much the process may still grow.
     `on_drop` is called when a query ends and `DROP_BYTES` or more have been released since the previous call.
-    `on_pressure` asks for freed memory to be returned to the system without delay.
+    `on_pressure` asks for freed memory to be returned to the system without delay. `running` is the number of calls
+    of `MemoryAccount.run` in progress, and `steps` that of the completed ones.
     """
 
     def __init__(self) -> None:
@@ -59,6 +60,8 @@ class NodeBudget:
         self.peak_bytes = 0
         self.refusals = {QUERY_KEY: 0, NODE_KEY: 0, PROCESS_KEY: 0}
         self.shortages = 0
+        self.running = 0
+        self.steps = 0
         self.headroom: Callable[[], float] = lambda: math.inf
         self.lock = counter_lock()
         self.on_drop: Callable[[], None] = lambda: None
@@ -103,6 +106,9 @@ class MemoryAccount:
 
     def run(self, work: Callable[..., T], *args: Any) -> T:
         """Call `work` on this thread and charge its reservations to this account."""
+        node = self._node
+        with node.lock:
+            node.running += 1
         token = _current_account.set(self)
         try:
             return work(*args)
@@ -112,6 +118,9 @@ class MemoryAccount:
             raise
         finally:
             _current_account.reset(token)
+            with node.lock:
+                node.running -= 1
+                node.steps += 1
 
     def change(self, size: int, purpose: str, *, is_allocated: bool = False) -> None:
         """Reserve `size` more bytes, or release them if it is negative. Raises CallerError if they do not fit.

@@ -1,7 +1,7 @@
 """Compaction on a node: one job at a time, from each data group in turn, at a limited rate.
 
-A job runs in steps on a worker thread, with pauses that keep it below `compaction_bytes_per_s`. It never changes the
-result of a query; an aborted job leaves only a file that no manifest refers to.
+A job runs in steps on a worker thread, with pauses that keep it below `compaction_bytes_per_s` and let queries go
+first. It never changes the result of a query; an aborted job leaves only a file that no manifest refers to.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
+from iotdb_cluster.cluster.maintenance.query_priority import QueryPriority
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import MERGE, CompactionRequest
@@ -51,6 +52,7 @@ class Compaction:
         self._request = MergeRequest.NONE
         self._requested_at_ms = 0
         self._running: _RunningJob | None = None
+        self._priority = QueryPriority(node.query_budget, node.world.clock)
         self.runs = Durations()
         self.written_bytes = 0
         node.calls.serve(MERGE, self._handle_merge)
@@ -115,9 +117,9 @@ class Compaction:
         begun_ms = self._node.world.clock.monotonic_ms()
         self._running = _RunningJob(job, self._node.world.clock.wall_ms())
         try:
-            while not await self._node.world.workers.run(job.step, STEP_BYTES):
-                due_ms = begun_ms + 1000 * job.written / self._node.settings.compaction_bytes_per_s
-                await asyncio.sleep(max(0.0, due_ms - self._node.world.clock.monotonic_ms()) / 1000)
+            await self._priority.wait()
+            while not await self._step(job):
+                await self._priority.wait()
         except CorruptData as error:
             if not job.is_obsolete:
                 store.mark_corrupt(job.shard, str(error))
@@ -132,6 +134,17 @@ class Compaction:
             self.runs.add(self._node.world.clock.monotonic_ms() - begun_ms)
             self.written_bytes += job.written
             job.finish()
+
+    async def _step(self, job: AnyCompactionJob) -> bool:
+        """Run a step of a job, and pause as the rate limit requires. Return whether the job is complete."""
+        clock = self._node.world.clock
+        begun_ms = clock.monotonic_ms()
+        written_before = job.written
+        if await self._node.world.workers.run(job.step, STEP_BYTES, self._priority.should_pause):
+            return True
+        due_ms = begun_ms + 1000 * (job.written - written_before) / self._node.settings.compaction_bytes_per_s
+        await asyncio.sleep(max(0.0, due_ms - clock.monotonic_ms()) / 1000)
+        return False
 
     # --- MERGE, SHOW MERGE --------------------------------------------------------------------------------------------
 

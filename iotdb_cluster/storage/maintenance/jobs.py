@@ -103,8 +103,8 @@ class SteppedJob:
         while not self.step(1 << 62):
             pass
 
-    def step(self, bytes_max: int) -> bool:
-        """Run the job until it has written about `bytes_max` more bytes. Return whether it is complete.
+    def step(self, bytes_max: int, should_pause: Callable[[], bool] = lambda: False) -> bool:
+        """Run the job until it has written about `bytes_max` more bytes or should pause. Return whether it is complete.
 
         The caller pauses between steps to limit the rate, or calls `finish` to abort the job.
         """
@@ -113,7 +113,7 @@ class SteppedJob:
         target_size = self._written + bytes_max
         for size in self._work:
             self._written = size
-            if size >= target_size:
+            if size >= target_size or should_pause():
                 return False
         return True
 

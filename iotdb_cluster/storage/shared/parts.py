@@ -7,7 +7,6 @@ data in the file, its *part*, is identified by its first and last timestamp.
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Collection, Iterator, Sequence
 from typing import TypeAlias
 
@@ -41,6 +40,7 @@ class SharedFile:
         self.live_bytes = 0
         self._spans: dict[int, int] = {}  # first time -> last time of every part that was ever registered
         self._bounds: tuple[Int64Array, Int64Array] | None = None
+        self._indexes: dict[int, int] | None = None
 
     @property
     def is_mostly_dead(self) -> bool:
@@ -51,6 +51,14 @@ class SharedFile:
         """Register the time range of a shard's part. This must precede any read of the part."""
         self._spans[info.first_time] = info.last_time
         self._bounds = None
+        self._indexes = None
+
+    def part_indexes(self) -> dict[int, int]:
+        """Return the index of each part in time order, by its first timestamp."""
+        indexes = self._indexes
+        if indexes is None:
+            indexes = self._indexes = {first: index for index, first in enumerate(self.bounds()[0].tolist())}
+        return indexes
 
     def bounds(self) -> tuple[Int64Array, Int64Array]:
         """Return the first and the last timestamps of all parts of the file, in ascending order."""
@@ -104,7 +112,7 @@ class FilePart:
 
     def part_index(self) -> int:
         """Return the index of this part among all parts of its file, in time order."""
-        return bisect_left(self.shared.bounds()[0], self.info.first_time)
+        return self.shared.part_indexes()[self.info.first_time]
 
     def verify(self) -> None:
         """Verify the checksum of the whole shared file. Raises CorruptData on a mismatch."""
