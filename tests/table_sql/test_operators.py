@@ -225,5 +225,5 @@ def test_a_decimal_formula_of_postgres_needs_no_engine():
     ["length(repeat('x', n::int))", "length(lpad(n::text, 10000, 'x'))", "length(unit) + n", "n + random()"],
 )
 def test_formulas_leave_strings_and_random_numbers_to_the_engine(expression):
-    with patch.object(EngineConnection, "prepared_batch", side_effect=AssertionError("it ran as a formula")):
+    with patch.object(EngineConnection, "start_unbuffered", side_effect=AssertionError("it ran as a formula")):
         assert len(numbers_table([1, 2]).postgres_query(f"SELECT {expression} FROM t")[1]) == 2

@@ -454,6 +454,13 @@ class EngineConnection:
                 sql = _with_string_reservations(sql, profile.types)
             self._reader = self._relation(sql, inputs).to_arrow_reader(profile.batch_rows)
 
+    def start_unbuffered(self, sql: str, inputs: Mapping[str, EngineInput], batch_rows: int) -> None:
+        """Start a query that reads as little input as possible for each batch that is fetched."""
+        with self._call():
+            if self._cursor is not None:
+                self._cursor.execute("SET max_streaming_buffer_size = '1B'")
+            self._reader = self._relation(sql, inputs).to_arrow_reader(batch_rows)
+
     def reserve_strings(self, size: int) -> None:
         self._unread_bytes += size
         with self.keeping_errors():
@@ -486,13 +493,6 @@ class EngineConnection:
         """Return the whole result of a small query."""
         with self._call():
             return self._relation(sql, inputs).to_arrow_table()
-
-    def prepared_batch(self, sql: str, inputs: Mapping[str, EngineInput]) -> pa.RecordBatch:
-        """Return the whole result of a small query that is likely to be repeated."""
-        with self._call():
-            table = self._prepared_relation(sql, inputs).to_arrow_table()
-        self._has_ended = True
-        return pa.RecordBatch.from_arrays([column.combine_chunks() for column in table.columns], schema=table.schema)
 
     def try_table(self, sql: str, inputs: Mapping[str, EngineInput]) -> pa.Table | None:
         """Return the result of a small query that only serves to read less, or None if a value makes it fail.
