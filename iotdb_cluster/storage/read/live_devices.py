@@ -9,6 +9,7 @@ import numpy as np
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
 from iotdb_cluster.storage.read.sources import FileUse, ScanSource, file_uses, reporting_corruption, scan_sources
 from iotdb_cluster.storage.rows.device_names import NAMES_PER_STEP, DeviceNames
 from iotdb_cluster.storage.rows.device_set import group_starts
@@ -53,23 +54,31 @@ def has_many_devices(readers: Sequence[SnapshotReader], key: SeriesKey, low: int
     CorruptData.
     """
     marks: dict[DeviceNames, BoolArray] = {}
+    counted: list[MultiDeviceGroup] = []
     total = 0  # of the marks; a device has one for each list of names
     compared_from = count
     for reader in interruptible(readers):
         for source in interruptible(scan_sources((), file_uses([reader], low, high), None, [key], low, high)):
-            if _is_all_live(source, low, high):
-                names, numbers = source.device_set.names, source.device_set.devices
+            if _is_all_live(source, low, high) and isinstance(group := source.device_set, MultiDeviceGroup):
+                names, numbers = group.names, group.devices
+                counted.append(group)
                 if names not in marks:
                     marks[names] = np.zeros(len(names), np.bool_)
                 total += len(numbers) - int(np.count_nonzero(marks[names][numbers]))
                 marks[names][numbers] = True
         if total >= compared_from:
-            if _distinct_count(marks) >= count:
+            if _cached_count(counted, marks) >= count:
                 return True
             if total >= COUNTED_REPEATS_MAX * count:
                 return False
             compared_from = total + total // 4
-    return total >= count and _distinct_count(marks) >= count
+    return total >= count and _cached_count(counted, marks) >= count
+
+
+def _cached_count(groups: Sequence[MultiDeviceGroup], marks: dict[DeviceNames, BoolArray]) -> int:
+    """Return the number of distinct devices in some groups, whose devices are marked."""
+    key = "devices", *((group.pages.path, group.number) for group in groups)
+    return groups[0].pages.cache.get(key, lambda: (_distinct_count(marks), ENTRY_BYTES * len(groups)))
 
 
 def _distinct_count(marks: dict[DeviceNames, BoolArray]) -> int:

@@ -22,7 +22,7 @@ from iotdb_cluster.storage.memory.runs import SortedRun
 from iotdb_cluster.storage.read.value_bounds import ColumnFilter, RangeFilter, admitted_pages
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows
 
-RARE_SHARE_MAX = 1 / 512  # of a source's rows ...
+RARE_SHARE_MAX = 1 / 128  # of a source's rows ...
 RARE_ROWS_ALLOWED = 16  # ... plus this many
 GROUP_ROWS_MIN = 32_768  # smaller groups of files are not indexed
 TEXT_INDEXES_MAX = 4  # of one column
