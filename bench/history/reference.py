@@ -34,6 +34,7 @@ class Reference:
         self._db.close()
 
     def write(self, chunk: Chunk) -> None:
+        self._results.clear()
         for table, rows in chunk.items():
             self._db.register("chunk", rows)
             self._db.execute(f"CREATE TABLE IF NOT EXISTS {table} AS SELECT {self._columns} FROM chunk LIMIT 0")

@@ -1,7 +1,8 @@
 """Measures the server CPU time of loading and querying data of seven shapes, and checks results with DuckDB.
 
 Each shape is loaded into a new node of 1 GiB with line protocol, and queried right after FLUSH. Loading is compared
-with QuestDB if QUESTDB_JAR is set, and queries with ClickHouse unless --no-clickhouse is given.
+with QuestDB if QUESTDB_JAR is set, and queries with ClickHouse unless --no-clickhouse is given. The queries are then
+repeated while the table grows by a tenth, with a write before each.
 
 The last line is JSON. Exits with 1 if a request fails, a result is wrong or, at the default sizes, a target is missed.
 """
@@ -18,6 +19,8 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from statistics import geometric_mean, median
 from typing import Any
+
+import pyarrow as pa
 
 from bench.harness.launcher import FAILURES, Server, this_server
 from bench.harness.peers import questdb
@@ -42,6 +45,9 @@ QUERY_RATIO_MAX = 3
 QUERY_ALLOWANCE_MS = 25  # for HTTP and JSON, which ClickHouse does not have here
 LOAD_MEAN_MAX = 1.0  # times QuestDB
 PEAK_MB_MAX = 700
+LATER_SHARE = 0.1  # of the rows, written without FLUSH before the queries are repeated
+LINES_BEFORE_QUERY = 1_000
+WRITING_RATIO_MAX = 2
 
 
 def parse_options() -> argparse.Namespace:
@@ -77,10 +83,31 @@ def load(client: Client, server: Server, data: DataSet) -> Figures:
     return {"points": points, "ns_per_point": 1e6 * used_ms / points}
 
 
-def measure(client: Client, server: Server, reference: Reference, data: DataSet, name: str) -> float:
-    """Return the median CPU time of a query. Raises WrongResult."""
+def write_later_rows(client: Client, reference: Reference, data: DataSet) -> Iterator[pa.Table]:
+    """Write most of the rows that follow a data set. Return the rest, in one batch for each run of each query."""
+    held_back = RUNS * len(queries_of(data, "table", 1)) * LINES_BEFORE_QUERY
+    written = int(LATER_SHARE * data.row_count)
+    rows = pa.concat_tables(data.later_chunks(written + held_back)).unify_dictionaries().combine_chunks()
+    write(client, reference, data, rows[:written])
+    return (rows.slice(first, LINES_BEFORE_QUERY) for first in range(written, len(rows), LINES_BEFORE_QUERY))
+
+
+def write(client: Client, reference: Reference, data: DataSet, rows: pa.Table) -> None:
+    reference.write({data.name: rows})
+    for first in range(0, len(rows), LINES_PER_REQUEST):
+        for body in line_bodies(data.name, rows.slice(first, LINES_PER_REQUEST), LINES_PER_REQUEST):
+            client.request("/write", body, db=DATABASE, precision="ms")
+    time.sleep(ACCOUNTING_DELAY_S)
+
+
+def measure(
+    client: Client, server: Server, reference: Reference, data: DataSet, name: str, batches: Iterator[pa.Table]
+) -> float:
+    """Return the median CPU time of a query, writing the next of `batches` before each run. Raises WrongResult."""
     costs = []
     for run in range(1, RUNS + 1):
+        if (rows := next(batches, None)) is not None:
+            write(client, reference, data, rows)
         sql = queries_of(data, client.dialect, run)[name]
         before = cpu_ms(*server.pids)
         content = client.query(sql)
@@ -115,23 +142,30 @@ def run_shape(data: DataSet, options: argparse.Namespace, problems: list[str]) -
         with profiling(options.profile, server.pids[0], f"{data.name}-load"):
             figures = load(client, server, data)
         figures["bytes_per_point"] = server.stored_bytes() / figures["points"]
-        figures["queries"] = {}
-        print_heading(f"{data.name}: {figures['points']:,} points", "here", "peer")
-        for name in queries_of(data, "table", 1):
-            if options.queries and name not in options.queries:
-                continue
-            try:
-                with profiling(options.profile, server.pids[0], f"{data.name}-{name}"):
-                    costs = {"ms": measure(client, server, reference, data, name)}
-            except (*FAILURES, WrongResult) as error:
-                problems.append(f"{data.name} {name}: {error}")
-                print(f"  FAILED {problems[-1]}", flush=True)
-                continue
-            if peer:
-                statements = [queries_of(data, "clickhouse", run)[name] for run in range(1, RUNS + 1)]
-                costs["clickhouse_ms"] = median(map(peer.cpu_ms, statements))
-            figures["queries"][name] = costs
-            print_row(f"{name}, ms", costs["ms"], costs.get("clickhouse_ms"))
+        queries = figures["queries"] = {}
+        for key in ("ms", "writing_ms"):
+            is_writing = key == "writing_ms"
+            batches = write_later_rows(client, reference, data) if is_writing else iter(())
+            if is_writing:
+                print_heading(f"{data.name}: while it is written", "here", "before")
+            else:
+                print_heading(f"{data.name}: {figures['points']:,} points", "here", "peer")
+            for name in queries_of(data, "table", 1):
+                if options.queries and name not in options.queries:
+                    continue
+                try:
+                    with profiling(options.profile, server.pids[0], f"{data.name}-{name}-{key}"):
+                        cost = measure(client, server, reference, data, name, batches)
+                except (*FAILURES, WrongResult) as error:
+                    problems.append(f"{data.name} {name}: {error}")
+                    print(f"  FAILED {problems[-1]}", flush=True)
+                    continue
+                costs = queries.setdefault(name, {})
+                costs[key] = cost
+                if peer and not is_writing:
+                    statements = [queries_of(data, "clickhouse", run)[name] for run in range(1, RUNS + 1)]
+                    costs["clickhouse_ms"] = median(map(peer.cpu_ms, statements))
+                print_row(f"{name}, ms", cost, costs.get("ms" if is_writing else "clickhouse_ms"))
         figures["peak_mb"] = memory_mb(server.pids[0], peak=True)
     if jar := os.environ.get("QUESTDB_JAR"):
         with questdb(jar) as server, closing(QuestDbClient(server, DATABASE)) as client:
@@ -150,6 +184,8 @@ def targets(shapes: dict[str, Figures]) -> Iterator[tuple[str, float, float]]:
             if peer_ms := costs.get("clickhouse_ms"):
                 ratios.append(costs["ms"] / peer_ms)
                 yield f"{shape} {name}, ms", costs["ms"], QUERY_RATIO_MAX * peer_ms + QUERY_ALLOWANCE_MS
+            if "ms" in costs and "writing_ms" in costs:
+                yield f"{shape} {name}, writing, ms", costs["writing_ms"], WRITING_RATIO_MAX * costs["ms"]
     if ratios:
         yield "queries / ClickHouse, geometric mean", geometric_mean(ratios), QUERY_MEAN_MAX
     loads = [f["ns_per_point"] / f["questdb_ns_per_point"] for f in shapes.values() if "questdb_ns_per_point" in f]

@@ -158,11 +158,21 @@ class DataSet:
     signals: int = SIGNALS_DEFAULT
     seed: int = 1
 
+    @property
+    def row_count(self) -> int:
+        return int(GENERATORS[self.name][1] * self.scale)
+
     def chunks(self) -> Iterator[pa.Table]:
-        generate, rows = GENERATORS[self.name]
-        total = int(rows * self.scale)
-        rng = np.random.default_rng(self.seed)
-        columns = len(generate(Span(np.arange(1), total, self.signals, rng)))
+        return self._chunks(0, self.row_count)
+
+    def later_chunks(self, count: int) -> Iterator[pa.Table]:
+        """Yield the `count` rows that arrive after those of `chunks`."""
+        return self._chunks(self.row_count, self.row_count + count)
+
+    def _chunks(self, begin: int, end: int) -> Iterator[pa.Table]:
+        generate = GENERATORS[self.name][0]
+        rng = np.random.default_rng(self.seed + begin)
+        columns = len(generate(Span(np.arange(1), self.row_count, self.signals, rng)))
         step = max(CHUNK_CELLS // columns, 10_000)
-        for first in range(0, total, step):
-            yield pa.table(generate(Span(np.arange(first, min(first + step, total)), total, self.signals, rng)))
+        for first in range(begin, end, step):
+            yield pa.table(generate(Span(np.arange(first, min(first + step, end)), self.row_count, self.signals, rng)))
