@@ -190,7 +190,10 @@ class TimeRangeSet:
         return self.overlaps_each(times, times)
 
     def null_out(self, column: Column, times: Int64Array) -> Column:
-        """Return the column with nulls at the times that are in a range."""
+        """Return the column with nulls at the times that are in a range. The times must ascend."""
+        is_few = len(self.lows) < len(times)
+        if is_few and np.array_equal(times.searchsorted(self.lows), times.searchsorted(self.highs, "right")):
+            return column
         deleted = self.mask(times)
         return column.masked(~deleted) if deleted.any() else column
 

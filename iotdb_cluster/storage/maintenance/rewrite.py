@@ -12,7 +12,7 @@ from iotdb_cluster.storage.chunk.multi_device_statistics import are_totals_worth
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.read.inventory import Inventory, InventoryGroup
 from iotdb_cluster.storage.read.sources import reporting_corruption
-from iotdb_cluster.storage.read.sparse_shards import SparseShards, join_sparse_shards
+from iotdb_cluster.storage.read.sparse_shards import JoinedShards, SparseShards
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
@@ -38,10 +38,10 @@ def rewrite(
     receives the times of all rows that are written.
     """
     inventory = Inventory(readers)
-    shards = join_sparse_shards(readers)
+    shards = JoinedShards(readers)
 
     def device_rows(device: str, keys: Sequence[SeriesKey]) -> Iterator[RowSet]:
-        for reader in shards:
+        for reader in shards.of_device(device):
             with reporting_corruption(reader.readers if isinstance(reader, SparseShards) else (reader,)):
                 for rows in reader.rows(device, keys, INT64_MIN, INT64_MAX):
                     on_rows(rows.times)

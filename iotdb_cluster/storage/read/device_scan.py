@@ -30,7 +30,7 @@ from iotdb_cluster.storage.read.sources import (
     scan_sources,
     zero_times,
 )
-from iotdb_cluster.storage.read.sparse_shards import SparseShards, join_sparse_shards
+from iotdb_cluster.storage.read.sparse_shards import JoinedShards, SparseShards
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows, group_starts, row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
@@ -256,11 +256,11 @@ def scan_pieces(scan: MultiDeviceScan) -> Iterator[ScanPiece]:
     complete = _complete_columns(scan)
     read = [key for key in scan.wanted if key not in complete]
     located = sorted(scan.located, key=lambda item: item.source.device_set.first_time)
-    shards: list[SnapshotReader | SparseShards] = []
+    shards = None
     for begin, end, is_streamed in _slices(scan):
         interruption_point()
         if is_streamed:
-            shards = shards or join_sparse_shards(scan.readers)
+            shards = shards or JoinedShards(scan.readers)
             yield from device_pieces(scan, shards, begin)
             continue
         pieces, distinct = [], True
@@ -327,11 +327,10 @@ def _slices(scan: MultiDeviceScan) -> Iterator[tuple[int, int, bool]]:
         begin = stop + 1
 
 
-def device_pieces(
-    scan: MultiDeviceScan, shards: Sequence[SnapshotReader | SparseShards], position: int
-) -> Iterator[ScanPiece]:
+def device_pieces(scan: MultiDeviceScan, shards: JoinedShards, position: int) -> Iterator[ScanPiece]:
     """Yield the rows of one device from all of its sources, merged page by page."""
-    for rows, _ in _device_pages(scan, shards, scan.device_name(position)):
+    device = scan.device_name(position)
+    for rows, _ in _device_pages(scan, shards.of_device(device), device):
         yield ScanPiece(np.array([position]), np.array([len(rows)]), rows.times, rows.columns, 0)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Protocol
 
 from iotdb_cluster.common.columns import Int64Array, RowBatch, Values
@@ -56,7 +56,11 @@ class ReadInterface(Protocol):
         ...
 
     def shared_parts(self) -> Sequence[FilePart] | None:
-        """Return the shard's parts of shared files, or None if it also has own files, memtables or tombstones."""
+        """Return the shard's parts of shared files, or None if it also has own files or tombstones."""
+        ...
+
+    def unflushed_devices(self, devices: Collection[str]) -> set[str]:
+        """Return those of the devices that may have rows in the shard's memtables."""
         ...
 
     def file_spans(self) -> Sequence[tuple[int, int]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import pairwise
 
@@ -165,12 +165,16 @@ class ShardReader:
         return np.ascontiguousarray(batch.times if ascending else ~batch.times)
 
     def shared_parts(self) -> Sequence[FilePart] | None:
-        """Return the shard's parts of shared files, or None if it also has own files, memtables or tombstones."""
+        """Return the shard's parts of shared files, or None if it also has own files or tombstones."""
         snapshot = self.snapshot
-        if snapshot.memtables or snapshot.tombstones:
+        if snapshot.tombstones:
             return None
         parts = [file for file in snapshot.files if isinstance(file, FilePart)]
         return parts if len(parts) == len(snapshot.files) else None
+
+    def unflushed_devices(self, devices: Collection[str]) -> set[str]:
+        """Return those of the devices that may have rows in the shard's memtables."""
+        return set().union(*[memtable.names.listed(devices) for memtable in self.snapshot.memtables])
 
     def file_spans(self) -> list[tuple[int, int]]:
         """Return the first and last time of each of the shard's files."""

@@ -6,6 +6,7 @@ which writes or deletions overlap.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -58,23 +59,30 @@ def _add_shard_totals(
     records: list[bytes] = []
     owners: list[int] = []  # for each block: reader index * number of series + series index
     shared = _SharedParts()
+    indexes_of: dict[str, list[int]] = {}
+    for index, (device, _, _) in enumerate(series):
+        indexes_of.setdefault(device, []).append(index)
     for number, reader in enumerate(interruptible(readers)):
-        parts = reader.shared_parts()
-        if parts is not None:
-            shared.add(number, parts)
+        indexes: Sequence[int] = range(len(series))
+        if parts := reader.shared_parts():
+            indexes = sorted(index for device in reader.unflushed_devices(indexes_of) for index in indexes_of[device])
+            if len(indexes) < len(series):
+                shared.add(number, parts, indexes)
+        if not indexes:
             continue
-        shard_totals = [None] * len(series) if _spans_windows(reader, plan) else reader.series_totals(series)
-        for index, totals in enumerate(shard_totals, number * len(series)):
+        listed = [series[index] for index in indexes]
+        shard_totals = [None] * len(listed) if _spans_windows(reader, plan) else reader.series_totals(listed)
+        for index, totals in zip(indexes, shard_totals, strict=True):
             if totals is None:
-                remaining.setdefault(index % len(series), []).append(reader)
+                remaining.setdefault(index, []).append(reader)
             elif totals:
                 records.append(totals)
-                owners += [index] * (len(totals) // BLOCK.itemsize)
+                owners += [number * len(series) + index] * (len(totals) // BLOCK.itemsize)
     blocks = np.frombuffer(b"".join(records), BLOCK)
     owner = np.array(owners, np.int64)
     if shared:
         more = shared.blocks(readers, series, remaining)
-        blocks, owner = np.concatenate([blocks, more[0]]), np.concatenate([owner, more[1]])
+        blocks, owner = _joined([blocks, more[0]]), np.concatenate([owner, more[1]])
     if not len(blocks):
         return remaining
     window, overlaps, usable = plan.windows_of(blocks)
@@ -99,17 +107,21 @@ def _spans_windows(reader: ReadInterface, plan: SeriesWindowPlan) -> bool:
 
 
 class _SharedParts:
-    """Collects the shards that consist only of parts of shared files, to read their statistics as one array."""
+    """Collects the shards whose files are all parts of shared files, to read their statistics as one array."""
 
     def __init__(self) -> None:
-        self._indexes: dict[SharedFile, list[tuple[int, int]]] = {}  # by file: (reader index, part index)
+        self._indexes: dict[SharedFile, list[int]] = defaultdict(list)  # by file: reader index, part index, ...
+        self._left_out: dict[int, list[int]] = defaultdict(list)  # by series index: reader indexes
 
     def __bool__(self) -> bool:
         return bool(self._indexes)
 
-    def add(self, reader: int, parts: Sequence[FilePart]) -> None:
+    def add(self, reader: int, parts: Sequence[FilePart], left_out: Sequence[int]) -> None:
+        """Add the parts of a shard, for all series except those with the indexes `left_out`."""
         for part in parts:
-            self._indexes.setdefault(part.shared, []).append((reader, part.part_index()))
+            self._indexes[part.shared] += reader, part.part_index()
+        for index in left_out:
+            self._left_out[index].append(reader)
 
     def blocks(
         self,
@@ -121,13 +133,16 @@ class _SharedParts:
 
         A shard whose files overlap in time is added to `remaining` instead.
         """
-        files = [(file, *np.array(indexes, np.int64).T) for file, indexes in self._indexes.items()]
+        files = [(file, *np.array(indexes, np.int64).reshape(-1, 2).T) for file, indexes in self._indexes.items()]
         records, owners = [np.empty(0, BLOCK)], [np.empty(0, np.int64)]
         for index, key in enumerate(interruptible(series)):
             blocks, shards = _series_blocks(files, key, readers)
+            if index in self._left_out:
+                is_kept = ~np.isin(shards, self._left_out[index])
+                blocks, shards = blocks[is_kept], shards[is_kept]
             if len(files) > 1 and len(blocks) > 1:
                 order = np.lexsort((blocks["first_time"], shards))
-                blocks, shards = blocks[order], shards[order]
+                blocks, shards = blocks.take(order), shards[order]
                 overlaps = (shards[1:] == shards[:-1]) & (blocks["first_time"][1:] <= blocks["last_time"][:-1])
                 if overlaps.any():
                     overlapping = np.unique(shards[1:][overlaps])
@@ -136,7 +151,7 @@ class _SharedParts:
                     blocks, shards = blocks[disjoint], shards[disjoint]
             records.append(blocks)
             owners.append(shards * len(series) + index)
-        return np.concatenate(records), np.concatenate(owners)
+        return _joined(records), np.concatenate(owners)
 
 
 def _series_blocks(
@@ -151,13 +166,20 @@ def _series_blocks(
     records, shards = [np.empty(0, BLOCK)], [np.empty(0, np.int64)]
     for file, numbers, parts in files:
         try:
-            blocks = file.blocks(series[0], series[1:])[parts]
+            if not file.file.has_device(series[0]):
+                continue
+            blocks = file.blocks(series[0], series[1:]).take(parts)
         except CorruptData:
             for number in numbers.tolist():  # let each affected reader mark its shard as corrupt
                 with suppress(CorruptData):
                     readers[number].series_totals([series])
             raise
         non_empty = np.flatnonzero(blocks["count"])
-        records.append(blocks[non_empty])
+        records.append(blocks.take(non_empty))
         shards.append(numbers[non_empty])
-    return np.concatenate(records), np.concatenate(shards)
+    return _joined(records), np.concatenate(shards)
+
+
+def _joined(records: Sequence[Array]) -> Array:
+    """Concatenate arrays of BLOCK records. numpy would compare their fields, which takes far longer."""
+    return np.frombuffer(b"".join([blocks.tobytes() for blocks in records]), BLOCK)

@@ -37,7 +37,7 @@ from iotdb_cluster.storage.read.sources import (
     scan_sources,
     shard_batches,
 )
-from iotdb_cluster.storage.read.sparse_shards import join_sparse_shards
+from iotdb_cluster.storage.read.sparse_shards import JoinedShards
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.rows import grouping
 from iotdb_cluster.storage.rows.grouping import SeriesKey
@@ -173,7 +173,7 @@ class _ShardScan:
                     is_streamed[positions] |= is_long[positions]
                 groups = [OverlapGroup(*(_without(items, is_streamed) for items in group)) for group in groups]
             if streamed := is_streamed.nonzero()[0].tolist():
-                shards = join_sparse_shards(batch)
+                shards = JoinedShards(batch)
                 for piece in (piece for position in streamed for piece in device_pieces(scan, shards, position)):
                     yield from self._emit(piece)
                 scan = scan._replace(has_row_groups=np.zeros_like(is_streamed))

@@ -12,11 +12,12 @@ from typing import TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, Int64Array, TextColumn, native
+from iotdb_cluster.common.columns import Array, Int64Array, TextColumn, native, offsets_of
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.chunk.reader import ChunkFile
+from iotdb_cluster.storage.rows.device_set import row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.merge import MemorySource, PagedSource, merge_sources
 from iotdb_cluster.storage.rows.row_set import concat_row_sets
@@ -85,17 +86,14 @@ class SharedFile:
         column = None if rows is None else rows.columns[0]
         if rows is not None and column is not None:
             times, values = rows.times, column.values
-            part_of_row = np.searchsorted(firsts, times, "right") - 1
-            # the file also has rows of shards that no longer use it
-            is_live = (part_of_row >= 0) & (times <= lasts[part_of_row])
             if column.valid is not None:
-                is_live &= column.valid
-            if not is_live.all():
-                times, values, part_of_row = times[is_live], values[is_live], part_of_row[is_live]
-            if len(times):
-                starts = np.flatnonzero(np.concatenate(([True], part_of_row[1:] != part_of_row[:-1])))
-                matrix = None if isinstance(values, TextColumn) else np.asarray(native(values))[None, :]
-                blocks[part_of_row[starts]] = block_statistics(key[1], matrix, times, starts)[0]
+                times, values = times[column.valid], values[column.valid]
+            begins = times.searchsorted(firsts)
+            counts = times.searchsorted(lasts, "right") - begins
+            if len(filled := counts.nonzero()[0]):
+                live = row_ranges(begins[filled], counts[filled])  # the other rows belong to shards that have left
+                matrix = None if isinstance(values, TextColumn) else np.asarray(native(values[live]))[None, :]
+                blocks[filled] = block_statistics(key[1], matrix, times[live], offsets_of(counts[filled])[:-1])[0]
         return blocks, blocks.nbytes + BLOCKS_BYTES
 
 
