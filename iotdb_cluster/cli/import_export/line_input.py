@@ -128,9 +128,14 @@ class _LineInput(PlannedInput):
     def batches(self, scan: InputScan) -> Iterator[ImportBatch]:
         self._truncated, self._remarks = 0, {}
         plan, database = self._plan, self._plan.options.database
-        policy = plan.survey.default_policies.get(plan.main_database)
+        policy = plan.survey.default_policy(plan.main_database)
         if database and policy and (reason := plan.tables[scan.writes].create_database(database, policy)):
             self._remark(f"{policy} did not become the default retention policy of {database}: {reason}")
+        elif database and len(plan.survey.declared_policies.get(plan.main_database, ())) > 1:
+            self._remark(
+                f"the export does not say which retention policy is the default, so {policy} was assumed: if that is "
+                "wrong, name the policy in each sender; see docs/influxdb-timescaledb.md"
+            )
         for batch, (parsed, rejections) in prefetch_map(self._read(scan), self._parse):
             self._convert(batch, parsed, rejections, scan)
             yield batch

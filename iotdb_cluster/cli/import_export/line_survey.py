@@ -92,7 +92,7 @@ class LineSurvey:
         self.keys: dict[str, dict[LineKey, None]] = {}  # by measurement, in order of appearance
         self.long_integers: set[tuple[str, str]] = set()  # measurements and fields that DOUBLE could round
         self.databases: dict[str, None] = {}
-        self.default_policies: dict[str, str] = {}  # by database
+        self.declared_policies: dict[str, dict[str, None]] = {}  # those of CREATE DATABASE, by database
 
     def close(self) -> None:
         self._cells.close()
@@ -100,8 +100,16 @@ class LineSurvey:
     def may_overwrite(self) -> bool:
         return not self._has_all_cells or self._cells.has_duplicates()
 
+    def default_policy(self, database: str) -> str | None:
+        """Return the likely default retention policy of an exported database, or None if it declares none.
+
+        An export declares each of its policies as the default, in a random order.
+        """
+        declared = self.declared_policies.get(database, {})
+        return DEFAULT_POLICY if DEFAULT_POLICY in declared else next(iter(declared), None)
+
     def policy(self, context: LineContext) -> str:
-        return context.policy or self.default_policies.get(context.database, DEFAULT_POLICY)
+        return context.policy or self.default_policy(context.database) or DEFAULT_POLICY
 
     def read(self, source: InputSource, progress: ProgressCallback) -> LineFile:
         file, units, guess = LineFile(source), _UnitEvidence(), self._options.time_format
@@ -163,7 +171,7 @@ class LineSurvey:
     def _apply_directive(self, directive: re.Match[bytes], context: LineContext) -> LineContext:
         kind, name, database, policy = (_unquote(text) for text in directive.groups(b""))
         if policy:
-            self.default_policies.setdefault(database, policy)
+            self.declared_policies.setdefault(database, {})[policy] = None
         if kind == "DATABASE":
             self.databases[name] = None
             return context._replace(database=name)

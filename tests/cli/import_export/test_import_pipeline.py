@@ -367,6 +367,15 @@ def test_influx_export_import_separates_retention_policies_and_databases(db: Imp
     assert [db.select("v", table) for table in ("m", "m__hourly", "m__2")] == [[(70,)], [(75,), (76,)], [(5,), (6,)]]
 
 
+def test_autogen_stays_the_default_policy_wherever_an_export_lists_it(db: ImportDatabase) -> None:
+    lines = [f"CREATE DATABASE plant WITH NAME {policy}" for policy in ("hourly", "autogen")]
+    for policy, value in ("autogen", 70), ("hourly", 75):
+        lines += ["# CONTEXT-DATABASE:plant", f"# CONTEXT-RETENTION-POLICY:{policy}", f"m v={value} {NS}"]
+    assert "so autogen was assumed" in db.load(write_lines("f.lp", *lines))
+    db.load(write_lines("sender.lp", f"m v=71 {NS + 10**9}"))  # mapped like an HTTP write
+    assert [db.select("v", table) for table in ("m", "m__hourly")] == [[(70,), (71,)], [(75,)]]
+
+
 @pytest.mark.parametrize("commands", [("ns", "s", "n"), ("n", "s", "sn")])
 @pytest.mark.parametrize("has_sender", [False, True])
 @pytest.mark.parametrize("second", ["south", None])
