@@ -45,6 +45,7 @@ from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 SMALL_PIECE_CELLS = 1 << 15  # copying fewer cells into a common slice costs less than handling a slice of their own
 COMBINED_PIECES_MAX = 64
+CHUNKED_DEVICES_MIN = 16_384  # a scan of this many devices is usually one chunk of a query for all
 
 
 def scan_shards(
@@ -124,6 +125,14 @@ def _edge_cells(scan: MultiDeviceScan) -> int:
     return rows * (1 + len(scan.wanted) - len(scan.presence_only))
 
 
+def _scans_per_query(scan: MultiDeviceScan) -> float:
+    """Estimate how many scans like this one a query consists of."""
+    selected = sum(len(item.indexes) for item in scan.located)
+    if len(scan.has_row_groups) < CHUNKED_DEVICES_MIN or not selected:
+        return 1
+    return sum(len(item.source.device_set.devices) for item in scan.located) / selected
+
+
 def _without(located: Sequence[LocatedDevices], is_left_out: BoolArray) -> list[LocatedDevices]:
     """Remove the devices at the marked positions from each source, and the sources that have no others."""
     if not is_left_out.any():
@@ -178,7 +187,8 @@ class _ShardScan:
                     yield from self._emit(piece)
                 scan = scan._replace(has_row_groups=np.zeros_like(is_streamed))
             # A scan that exceeds the page cache would only evict the pages of other queries.
-            cached = 8 * (total + _edge_cells(scan)) * len(batches) <= grown(PAGE_CACHE_BYTES)
+            query_cells = (total + _edge_cells(scan)) * len(batches) * _scans_per_query(scan)
+            cached = 8 * query_cells <= grown(PAGE_CACHE_BYTES)
             for overlap_group in groups:
                 yield from self._read_overlap_group(scan, overlap_group, cached)
         yield from self._flush()
