@@ -26,6 +26,7 @@ from iotdb_cluster.coordinator.jobs.continuous import ContinuousQueryRunner
 from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
 from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
 from iotdb_cluster.coordinator.lines.writer import LineWriter
+from iotdb_cluster.coordinator.mqtt.clients import MqttClients
 from iotdb_cluster.coordinator.mqtt.rule_statements import MqttStatements
 from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
 from iotdb_cluster.coordinator.read.fetch_metadata import MetadataFetcher
@@ -107,7 +108,8 @@ class Coordinator:
         )
         tables = self._table_executors(services, writes, statements, scheduler, rollup_guard)
         self.backends = PostgresBackends(node)
-        self.logins = Logins(node, audit)
+        mqtt_clients = MqttClients(node)
+        self.logins = Logins(node, audit, mqtt_clients.forget_user)
         calls = CoordinatorHandler(
             node,
             writer,
@@ -122,9 +124,10 @@ class Coordinator:
             RuleWriter(node, privileges, tables.writer, writes),
             privileges,
             self.logins,
+            mqtt_clients,
         )
         self.port = ClientPort(node, calls, audit)
-        self.loops = [scheduler.run, self._dropped_columns.run, ReceiptExpiry(node).run]
+        self.loops = [scheduler.run, self._dropped_columns.run, ReceiptExpiry(node).run, *mqtt_clients.loops]
 
     def _table_executors(
         self,

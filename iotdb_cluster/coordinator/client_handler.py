@@ -19,6 +19,7 @@ from iotdb_cluster.coordinator.lines.catalog import LineCatalog
 from iotdb_cluster.coordinator.lines.check import LineCheck
 from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
 from iotdb_cluster.coordinator.lines.writer import LineWriter
+from iotdb_cluster.coordinator.mqtt.clients import MqttClients
 from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
 from iotdb_cluster.coordinator.read.fetch_metadata import MetadataFetcher
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
@@ -73,6 +74,7 @@ class CoordinatorHandler:
     _rules: RuleWriter
     _privileges: PrivilegeChecker
     _logins: Logins
+    mqtt_clients: MqttClients
 
     # --- sessions -----------------------------------------------------------------------------------------------------
 

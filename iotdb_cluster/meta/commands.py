@@ -16,6 +16,7 @@ from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common.mqtt_rules import MqttRule
 from iotdb_cluster.meta.backups import CompletedBackup
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
+from iotdb_cluster.meta.mqtt_records import RecordChange
 from iotdb_cluster.meta.partial_restores import RestoreSubject, TreeDefinitions
 from iotdb_cluster.meta.records import NodeAddress
 from iotdb_cluster.partition.domains import Domain
@@ -411,6 +412,12 @@ class DropMqttRule(_Command, tag="drop_mqtt_rule"):
     if_exists: bool
 
 
+class ChangeMqttRecords(_Command, tag="change_mqtt_records"):
+    """Set or remove records of MQTT sessions and retained messages. Since level 8."""
+
+    changes: tuple[RecordChange, ...]
+
+
 # --- backups and restores ---------------------------------------------------------------------------------------------
 
 
@@ -598,6 +605,7 @@ Command: TypeAlias = (
     | SetSystemMode
     | GraceCommand
     | DefinitionCommand
+    | ChangeMqttRecords
     | RecordBackup
     | FullRestoreCommand
     | PartialRestoreCommand

@@ -28,6 +28,8 @@ DEFINITIONS = ("template", "template path", "database", "TTL rule", "continuous 
 
 CLUSTER_SPECIFIC = {
     "MetaState._applied": "a position in this cluster's log",
+    "MetaState._decided": "a position in this cluster's log",
+    "MetaState.mqtt_records": "connected clients change them, so a restore copies them without verifying them",
     "MetaState.cluster": "nodes, groups, slots, level and the settings fixed at bootstrap",
     "MetaState._window": "request ids of this cluster's nodes",
     "MetaState._outcomes": "results of those requests",

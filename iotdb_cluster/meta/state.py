@@ -19,6 +19,7 @@ from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.grace import ExpiryGrace, apply_grace_command, holding_shortened_ttls
 from iotdb_cluster.meta.levels import LEVEL, Features, features_at
+from iotdb_cluster.meta.mqtt_records import MqttRecords
 from iotdb_cluster.meta.mqtt_rules import MqttRules
 from iotdb_cluster.meta.partial_restores import PartialRestores
 from iotdb_cluster.meta.records import (
@@ -54,6 +55,7 @@ class MetaState:
 
     def __init__(self) -> None:
         self._applied = 0
+        self._decided = 0
         self.cluster = ClusterState()
         self._databases = DatabaseRegistry()
         self._window = RequestWindow()
@@ -68,6 +70,7 @@ class MetaState:
         self.continuous = ContinuousQueries()
         self.tables = TableCatalog()
         self.mqtt_rules = MqttRules()
+        self.mqtt_records = MqttRecords()
         self.grace = ExpiryGrace()
         self.backups = BackupHistory()
         self.partial_restores = PartialRestores()
@@ -78,6 +81,11 @@ class MetaState:
     def applied(self) -> int:
         """The log index of the last entry applied."""
         return self._applied
+
+    @property
+    def decided(self) -> int:
+        """A log index after which only MQTT records have changed. Caches depend on it, since those change often."""
+        return self._decided
 
     @property
     def bootstrapped(self) -> bool:
@@ -304,10 +312,12 @@ class MetaState:
         """
         check(index > self._applied, "meta entry %s is out of order after %s", index, self._applied)
         if not len(payload):
-            self._applied = index
+            self._applied = self._decided = index
             return CommandResult()
         request, command = command_codec.decode(index, payload)
         self._applied = index
+        if not isinstance(command, commands.ChangeMqttRecords):
+            self._decided = index
         admission = self._window.admit(request)
         if admission is Admission.APPLIED:
             return self._recorded_outcome(request)
@@ -365,6 +375,8 @@ class MetaState:
             self._change_accounts(command)
         elif isinstance(command, commands.GraceCommand):
             apply_grace_command(self, index, command)
+        elif isinstance(command, commands.ChangeMqttRecords):
+            self.mqtt_records.apply(command.changes, self.auth)
         elif isinstance(command, commands.RecordBackup):
             self.backups.record(command.backup, self.backups.cluster_id or command.cluster_id)
         elif isinstance(command, commands.SetSystemMode):
@@ -513,6 +525,7 @@ class MetaState:
                 self._disown(user)  # an earlier release may have dropped a user of this name
             case commands.DropUser(user):
                 auth.drop_user(user)
+                self.mqtt_records.remove_user(user)
                 self._disown(user)
             case commands.AlterPassword(user):
                 current = auth.password_of(user)
@@ -571,6 +584,7 @@ class MetaState:
     def _restore_items(self, index: int, items: portable.Items) -> None:
         before = self._portable()
         after = portable.install(before, items, index)
+        self.mqtt_records.remove_replaced_users(before.auth, after.auth)
         self.auth, self.templates = after.auth, after.templates
         self.ttl_rules, self.continuous, self.tables = after.ttl_rules, after.continuous, after.tables
         self.mqtt_rules = after.mqtt_rules
@@ -609,6 +623,7 @@ class MetaState:
 
     def dump(self) -> bytes:
         """Serialize the complete state at `applied`. Equal states give equal bytes."""
+        record_counts, record_buffers = self.mqtt_records.dump() if self.mqtt_records else ([], [])
         state = packing.pack(
             {
                 **self.cluster.dump(),
@@ -628,10 +643,12 @@ class MetaState:
                 **({"restore": list(self._restore)} if self._restore else {}),
                 **({"tables": self.tables.dump()} if self.tables else {}),
                 **({"mqtt_rules": self.mqtt_rules.dump()} if self.mqtt_rules else {}),
+                **({"mqtt_records": record_counts} if record_counts else {}),
                 **({"grace": self.grace.dump()} if self.grace else {}),
                 **({"backups": self.backups.dump()} if self.backups.last else {}),
                 **({"partial_restores": self.partial_restores.dump()} if self.partial_restores.pending else {}),
-            }
+            },
+            record_buffers,
         )
         return _ENVELOPE.seal(state)
 
@@ -639,9 +656,9 @@ class MetaState:
     def load(cls, data: bytes | memoryview) -> MetaState:
         """Restore a state from a snapshot. Raises CorruptData if it is corrupt or has an unknown version."""
         version, content = _ENVELOPE.open(data)
-        dumped, _ = packing.unpack(content)
+        dumped, buffers = packing.unpack(content)
         state = cls()
-        state._applied = dumped["applied"]
+        state._applied = state._decided = dumped["applied"]
         state.cluster = ClusterState.load(dumped, version)
         state._databases = DatabaseRegistry.load(dumped["storage_groups"])
         state.auth = AuthState.load(dumped["auth"])
@@ -654,6 +671,7 @@ class MetaState:
         state._restore = RestoreAttempt(*dumped["restore"]) if "restore" in dumped else None
         state.tables = TableCatalog.load(**dumped.get("tables", {}))
         state.mqtt_rules = MqttRules(dumped.get("mqtt_rules", ()))
+        state.mqtt_records = MqttRecords.load(dumped.get("mqtt_records", ()), buffers)
         state.grace = ExpiryGrace.load(dumped.get("grace"))
         state.backups = BackupHistory(*dumped.get("backups", ()))
         state.partial_restores = PartialRestores(dumped.get("partial_restores", ()))

@@ -181,6 +181,8 @@ class MetricsCollector:
         yield Metric("mqtt_messages_total", text, messages, ("outcome",))
         rejections: list[Sample] = [((reason,), count) for reason, count in service.published.rejections.items()]
         yield Metric("mqtt_rejections_total", "MQTT messages that can never be stored in full", rejections, ("reason",))
+        text = "Retained MQTT messages that a bridge sent again, and that added no rows"
+        yield _scalar("mqtt_replays_total", text, service.published.replays)
         lines = self._node.line_counters.counts
         for name, text, reasons in (
             ("influx_rejected_lines_total", "Lines of line protocol that were dropped", list(REMEDIES)),

@@ -20,6 +20,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect, dialect_of_login
 from iotdb_cluster.rpc.accounts import SessionEnded, UserAccount
 from iotdb_cluster.rpc.deliveries import Delivery
+from iotdb_cluster.rpc.mqtt_clients import MqttClientStore
 
 StatementKind: TypeAlias = Literal["any", "query", "update"]
 MetadataKind: TypeAlias = Literal["METADATA_IN_JSON", "COLUMN", "ALL_COLUMNS"]
@@ -245,6 +246,9 @@ class ResultSet(Protocol):
 
 class ClientHandler(Protocol):
     """The operations that a node offers to its client protocols."""
+
+    @property
+    def mqtt_clients(self) -> MqttClientStore: ...
 
     def properties(self) -> ServerProperties: ...
 

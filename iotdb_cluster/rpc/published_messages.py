@@ -59,6 +59,7 @@ class PublishedMessages:
         self.outcomes = dict.fromkeys(WriteOutcome, 0)
         self.rejections = dict.fromkeys(("payload", "permission", "path", "value", "ttl", "schema"), 0)
         self.dropped = 0
+        self.replays = 0  # retained messages that a bridge sent again, and that were not stored again
         self._wall_ms = wall_ms
         self._topics: dict[str, RejectedTopic] = {}
         self._rules: dict[tuple[str, int], RuleCounts] = {}

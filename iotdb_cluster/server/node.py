@@ -160,12 +160,16 @@ async def _serve(configuration: _Configuration) -> str:
     node = ClusterNode(world, settings, facts, configuration.read_again, process_usage, machine)
     loop = asyncio.get_running_loop()
     stop_requested: asyncio.Future[str] = loop.create_future()
+    opened: list[PortThread] = []
 
     def stop(reason: str) -> None:
         if not stop_requested.done():
             logger.info("stopping: %s", reason)
             stop_requested.set_result(reason)
-            node.request_stop()
+            if node.serving and settings.mqtt_enabled:
+                node.start_task(_stop_after_draining(node, opened))
+            else:
+                node.request_stop()
 
     def in_loop(call: Callable[[], None]) -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed: the node has ended by itself
@@ -185,7 +189,6 @@ async def _serve(configuration: _Configuration) -> str:
     node.start_task(reloads.run())
     node.start_task(CertificateWatch(world, settings.credentials).run())
     ports = _held_ports(addresses if link is None else own_addresses, settings)
-    opened: list[PortThread] = []
     descriptors, postgres = DescriptorBudget(), contextlib.AsyncExitStack()
 
     def on_serving() -> None:
@@ -211,6 +214,12 @@ async def _serve(configuration: _Configuration) -> str:
         for port in opened:
             await port.node_loop.cancel_jobs()
         world.workers.close()
+
+
+async def _stop_after_draining(node: ClusterNode, ports: list[PortThread]) -> None:
+    for port in ports:
+        await port.drain()
+    node.request_stop()
 
 
 def _held_ports(addresses: list[tuple[str, int]], settings: Settings) -> HeldPorts:

@@ -140,6 +140,16 @@ class PortThread:
         self._thread.start()
         self._listening.result()
 
+    async def run_on_port(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine on the port's loop, unless the port has stopped. Call this on the node's loop."""
+        if self._loop is None or self._loop.is_closed():
+            work.close()
+        else:
+            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
+
+    async def drain(self) -> None:
+        """Finish the work that clients would not repeat, before the node stops serving. Most ports have none."""
+
     def close(self) -> None:
         if self._loop is not None:
             with contextlib.suppress(RuntimeError):  # it has ended already

@@ -15,6 +15,7 @@ from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.rpc.accounts import UserAccount
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.mqtt_clients import Resumption
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server import open_files
 from iotdb_cluster.server.http import connections
@@ -52,6 +53,13 @@ class Node:
 
     def mqtt_rule(self, _topic: str) -> None:
         return None
+
+    @property
+    def mqtt_clients(self) -> Node:
+        return self
+
+    async def open_session(self, *_: object) -> Resumption:
+        return Resumption.NONE
 
     async def login(self, *_: str) -> UserAccount:
         return UserAccount()

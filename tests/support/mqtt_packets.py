@@ -45,10 +45,18 @@ def message(device: str, time: Any, value: Any = 1.5, name: str = "v") -> bytes:
     return json.dumps({"device": device, "timestamp": time, "measurements": [name], "values": [value]}).encode()
 
 
-def publish(packet_id: int, payload: bytes, qos: int = 1, topic: str = "t", properties: bytes = b"") -> bytes:
-    return packet(
-        0x30 | qos << 1, string(topic) + (struct.pack(">H", packet_id) if qos else b"") + properties + payload
-    )
+def publish(
+    packet_id: int,
+    payload: bytes,
+    qos: int = 1,
+    topic: str = "t",
+    properties: bytes = b"",
+    *,
+    retain: bool = False,
+    resent: bool = False,
+) -> bytes:
+    first = 0x30 | resent << 3 | qos << 1 | retain
+    return packet(first, string(topic) + (struct.pack(">H", packet_id) if qos else b"") + properties + payload)
 
 
 def ack(first: int, packet_id: int) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import partial
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -17,6 +18,7 @@ from iotdb_cluster.common.nodetool import RestoreResult
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta import MetaState, commands, portable
+from iotdb_cluster.meta.mqtt_records import CHANGES_PER_COMMAND, account_of
 from iotdb_cluster.meta.mqtt_rules import require_supported
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.tables.catalog import Table
@@ -93,8 +95,20 @@ class MetadataRestore:
             )
 
     async def install_definitions(self) -> None:
-        """Install templates, TTLs, continuous queries and MQTT rules; the databases must exist."""
+        """Install templates, TTLs, continuous queries and the state of MQTT; the databases must exist."""
         await self._install(portable.DEFINITIONS)
+        if self._meta.state.features.mqtt_records:
+            await self._install_mqtt_records()
+
+    async def _install_mqtt_records(self) -> None:
+        auth = self._meta.state.auth
+        remaining = self._backup.mqtt_records.as_changes()
+        while records := list(islice(remaining, CHANGES_PER_COMMAND)):
+            changes = []
+            for record in records:
+                user = auth.administrator if record.user == self._backup.auth.administrator else record.user
+                changes.append(structs.replace(record, user=user, account=account_of(auth, user) or ""))
+            await self._meta.propose(commands.ChangeMqttRecords(tuple(changes)), self._deadline())
 
     async def _install(self, sections: Sequence[str]) -> None:
         for section in sections:

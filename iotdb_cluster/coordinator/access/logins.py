@@ -101,8 +101,10 @@ class _Attempts:
 class Logins:
     """Authenticates the clients of this node."""
 
-    def __init__(self, node: NodeContext, audit: AuditLog) -> None:
+    def __init__(self, node: NodeContext, audit: AuditLog, on_drop: Callable[[str], None] = lambda _: None) -> None:
+        """`on_drop` is called with the name of each dropped user that has logged in on this node."""
         self._node = node
+        self._on_drop = on_drop
         self._audit = audit
         self._passwords = VerifiedPasswords(node.world.random.randbytes(32))
         self._attempts: dict[_UserAndHost, _Attempts] = {}  # ordered by latest failure, oldest first
@@ -127,6 +129,7 @@ class Logins:
                 account.password_hash = hashed
             else:
                 self._accounts.pop(user).drop()
+                self._on_drop(user)
         return len(self._accounts) < count
 
     async def check(self, user: str, password: str, address: str) -> UserAccount:

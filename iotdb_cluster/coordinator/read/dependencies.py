@@ -105,7 +105,7 @@ class Dependencies:
 
     def are_valid_at(self, node: NodeContext) -> bool:
         """Return whether all dependencies are unchanged in the node's replicas. Raises CallerError or CorruptData."""
-        if node.meta.index != self.meta_index:
+        if node.meta.state.decided != self.meta_index:
             return False
         replicas = [node.machines[group].data for group in self.groups]
         positions = [(data.instance_id, data.applied) for data in replicas]
@@ -132,7 +132,7 @@ class DependencyRecorder:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self.meta_index = node.meta.index
+        self.meta_index = node.meta.state.decided
         self.schemas: dict[int, SchemaVersion] = {}  # by database
         self.shards: dict[tuple[int, int], ShardVersion] = {}  # by database and key
         self._directories: list[tuple[SchemaVersion, tuple[int, int]]] = []

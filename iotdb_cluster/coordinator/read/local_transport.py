@@ -81,7 +81,7 @@ class LocalTransport:
     def is_unchanged(self) -> bool:
         """True if neither the meta state nor any schema has changed since the statement read it."""
         node, recorder = self._node, self.recorder
-        return node.meta.index == recorder.meta_index and all(
+        return node.meta.state.decided == recorder.meta_index and all(
             schema.is_valid_at(node) for schema in recorder.schemas.values()
         )
 

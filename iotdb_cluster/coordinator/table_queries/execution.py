@@ -282,7 +282,7 @@ class TableQueries:
         execution = run.create(
             connection, runner.start_ms, calls.request_input if node.world.workers.has_threads else None
         )
-        if run.meta_index == node.meta.index:
+        if run.meta_index == node.meta.state.decided:
             execution.query, execution.inputs = run.query, inputs
         first = lease = None
         if execution.may_skip_engine:

@@ -83,7 +83,7 @@ class SmallTableQueries:
         if not node.clock.confirmed.is_set():
             return None
         now_ms = node.world.clock.wall_ms()
-        run.meta_index = node.meta.index
+        run.meta_index = node.meta.state.decided
         try:
             execution = run.create(EngineConnection(), now_ms, None)
             query = await self._translate(execution, call.text)
@@ -128,7 +128,7 @@ class SmallTableQueries:
         self, run: TableStatementRun, now_ms: int
     ) -> Steps[tuple[Execution, dict[str, OpenInput], RowBatch | None]]:
         """Read all input of a query. Also return its first rows, unless they need an engine."""
-        if self._node.meta.index != run.meta_index:
+        if self._node.meta.state.decided != run.meta_index:
             raise FastPathUnavailable
         execution = run.create(EngineConnection(), now_ms, None)
         execution.query = run.query

@@ -6,15 +6,13 @@ For any other outcome the connection is closed, because that is what makes a cli
 from __future__ import annotations
 
 import asyncio
-import itertools
 import logging
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass
 from typing import cast
 
 from iotdb_cluster.common.addresses import client_host, format_host_ports
-from iotdb_cluster.common.budget_accounts import BudgetAccount
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import (
     CLIENT_OUTPUT_BYTES_MAX,
@@ -25,68 +23,27 @@ from iotdb_cluster.common.limits import (
 )
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.rpc.port_limits import FILE_LIMIT, RESERVED_CONNECTIONS, SMALL_REQUEST_BYTES, LimitLog, SessionLimit
-from iotdb_cluster.rpc.transfer_buffers import TransferBuffers
-from iotdb_cluster.runtime.fair_pool import FairPool
+from iotdb_cluster.rpc.mqtt_clients import Resumption
+from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES
 from iotdb_cluster.runtime.tls import is_encrypted
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.server.mqtt import packets
-from iotdb_cluster.server.mqtt.ingest import Errors, Ingest
+from iotdb_cluster.server.mqtt.ingest import Errors
 from iotdb_cluster.server.mqtt.packets import Packet, PacketType, ProtocolError, Publish, Reason, Version
-from iotdb_cluster.server.mqtt.sessions import MqttSessions, MqttSessionState
+from iotdb_cluster.server.mqtt.pings import EarlyPings
+from iotdb_cluster.server.mqtt.replays import ReplayPeriod
+from iotdb_cluster.server.mqtt.server import MqttServer
+from iotdb_cluster.server.mqtt.sessions import MqttSessionState
 
 logger = logging.getLogger(__name__)
 
 HEADER_BYTES_MAX = 128 * KIB  # size of a packet without its payload: topic, properties or CONNECT fields
-CONNECTIONS_PER_LOGIN = 10  # a full port admits a tenth more, for devices that replace their connections
-# Connections of one client that write at a time; all clients together may have a quarter more.
-SMALL_WRITES_MAX, OTHER_WRITES_MAX = 1_024, 64
 SMALL_WRITE_MESSAGES = 10
-_KEY = "mqtt_max_connections"
+FINISH_QUIET_S = 0.1  # for what a client has sent to arrive, when the node stops
 _LOGIN_REFUSALS = {Status.WRONG_LOGIN_PASSWORD: Reason.BAD_CREDENTIALS, Status.NO_PERMISSION: Reason.NOT_AUTHORIZED}
 
 
-class MqttServer:
-    """The state that the connections of one port share.
-
-    `allowance` is given the number of open connections, and returns how many the open file limit allows.
-    """
-
-    def __init__(
-        self,
-        ingest: Ingest,
-        message_bytes_max: int,
-        connections_max: int,
-        memory: BudgetAccount,
-        buffer_bytes: int,
-        allowance: Callable[[int], int],
-    ) -> None:
-        self.ingest = ingest
-        self.message_bytes_max = message_bytes_max
-        self._configured_max = self.connections_max = connections_max
-        self._allowance = allowance
-        self.sessions = MqttSessions[MqttConnection]()
-        self.tasks: set[asyncio.Task[None]] = set()
-        self.log = log = LimitLog("MQTT")
-        self.limit = SessionLimit(log, _KEY, math.inf)  # devices may be silent for any time
-        self.buffers = TransferBuffers(
-            log, memory.add_port("mqtt", 2 * buffer_bytes), buffer_bytes, SMALL_REQUEST_BYTES
-        )
-        self.backlog_bytes = 0  # received by connections that are logging in or writing
-        self.backlog = memory.add_port("mqtt_backlog", 2 * buffer_bytes)
-        self.backlog.measure = lambda: self.backlog_bytes
-        self.small_writes = FairPool(SMALL_WRITES_MAX * 5 // 4, SMALL_WRITES_MAX)
-        self.other_writes = FairPool(OTHER_WRITES_MAX * 5 // 4, OTHER_WRITES_MAX)
-
-    def connect(self, connection: MqttConnection, host: str) -> bool:
-        """Return whether a new connection may try to log in."""
-        self.connections_max = min(self._configured_max, self._allowance(len(self.limit)))
-        self.limit.key = _KEY if self.connections_max == self._configured_max else FILE_LIMIT
-        reserve = max(RESERVED_CONNECTIONS, self.connections_max // CONNECTIONS_PER_LOGIN)
-        return self.limit.connect(connection, host, self.connections_max + reserve)
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Client:
     """A client that has logged in."""
 
@@ -94,16 +51,20 @@ class _Client:
     session: Session
     state: MqttSessionState[MqttConnection]
     keep_alive_s: int
+    expiry_s: int
     is_bridge: bool
+    replay_period: ReplayPeriod | None  # of a bridge, until it is over
 
 
 class MqttConnection(asyncio.Protocol):
     """An MQTT client's connection. One task handles its buffered packets in order, even after the socket closes."""
 
-    def __init__(self, server: MqttServer) -> None:
+    def __init__(self, server: MqttServer[MqttConnection]) -> None:
         self._server = server
         self._body_bytes_max = server.message_bytes_max + HEADER_BYTES_MAX
         self._buffer = bytearray()
+        self._received_bytes = 0
+        self._pings = EarlyPings()
         self._backlog_bytes = 0  # this connection's share of the server's backlog
         self._loop = asyncio.get_running_loop()
         self._waiter: asyncio.Future[None] | None = None  # set while the task waits for a packet
@@ -112,6 +73,7 @@ class MqttConnection(asyncio.Protocol):
         self._is_paused = False
         self._version = Version.V3_1_1
         self._reading = True
+        self._is_finishing = False
         self._is_accepted = False
         self._acknowledging = True  # until a message is skipped: acknowledgements must keep their order (MQTT-4.6.0-2)
         self._closing_reason: Reason | None = None
@@ -125,8 +87,8 @@ class MqttConnection(asyncio.Protocol):
             self._transport.abort()
             return
         self._task = self._loop.create_task(self._serve())
-        server.tasks.add(self._task)
-        self._task.add_done_callback(server.tasks.discard)
+        server.tasks[self._task] = self
+        self._task.add_done_callback(server.tasks.pop)
 
     def evict(self) -> None:
         if self._is_accepted:
@@ -136,10 +98,20 @@ class MqttConnection(asyncio.Protocol):
             self._transport.abort()
             self._task.cancel()
 
+    def finish(self) -> None:
+        """End the connection after the messages that the client has already sent."""
+        self._is_finishing = True
+        self._loop.call_later(FINISH_QUIET_S, self._stop_unless_paused)
+
+    def _stop_unless_paused(self) -> None:
+        if not self._is_paused:  # otherwise more is waiting in the socket, and resuming calls `finish` again
+            self._stop_reading(Reason.SERVER_SHUTTING_DOWN)
+
     def data_received(self, data: bytes) -> None:
         if not self._reading:
             return
         self._buffer += data
+        self._received_bytes += len(data)
         self._server.limit.logged_in.touch(self)
         if self._waiter is None:
             self._add_backlog(len(data))
@@ -151,6 +123,12 @@ class MqttConnection(asyncio.Protocol):
         if not (self._is_paused or self._transport.is_closing()):
             self._is_paused = True
             self._transport.pause_reading()
+
+    def _resume(self) -> None:
+        self._is_paused = False
+        self._transport.resume_reading()
+        if self._is_finishing:
+            self.finish()
 
     def _add_backlog(self, size: int) -> None:
         """Count bytes that wait for the node. Slow the client down, or disconnect it, if the port holds too many."""
@@ -230,18 +208,35 @@ class MqttConnection(asyncio.Protocol):
             connect = packets.read_connect(packet, self._version)
             session = await self._login(connect)
             self._admit(session, connect.client_id)
+            return await self._open_session(session, connect)
         except ProtocolError as error:
             logger.info("refused the MQTT connection from %s: %s", self._address, error)
             self._send(packets.refuse(self._version, error.reason))
             return None
+
+    async def _open_session(self, session: Session, connect: packets.Connect) -> _Client:
+        """Take over the client's identifier and its session, and send CONNACK."""
+        server = self._server
         assigned_id = "" if connect.client_id else f"iotdb-assigned-{session.id}"
         client_id = connect.client_id or assigned_id
-        state, resumed, replaced = self._server.sessions.attach(connect, session.account.id, client_id, self)
-        self._send(packets.accept(self._version, resumed, self._server.message_bytes_max, assigned_id))
+        expiry_s = min(connect.expiry_s, packets.SESSION_EXPIRY_S_MAX)
+        replaced = server.sessions.owner(session.account.id, client_id)
+        state = server.sessions.attach(session.account.id, client_id, self)
         if replaced is not None:
             replaced._stop_reading(Reason.SESSION_TAKEN_OVER)
+        try:
+            resumption = await server.records.open_session(session, client_id, expiry_s)
+        except CallerError as error:
+            server.sessions.detach(state, persists=True)
+            raise ProtocolError(Reason.SERVER_UNAVAILABLE, error.message) from None
+        is_resumed = connect.resumes and resumption is not Resumption.NONE
+        self._send(packets.accept(self._version, is_resumed, server.message_bytes_max, assigned_id, connect.expiry_s))
+        if replaced is not None:
             await asyncio.wait([replaced._task])  # its messages are older than those of this connection
-        return _Client(client_id, session, state, connect.keep_alive_s, connect.is_bridge)
+        if not connect.resumes or resumption is not Resumption.HERE:  # another node may have received PUBREL
+            state.unreleased.clear()
+        period = ReplayPeriod() if connect.is_bridge else None
+        return _Client(client_id, session, state, connect.keep_alive_s, expiry_s, connect.is_bridge, period)
 
     def _admit(self, session: Session, client_id: str) -> None:
         server, host = self._server, client_host(self._address)
@@ -262,27 +257,50 @@ class MqttConnection(asyncio.Protocol):
             raise ProtocolError(_LOGIN_REFUSALS.get(error.code, Reason.SERVER_UNAVAILABLE), error.message) from None
 
     async def _serve_client(self, client: _Client) -> None:
+        is_persistent = client.expiry_s > 0
         try:
-            while (packet := await self._wait_for_packet(client.keep_alive_s * 1.5 or None)) is not None:
+            while (packet := await self._next_packet(client)) is not None:
                 if not await self._handle_arrived(client, packet):
                     break
                 del packet  # an idle connection must not keep its last message in memory
+                if self._buffer:
+                    self._answer_waiting_pings(client)
         except ProtocolError as error:
             logger.warning("MQTT client %r at %s was disconnected: %s", client.id, self._address, error)
             self._closing_reason = error.reason
             if error.reason is Reason.PACKET_TOO_LARGE:
                 self._server.ingest.record_oversized(client.session, client.id, str(error))
         finally:
-            client.state.persists &= not client.session.has_ended
-            self._server.sessions.detach(client.state)
+            self._server.sessions.detach(client.state, persists=client.expiry_s > 0 and not client.session.has_ended)
+            if is_persistent:
+                self._server.records.close_session(client.session, client.id, client.expiry_s)
+            if self._buffer and (unread := packets.count_unrepeatable(self._buffer)):
+                self._server.ingest.record_unread(client.session, client.id, unread)
         if self._closing_reason is not None:
             self._send(packets.disconnect(self._version, self._closing_reason))
+
+    def _next_packet(self, client: _Client) -> Awaitable[Packet | None]:
+        wait = self._wait_for_packet(client.keep_alive_s * 1.5 or None)
+        return wait if client.replay_period is None else self._time_wait(client, client.replay_period, wait)
+
+    async def _time_wait(self, client: _Client, period: ReplayPeriod, wait: Awaitable[Packet | None]) -> Packet | None:
+        began_s = self._loop.time()
+        packet = await wait
+        period.add_wait(self._loop.time() - began_s)
+        if period.is_over:
+            client.replay_period = None
+        return packet
+
+    def _answer_waiting_pings(self, client: _Client) -> None:
+        position = self._received_bytes - len(self._buffer)
+        blind_s = client.keep_alive_s / 2 if self._is_paused and client.keep_alive_s else math.inf
+        self._send(packets.PINGRESP * self._pings.take_due(self._buffer, position, self._loop.time(), blind_s))
 
     async def _wait_for_packet(self, timeout_s: float | None) -> Packet | None:
         """Return the next packet, or None at the end. Without a timeout, only a packet that has begun must finish."""
         self._end_backlog()
         deadline_s = math.inf if timeout_s is None else self._loop.time() + timeout_s
-        is_partial = False
+        is_partial = has_resumed = False
         try:
             while not packets.has_packet(self._buffer, self._body_bytes_max):
                 if self._buffer:
@@ -297,8 +315,10 @@ class MqttConnection(asyncio.Protocol):
                 if self._buffer and self._server.buffers.must_pause(self, len(self._buffer), self._wake):
                     self._pause()
                 elif self._is_paused and not self._transport.is_closing():
-                    self._is_paused = False
-                    self._transport.resume_reading()
+                    self._resume()
+                    has_resumed = True
+                elif not has_resumed:
+                    self._pings.busy_since_s = None
                 self._wake_by(deadline_s)
                 self._waiter = self._loop.create_future()
                 await self._waiter
@@ -326,6 +346,7 @@ class MqttConnection(asyncio.Protocol):
     async def _handle_arrived(self, client: _Client, first: Packet) -> bool:
         """Handle this packet and those that follow it in the buffer. Return False if the connection has to end."""
         messages: list[Publish] = []
+        open_ids: set[int] = set()  # of the QoS 2 messages among them
         packet: Packet | None = first
         try:
             for _ in range(MQTT_MESSAGES_OPEN_MAX):
@@ -334,17 +355,23 @@ class MqttConnection(asyncio.Protocol):
                     break
                 packets.check_header(packet, self._version)
                 if packet.kind == PacketType.DISCONNECT:
+                    self._update_expiry(client, packet)
                     await self._store(client, messages)
                     return False
                 if packet.kind == PacketType.PUBLISH:
-                    messages.append(self._read_message(packet))
+                    message = self._read_message(packet)
+                    if message.qos == 2:
+                        # A copy is recognized only after the original's write.
+                        if message.packet_id in open_ids and not await self._store_now(client, messages, open_ids):
+                            return False
+                        open_ids.add(message.packet_id)
+                    messages.append(message)
                 elif packet.kind == PacketType.PUBREL:
                     packet_id = packets.read_release(packet, self._version)
-                    if any(message.packet_id == packet_id for message in messages):  # PUBCOMP must follow the write
-                        waiting, messages = messages, []
-                        if not await self._store(client, waiting) or self._closing_reason is not None:
-                            return False
-                    client.state.unreleased.pop(packet_id, None)
+                    # PUBCOMP must follow the write.
+                    if packet_id in open_ids and not await self._store_now(client, messages, open_ids):
+                        return False
+                    client.state.unreleased.release(packet_id)
                     self._send(packets.acknowledge(self._version, PacketType.PUBCOMP, packet_id))
                 else:
                     self._respond(packet)
@@ -354,6 +381,21 @@ class MqttConnection(asyncio.Protocol):
             raise
         return await self._store(client, messages)
 
+    async def _store_now(self, client: _Client, messages: list[Publish], open_ids: set[int]) -> bool:
+        """Store the collected messages and empty both collections. Return whether all of them are acknowledged."""
+        is_available = await self._store(client, messages)
+        messages.clear()
+        open_ids.clear()
+        return is_available and self._acknowledging
+
+    def _update_expiry(self, client: _Client, disconnect: Packet) -> None:
+        if (expiry_s := packets.read_disconnect(disconnect, self._version)) is not None:
+            if expiry_s and not client.expiry_s:
+                raise ProtocolError(
+                    Reason.PROTOCOL_ERROR, "DISCONNECT sets a session expiry interval, but CONNECT did not"
+                )
+            client.expiry_s = min(expiry_s, packets.SESSION_EXPIRY_S_MAX)
+
     def _read_message(self, packet: Packet) -> Publish:
         message = packets.read_publish(packet, self._version)
         if len(message.payload) > self._server.message_bytes_max:
@@ -362,24 +404,27 @@ class MqttConnection(asyncio.Protocol):
 
     def _respond(self, packet: Packet) -> None:
         if packet.kind == PacketType.PINGREQ:
-            self._send(packets.PINGRESP)
+            if not self._pings.is_answered():
+                self._send(packets.PINGRESP)
         elif packet.kind == PacketType.CONNECT:
             raise ProtocolError(Reason.PROTOCOL_ERROR, "a second CONNECT packet")
         else:
-            self._send(packets.refuse_subscription(packet, self._version))
+            self._send(packets.acknowledge_subscription(packet, self._version))
 
     async def _store(self, client: _Client, messages: Sequence[Publish]) -> bool:
         """Write and acknowledge messages. Return False if the cluster cannot take any more for now."""
         if not messages:
             await next_turn()  # a flood of other packets must not starve the other connections
             return True
-        is_new = [not client.state.is_duplicate(message) for message in messages]
-        results = iter(await self._write(client, list(itertools.compress(messages, is_new))))
+        known = await self._find_copies(client, messages) if client.state.unreleased or client.replay_period else {}
+        new = [message for index, message in enumerate(messages) if index not in known] if known else messages
+        results = iter(await self._write(client, new))
         responses, available = [], True
-        for message, new in zip(messages, is_new, strict=True):
-            error = next(results) if new else None
+        for index, message in enumerate(messages):
+            error = None if index in known else next(results)
             if error is None or outcome_of(error).is_final:
-                response = self._acknowledge(client, message, error)
+                reason = known.get(index, Reason.SUCCESS) if error is None else _reason_of(error)
+                response = self._acknowledge(client, message, reason)
                 if self._acknowledging:
                     responses.append(response)
                 continue
@@ -393,6 +438,19 @@ class MqttConnection(asyncio.Protocol):
         self._send(b"".join(responses))
         return available
 
+    async def _find_copies(self, client: _Client, messages: Sequence[Publish]) -> dict[int, Reason]:
+        """Return the outcomes of the messages that must not be stored again, by their index."""
+        known = {
+            index: reason
+            for index, message in enumerate(messages)
+            if message.qos == 2 and (reason := client.state.unreleased.outcome_of(message)) is not None
+        }
+        if client.replay_period is not None:
+            client.replay_period.add_messages(len(messages))
+            others = {index: message for index, message in enumerate(messages) if index not in known}
+            known |= dict.fromkeys(await self._server.records.find_replays(client.session, others), Reason.SUCCESS)
+        return known
+
     async def _write(self, client: _Client, messages: Sequence[Publish]) -> Errors:
         """Decode and store published messages under a write permit, because decoding multiplies their size."""
         server, owner = self._server, self._quota_owner
@@ -401,18 +459,24 @@ class MqttConnection(asyncio.Protocol):
         if not pool.try_acquire(owner):
             await pool.wait(owner)
         try:
-            return await server.ingest.store(client.session, client.id, messages, is_bridge=client.is_bridge)
+            errors = await server.ingest.store(client.session, client.id, messages, is_bridge=client.is_bridge)
         finally:
             pool.release(owner)
+        server.batches_written += 1
+        if client.is_bridge:
+            server.records.remember_retained(client.session, messages, errors)
+        return errors
 
-    def _acknowledge(self, client: _Client, message: Publish, error: CallerError | None) -> bytes:
-        """Return the acknowledgement for a message with a final outcome, and record a stored QoS 2 message."""
+    def _acknowledge(self, client: _Client, message: Publish, reason: Reason) -> bytes:
+        """Return the acknowledgement for a message with a final outcome, and remember that of a QoS 2 message."""
         if not message.qos:
             return b""
-        reason = Reason.SUCCESS
-        if error is not None:
-            reason = Reason.NOT_AUTHORIZED if error.code is Status.NO_PERMISSION else Reason.INVALID_PAYLOAD
-        elif message.qos == 2:
-            client.state.await_release(message)
-        kind = PacketType.PUBACK if message.qos == 1 else PacketType.PUBREC
-        return packets.acknowledge(self._version, kind, message.packet_id, reason)
+        if message.qos == 1:
+            return packets.acknowledge(self._version, PacketType.PUBACK, message.packet_id, reason)
+        expects_release = reason is Reason.SUCCESS or self._version is not Version.V5
+        client.state.unreleased.add(message, reason, expects_release=expects_release)
+        return packets.acknowledge(self._version, PacketType.PUBREC, message.packet_id, reason)
+
+
+def _reason_of(rejection: CallerError) -> Reason:
+    return Reason.NOT_AUTHORIZED if rejection.code is Status.NO_PERMISSION else Reason.INVALID_PAYLOAD

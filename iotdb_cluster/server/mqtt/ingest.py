@@ -179,6 +179,15 @@ class Ingest:
             error = CallerError(Status.ILLEGAL_PARAMETER, f"{reason} (client {client_id!r})")
             clients.published.add_dropped(UNKNOWN_TOPIC, b"", None, _sender(session), error)
 
+    def record_unread(self, session: Session, client_id: str, count: int) -> None:
+        """Report QoS 0 messages that had arrived when their connection ended, and that were not decoded."""
+        reason = f"the connection ended before {count} messages with QoS 0 were stored: publish with QoS 1"
+        logger.warning("MQTT client %r at %s: %s", client_id[:LOGGED_STATEMENT_CHARS_MAX], session.client, reason)
+        if (clients := self._node.clients) is not None:
+            clients.published.outcomes[WriteOutcome.RETRYABLE] += count
+            error = CallerError(Status.WRITE_PROCESS_REJECT, f"{reason} (client {client_id!r})")
+            clients.published.add_dropped(UNKNOWN_TOPIC, b"", None, _sender(session), error)
+
     async def _store_by_format(self, session: Session, messages: Sequence[Publish]) -> Errors:
         """Write messages without a rule in order, as line protocol or in the JSON format of Apache IoTDB."""
         errors: Errors = []

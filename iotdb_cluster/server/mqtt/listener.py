@@ -3,16 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.common.budget_accounts import BudgetAccount
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.tls import Tls
-from iotdb_cluster.runtime.world import Network
-from iotdb_cluster.server.mqtt.connection import MqttConnection, MqttServer
+from iotdb_cluster.runtime.world import ListeningServer, Network
+from iotdb_cluster.server.mqtt.cluster_records import ClusterRecords
+from iotdb_cluster.server.mqtt.connection import MqttConnection
 from iotdb_cluster.server.mqtt.ingest import Ingest, MqttNode
+from iotdb_cluster.server.mqtt.server import MqttServer
 from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.port_threads import PortThread
+
+logger = logging.getLogger(__name__)
+
+COMMIT_MS_MAX = 2_000  # for the last changes of sessions and retained messages when the node stops
 
 
 class MqttPort(PortThread):
@@ -31,8 +40,11 @@ class MqttPort(PortThread):
         self._network = network
         self._address = settings.mqtt_listen_host, settings.mqtt_port
         self._tls = tls
-        self._server = MqttServer(
+        self._listener: ListeningServer | None = None
+        self._node = node
+        self._server = MqttServer[MqttConnection](
             Ingest(node, self.node_loop.run),
+            ClusterRecords(node, self.node_loop),
             settings.mqtt_message_bytes_max,
             settings.mqtt_connections_max,
             memory,
@@ -42,14 +54,35 @@ class MqttPort(PortThread):
         descriptors.register(self._server.limit.__len__)
 
     async def serve(self, on_listening: Callable[[], None], stop: asyncio.Event) -> None:
-        listener = await self._network.listen(*self._address, lambda: MqttConnection(self._server), self._tls)
+        self._listener = await self._network.listen(*self._address, lambda: MqttConnection(self._server), self._tls)
         on_listening()
         await stop.wait()
-        await listener.close()
+        await self._close_listener()
         tasks = list(self._server.tasks)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _close_listener(self) -> None:
+        listener, self._listener = self._listener, None
+        if listener is not None:
+            await listener.close()
+
+    async def _end_connections(self) -> None:
+        await self._close_listener()
+        await self._server.drain()
+
+    async def drain(self) -> None:
+        """Stop listening and store the messages that have arrived. Call this on the node's loop while it serves."""
+        await self.run_on_port(self._end_connections())
+        if (clients := self._node.clients) is None:
+            return
+        try:
+            is_committed = await completes_within(clients.handler.mqtt_clients.commit(), COMMIT_MS_MAX)
+        except CallerError:
+            is_committed = False
+        if not is_committed:
+            logger.warning("the latest retained MQTT messages are not recorded, so a bridge's replay may add rows")
 
 
 def start_mqtt(

@@ -39,7 +39,6 @@ class Reason(IntEnum):
     """The MQTT 5 reason codes that the server sends."""
 
     SUCCESS = 0x00
-    NO_SUBSCRIPTION = 0x11
     MALFORMED_PACKET = 0x81
     PROTOCOL_ERROR = 0x82
     UNSUPPORTED_VERSION = 0x84
@@ -48,6 +47,7 @@ class Reason(IntEnum):
     NOT_AUTHORIZED = 0x87
     SERVER_UNAVAILABLE = 0x88
     SERVER_BUSY = 0x89
+    SERVER_SHUTTING_DOWN = 0x8B
     BAD_AUTHENTICATION_METHOD = 0x8C
     KEEP_ALIVE_TIMEOUT = 0x8D
     SESSION_TAKEN_OVER = 0x8E
@@ -76,15 +76,17 @@ _FIXED_FLAGS = {
     PacketType.DISCONNECT: 0,
 }
 _DUPLICATE = 0x08
+_RETAIN = 0x01
 _BRIDGE_BIT = 0x80  # Mosquitto sets it in the protocol level of a bridge, before MQTT 5
 BRIDGE_STATE_PREFIX = "$SYS/broker/connection/"  # of the topic on which a bridge announces that it is connected
-_SUBSCRIPTION_FAILED = 0x80
+SESSION_EXPIRY_S_MAX = 30 * 86_400  # also that of persistent sessions before MQTT 5, which cannot choose one
 
 
 class _PropertyType(Enum):
     BYTE = 1
     SHORT = 2
     INTEGER = 4
+    VARIABLE = "variable"
     BYTES = "bytes"
     STRING = "string"
     PAIR = "pair"
@@ -93,12 +95,14 @@ class _PropertyType(Enum):
 # The MQTT 5 properties that a client may send, by identifier.
 _SESSION_EXPIRY, _ASSIGNED_ID, _AUTHENTICATION_METHOD = 0x11, 0x12, 0x15
 _TOPIC_ALIAS, _USER_PROPERTY, _MAXIMUM_PACKET_SIZE = 0x23, 0x26, 0x27
+_SUBSCRIPTION_ID = 0x0B
 _PROPERTY_TYPES = {
     **dict.fromkeys((0x01, 0x17, 0x19), _PropertyType.BYTE),
     **dict.fromkeys((0x21, 0x22, _TOPIC_ALIAS), _PropertyType.SHORT),
     **dict.fromkeys((0x02, _SESSION_EXPIRY, 0x18, _MAXIMUM_PACKET_SIZE), _PropertyType.INTEGER),
     **dict.fromkeys((0x09, 0x16), _PropertyType.BYTES),
-    **dict.fromkeys((0x03, 0x08, _AUTHENTICATION_METHOD), _PropertyType.STRING),
+    **dict.fromkeys((0x03, 0x08, _AUTHENTICATION_METHOD, 0x1C, 0x1F), _PropertyType.STRING),
+    _SUBSCRIPTION_ID: _PropertyType.VARIABLE,
     _USER_PROPERTY: _PropertyType.PAIR,
 }
 
@@ -127,7 +131,7 @@ class Packet(msgspec.Struct, frozen=True, gc=False):
 class Connect:
     """A decoded CONNECT packet.
 
-    If `resumes`, the client continues an earlier session. If `persists`, the session outlives this connection.
+    If `resumes`, the client continues an earlier session. The session outlives this connection by `expiry_s`.
     If `is_bridge`, the client is a broker that forwards the messages of many devices.
     """
 
@@ -136,7 +140,7 @@ class Connect:
     password: str
     keep_alive_s: int
     resumes: bool
-    persists: bool
+    expiry_s: int
     is_bridge: bool = False
 
 
@@ -147,6 +151,8 @@ class Publish(msgspec.Struct, frozen=True, gc=False):
     packet_id: int
     topic: str
     payload: bytes
+    is_retained: bool = False
+    is_resent: bool = False
 
 
 class _Reader:
@@ -194,11 +200,7 @@ class _Reader:
         """Read a property list, which only MQTT 5 has. Values other than numbers are returned as 0."""
         if version is not Version.V5:
             return {}
-        length = _read_length(self._data, self._offset)
-        if length is None:
-            raise _malformed("a packet ends within its property length")
-        size, self._offset = length
-        reader, values = _Reader(self.take(size)), dict[int, int]()
+        reader, values = _Reader(self.take(self._variable_number())), dict[int, int]()
         while not reader.at_end:
             key = reader.number(1)
             if key not in _PROPERTY_TYPES or (key in values and key != _USER_PROPERTY):
@@ -206,7 +208,16 @@ class _Reader:
             values[key] = reader._property(_PROPERTY_TYPES[key])
         return values
 
+    def _variable_number(self) -> int:
+        number = _read_length(self._data, self._offset)
+        if number is None:
+            raise _malformed("a packet ends within a field")
+        value, self._offset = number
+        return value
+
     def _property(self, kind: _PropertyType) -> int:
+        if kind is _PropertyType.VARIABLE:
+            return self._variable_number()
         if isinstance(kind.value, int):
             return self.number(kind.value)
         if kind is _PropertyType.BYTES:
@@ -252,6 +263,27 @@ def take_packet(buffer: bytearray, body_bytes_max: int) -> Packet | None:
     packet = Packet(buffer[0] >> 4, buffer[0] & 0x0F, bytes(buffer[start:end]))
     del buffer[:end]
     return packet
+
+
+def peek_packets(buffer: bytearray, offset: int, packets_max: int) -> tuple[bytearray, int]:
+    """Return the first byte of each complete packet from `offset` on, and the offset after the last one."""
+    first_bytes = bytearray()
+    for _ in range(packets_max):
+        try:
+            length = _read_length(buffer, offset + 1)
+        except ProtocolError:  # it is raised again when this packet's turn comes
+            break
+        if length is None or sum(length) > len(buffer):
+            break
+        first_bytes.append(buffer[offset])
+        offset = sum(length)
+    return first_bytes, offset
+
+
+def count_unrepeatable(buffer: bytearray) -> int:
+    """Return the number of QoS 0 messages in the buffer."""
+    first_bytes, _ = peek_packets(buffer, 0, len(buffer))
+    return first_bytes.count(PacketType.PUBLISH << 4) + first_bytes.count(PacketType.PUBLISH << 4 | _RETAIN)
 
 
 def too_large(size: int) -> ProtocolError:
@@ -312,8 +344,8 @@ def read_connect(packet: Packet, version: Version) -> Connect:
         raise ProtocolError(Reason.BAD_AUTHENTICATION_METHOD, "only user names and passwords are supported")
     if not client_id and (version is Version.V3_1 or (version is Version.V3_1_1 and not clean)):
         raise ProtocolError(Reason.INVALID_CLIENT_ID, "the client identifier is empty")
-    persists = bool(properties.get(_SESSION_EXPIRY)) if version is Version.V5 else not clean
-    return Connect(client_id, user, password.decode(errors="replace"), keep_alive_s, not clean, persists, is_bridge)
+    expiry_s = properties.get(_SESSION_EXPIRY, 0 if clean or version is Version.V5 else SESSION_EXPIRY_S_MAX)
+    return Connect(client_id, user, password.decode(errors="replace"), keep_alive_s, not clean, expiry_s, is_bridge)
 
 
 def read_publish(packet: Packet, version: Version) -> Publish:
@@ -327,7 +359,13 @@ def read_publish(packet: Packet, version: Version) -> Publish:
         raise ProtocolError(Reason.INVALID_TOPIC_ALIAS, "topic aliases are not supported")
     if not topic or "#" in topic or "+" in topic:
         raise ProtocolError(Reason.INVALID_TOPIC, "the topic of a message must not be empty or contain # or +")
-    return Publish(qos, packet_id, topic, reader.rest())
+    return Publish(qos, packet_id, topic, reader.rest(), packet.flags & _RETAIN != 0, packet.flags & _DUPLICATE != 0)
+
+
+def read_disconnect(packet: Packet, version: Version) -> int | None:
+    """Return the Session Expiry Interval of DISCONNECT, if it has one."""
+    reader = _Reader(packet.body[1:])
+    return None if reader.at_end else reader.properties(version).get(_SESSION_EXPIRY)
 
 
 def read_release(packet: Packet, version: Version) -> int:
@@ -350,11 +388,13 @@ def _encode_packet(kind: PacketType, body: bytes = b"") -> bytes:
 PINGRESP = _encode_packet(PacketType.PINGRESP)
 
 
-def accept(version: Version, session_present: bool, packet_bytes_max: int, assigned_id: str) -> bytes:
-    """Encode a successful CONNACK."""
+def accept(version: Version, session_present: bool, packet_bytes_max: int, assigned_id: str, expiry_s: int) -> bytes:
+    """Encode a successful CONNACK. It shortens a requested session expiry interval that exceeds the limit."""
     body = bytes([session_present and version is not Version.V3_1, Reason.SUCCESS])
     if version is Version.V5:
         properties = bytes([_MAXIMUM_PACKET_SIZE]) + min(packet_bytes_max, 0xFFFF_FFFF).to_bytes(4)
+        if expiry_s > SESSION_EXPIRY_S_MAX:
+            properties += bytes([_SESSION_EXPIRY]) + SESSION_EXPIRY_S_MAX.to_bytes(4)
         if assigned_id:
             properties += bytes([_ASSIGNED_ID]) + len(assigned_id).to_bytes(2) + assigned_id.encode()
         body += bytes([len(properties)]) + properties
@@ -380,20 +420,21 @@ def acknowledge(version: Version, kind: PacketType, packet_id: int, reason: Reas
     return bytes((kind << 4, 2, packet_id >> 8, packet_id & 0xFF))
 
 
-def refuse_subscription(packet: Packet, version: Version) -> bytes:
-    """Encode the response to SUBSCRIBE or UNSUBSCRIBE. MQTT 3.1 has no failure code, so there QoS 0 is granted."""
-    reader, subscribes, filters = _Reader(packet.body), packet.kind == PacketType.SUBSCRIBE, 0
+def acknowledge_subscription(packet: Packet, version: Version) -> bytes:
+    """Encode the response to SUBSCRIBE or UNSUBSCRIBE.
+
+    Every subscription is granted as requested, although it never delivers anything: some clients exit otherwise.
+    """
+    reader = _Reader(packet.body)
+    subscribes = packet.kind == PacketType.SUBSCRIBE
     head = reader.packet_id().to_bytes(2) + (b"\0" if version is Version.V5 else b"")
     reader.properties(version)
-    while not reader.at_end or not filters:
+    granted = bytearray()
+    while not reader.at_end or not granted:
         topic_filter, options = reader.string(), reader.number(1) if subscribes else 0
         if not topic_filter or options & 3 == 3 or options & (0xC0 if version is Version.V5 else 0xFC):
             raise _malformed("a topic filter is empty or has invalid options")
-        filters += 1
+        granted.append(options & 3)
     if subscribes:
-        return _encode_packet(
-            PacketType.SUBACK, head + bytes([0 if version is Version.V3_1 else _SUBSCRIPTION_FAILED]) * filters
-        )
-    return _encode_packet(
-        PacketType.UNSUBACK, head + (bytes([Reason.NO_SUBSCRIPTION]) * filters if version is Version.V5 else b"")
-    )
+        return _encode_packet(PacketType.SUBACK, head + granted)
+    return _encode_packet(PacketType.UNSUBACK, head + (bytes(len(granted)) if version is Version.V5 else b""))

@@ -24,9 +24,10 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.published_messages import PublishedMessages
 from iotdb_cluster.rpc.rejected_writes import RejectedWrites
 from iotdb_cluster.server.mqtt import packets
-from iotdb_cluster.server.mqtt.connection import MqttConnection, MqttServer
+from iotdb_cluster.server.mqtt.connection import MqttConnection
 from iotdb_cluster.server.mqtt.ingest import Ingest
 from iotdb_cluster.server.mqtt.packets import Packet, ProtocolError, Version
+from iotdb_cluster.server.mqtt.server import MqttServer
 from tests.support import write_interfaces
 from tests.support.mqtt_packets import (
     CLOSED,
@@ -277,7 +278,7 @@ async def test_a_login_without_a_quorum_is_unavailable_not_unauthorized() -> Non
     async def login(*_: object) -> None:
         raise CallerError(Status.CONSISTENCY_FAILURE, "no quorum")
 
-    server = MqttServer(SimpleNamespace(login=login), 1_000, 10, unlimited_account(), 10_000, lambda _: 10)
+    server = MqttServer(SimpleNamespace(login=login), None, 1_000, 10, unlimited_account(), 10_000, lambda _: 10)
     async with await asyncio.get_running_loop().create_server(lambda: MqttConnection(server), "127.0.0.1") as listener:
         reader, writer = await asyncio.open_connection(*listener.sockets[0].getsockname())
         writer.write(connect())
@@ -376,7 +377,7 @@ def test_a_protocol_violation_closes_the_connection_after_the_earlier_messages(
 
 @pytest.mark.parametrize(
     ("level", "suback", "unsuback"),
-    [(3, b"\0\0", b""), (4, b"\x80\x80", b""), (5, b"\0\x80\x80", b"\0\x11")],
+    [(3, b"\1\0", b""), (4, b"\1\0", b""), (5, b"\0\1\0", b"\0\0")],
 )
 def test_subscribe_and_unsubscribe_get_version_specific_acks(
     link: Callable[..., Link], level: int, suback: bytes, unsuback: bytes
@@ -393,7 +394,13 @@ def test_subscribe_and_unsubscribe_get_version_specific_acks(
 @given(st.sampled_from(list(Version)), st.integers(0, 15), st.integers(0, 40), st.binary(max_size=30))
 def test_any_packet_body_is_decoded_or_refused(version: Version, flags: int, kept: int, noise: bytes) -> None:
     body = connect(version, client_id="x")[2:][:kept] + noise
-    for read in (packets.read_connect, packets.read_publish, packets.read_release, packets.refuse_subscription):
+    for read in (
+        packets.read_connect,
+        packets.read_publish,
+        packets.read_release,
+        packets.read_disconnect,
+        packets.acknowledge_subscription,
+    ):
         try:
             assert read(Packet(8, flags, body), version) is not None
         except ProtocolError as error:

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
 import re
-import shutil
-import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -20,14 +17,13 @@ from click.testing import CliRunner
 from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.cli.main import main
 from tests.coordinator.write.table_interfaces import run
+from tests.support.mosquitto import broker_with_bridge
 from tests.support.mqtt_packets import CLOSED, Link, ack, connect, message, publish
-from tests.support.write_interfaces import PASSWORD, ROOT, Target, reserved_port, rows_of, unique, until
+from tests.support.write_interfaces import ROOT, Target, rows_of, unique, until
 
 pytestmark = pytest.mark.slow
 
 MANUAL = (ROOT / "docs" / "mqtt.md").read_text()
-(BRIDGE,) = re.findall(r"^connection iotdb[^`]*", (ROOT / "docs" / "mqtt-delivery.md").read_text(), re.MULTILINE)
-MOSQUITTO = shutil.which("mosquitto", path=f"{os.environ['PATH']}:/usr/sbin")
 T0 = 1_772_341_200_000  # 2026-03-01T05:00:00Z
 ARRIVAL = "arrival"
 
@@ -73,23 +69,12 @@ def records(target: Target, sql: str) -> list[dict[str, Any]]:
 @contextmanager
 def bridged(target: Target, user: str, directory: Path, options: str = "") -> Iterator[Link]:
     """Start a broker with the manual's bridge, and return a connection to it."""
-    if MOSQUITTO is None:
-        assert os.environ.get("CI") != "true", "CI must install mosquitto"
-        pytest.skip("there is no Mosquitto on this machine (apt install mosquitto)")
-    bridge, replaced = re.subn(r"address \S+", f"address 127.0.0.1:{target.mqtt_port}", BRIDGE)
-    assert replaced == 1
-    bridge = bridge.replace("username bridge", f"username {user}").replace("secret-1843", PASSWORD)
-    log = directory / "mosquitto.log"
-    with reserved_port() as port, log.open("w") as output:
-        (directory / "conf").write_text(f"listener {port} 127.0.0.1\nallow_anonymous true\n{bridge}{options}\n")
-        with subprocess.Popen([MOSQUITTO, "-v", "-c", directory / "conf"], stdout=output, stderr=output) as broker:
-            try:
-                assert until(lambda: "Received CONNACK" in log.read_text(), 20), log.read_text()
-                with closing(Link(port, connect())) as link:
-                    yield link
-            finally:
-                broker.kill()
-    assert log.read_text().count("Received CONNACK") == 1, "the bridge had to reconnect"
+    with (
+        broker_with_bridge([target.mqtt_port], user, directory, options) as broker,
+        closing(Link(broker.port, connect())) as link,
+    ):
+        yield link
+    assert broker.connections() == 1, "the bridge had to reconnect"
 
 
 @pytest.mark.parametrize("route", ["direct", "bridge"])

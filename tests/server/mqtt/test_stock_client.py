@@ -103,7 +103,7 @@ def test_points_published_by_paho_client_are_stored(node: Processes, port: int, 
         device.publish({**point, "timestamp": 205})
         device.client.subscribe("anything")
         assert device.subscribed.wait(WAIT_S)
-        assert device.reason.is_failure
+        assert not device.reason.is_failure
     assert rows_of(admin, "SELECT t, on, name FROM root.mq.d1 WHERE time < 5") == [
         (1, 1.5, True, b"'a'"), (2, 2.5, None, b"b"), (3, 3.0, None, None),
     ]  # fmt: skip
