@@ -158,10 +158,10 @@ def export_command(
     session_dialect = CURRENT_DIALECT if database else DIALECTS_BY_NAME[dialect or "0.12"]
     connect = connector(host, port, user, password, compact, zone_name, session_dialect)
     try:
+        file_format = output_format(form, output, _warn)
         with closing(connect()) as connection, ExitStack() as sessions:
             connection.fetch_rows, connection.timeout_ms = FETCH_ROWS, TIMEOUT_MS
             style = ExportStyle(connection.properties.timestampPrecision, output_zone, numbers, types, formula_escape)
-            file_format = output_format(form, output)
             if database:
                 connection.use_tables(database)
                 pages, categories = _table_pages(connection, query, has_types=types or file_format == "parquet")

@@ -3,25 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import islice
 from pathlib import Path
 
 from iotdb_cluster.cli.import_export.files.column_input import column_inputs
-from iotdb_cluster.cli.import_export.files.describe import format_utc_time
 from iotdb_cluster.cli.import_export.files.inputs import LINE_PROTOCOL_SUFFIXES, expand_sources, has_suffix
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
-from iotdb_cluster.cli.import_export.files.plan import ImportPlan, TargetTable, no_existing_series
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, PlannedInput
-from iotdb_cluster.cli.import_export.files.table_plan import ColumnsByName, time_name
-from iotdb_cluster.cli.import_export.files.tags import TagKey
+from iotdb_cluster.cli.import_export.files.table_plan import ColumnsByName
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
+from iotdb_cluster.cli.import_export.stored_rows import StoredTableRows, StoredTreeRows
 from iotdb_cluster.cli.tsfile.binary import TsFileError
 from iotdb_cluster.cli.tsfile.directory import find_tsfiles
 from iotdb_cluster.common.postgres.quoting import quote_name
-from iotdb_cluster.tables.catalog import Category, TableColumn
-
-CHECKED_DEVICES_MAX = 3  # of each file, in the search for stored values
-CHECKED_FIELDS_MAX = 10
+from iotdb_cluster.tables.catalog import TableColumn
 
 
 class ServerTable:
@@ -32,6 +26,7 @@ class ServerTable:
         self._database = database.lower()
         self._quoted_name = f"{quote_name(self._database)}.{quote_name(name.lower())}"
         self.columns: ColumnsByName = catalog.columns(database, name)
+        self.rows = StoredTableRows(catalog, self._quoted_name, self.columns)
         self._exists = bool(self.columns)
 
     def create(self, columns: Sequence[TableColumn]) -> None:
@@ -45,38 +40,6 @@ class ServerTable:
         if reason := self._session.use(self._database) or self._session.execute(statement):
             raise DataFileError(f"the table {self._quoted_name} cannot be created: {reason}")
         self._exists = True
-
-    def overlap_notes(self, plan: ImportPlan) -> list[str]:
-        """Return a warning if one of the file's first devices has stored values in the file's time range."""
-        if not self.columns or plan.target_table is None:
-            return []
-        for key in islice(plan.keys, CHECKED_DEVICES_MAX):
-            query = self._overlap_query(plan, plan.target_table, key)
-            if query and (rows := self._session.query(query)):
-                time = format_utc_time(rows[0][0], plan.time_reader.rule.precision)
-                return [
-                    f"  warning: the table already has rows with these tags in this period, such as at {time}. Values "
-                    "with the same time are replaced; another device needs its own tag (--tag or --file-tag)"
-                ]
-        return []
-
-    def _overlap_query(self, plan: ImportPlan, table: TargetTable, key: TagKey) -> str | None:
-        """Return a query for one stored row of a device in the file's time range, or None if there can be none."""
-        tags = {**table.name_tags, **dict(zip(table.tags, key, strict=False))}
-        written = [destination.measurement for destination in plan.destinations(key, no_existing_series) or ()]
-        fields = [name for name in written if name in self.columns][:CHECKED_FIELDS_MAX]
-        summary = plan.keys[key]
-        has_new_tag = any(value and name not in self.columns for name, value in tags.items())
-        if not fields or has_new_tag or summary.min_time > summary.max_time:
-            return None
-        time = quote_name(time_name(self.columns))
-        conditions = [f"{time} BETWEEN {summary.min_time} AND {summary.max_time}"]
-        for name, column in self.columns.items():
-            if column.category is Category.TAG:
-                value = tags.get(name, "").replace("'", "''")
-                conditions.append(quote_name(name) + (f" = '{value}'" if value else " IS NULL"))
-        has_value = " OR ".join(f"{quote_name(name)} IS NOT NULL" for name in fields)
-        return f"SELECT {time} FROM {self._quoted_name} WHERE {' AND '.join(conditions)} AND ({has_value}) LIMIT 1"
 
 
 def plan_inputs(
@@ -104,4 +67,4 @@ def plan_inputs(
     if any(is_lines):
         raise DataFileError(f"{sources[is_lines.index(True)].title} is line protocol: import it separately")
     table = ServerTable(catalog, options.database, options.table) if options.database and options.table else None
-    return column_inputs(sources, options, screen, catalog, table)
+    return column_inputs(sources, options, screen, catalog, table, table.rows if table else StoredTreeRows(catalog))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Any, TypeVar
 
@@ -13,6 +13,7 @@ from iotdb_cluster.cli.client.connection import (
     Disconnected,
     RemoteResultSet,
     RequestRefused,
+    ResultPage,
     ServerConnection,
     first_failure,
 )
@@ -22,6 +23,7 @@ from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of_code
 from iotdb_cluster.rpc.codec.idl import client
 
 RETRY_S_DEFAULT = 60.0
+FETCH_ROWS = 50_000
 RESPONSE_S_MAX = 120.0  # the server responds within its own timeouts, so a longer wait means that it hangs
 _FIRST_PAUSE_S, _PAUSE_S_MAX = 0.1, 5.0
 CONNECTION_ERRORS = (Disconnected, TApplicationException)
@@ -95,6 +97,7 @@ class ImportSession(ReconnectingSession):
             with closing(connection) as first:
                 connection = first.open_another(CURRENT_DIALECT, tables=tables)
         connection.socket.settimeout(RESPONSE_S_MAX)
+        connection.fetch_rows = FETCH_ROWS
         try:
             if self.database:
                 connection.execute(f"USE {quote_name(self.database)}")
@@ -134,17 +137,20 @@ class ImportSession(ReconnectingSession):
     def query(self, statement: str) -> list[tuple[Any, ...]]:
         """Return the rows of a small result; none if it is permanently refused, as for a missing privilege."""
 
-        def attempt(connection: ServerConnection) -> list[tuple[Any, ...]]:
+        pages = self.read(statement, list) or []
+        return [row for page in pages for row in zip(*(column.cells.tolist() for column in page.columns), strict=True)]
+
+    def read(self, statement: str, consume: Callable[[Iterator[ResultPage]], _Result]) -> _Result | None:
+        """Pass the pages of a result to `consume`, anew on each retry. Return None if it is permanently refused."""
+
+        def attempt(connection: ServerConnection) -> _Result | None:
             try:
                 result = connection.execute(statement)
-                pages = list(result.pages()) if isinstance(result, RemoteResultSet) else []
+                return consume(result.pages() if isinstance(result, RemoteResultSet) else iter(()))
             except RequestRefused as error:
                 if not outcome_of_code(error.code, CURRENT_DIALECT, error.message).is_final:
                     raise
-                return []
-            return [
-                row for page in pages for row in zip(*(column.cells.tolist() for column in page.columns), strict=True)
-            ]
+                return None
 
         return self._retry(attempt)
 

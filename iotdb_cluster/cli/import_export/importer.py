@@ -123,6 +123,8 @@ def import_files(
         overwrites.search(screen)
         if overwrites.example is not None and not options.last_wins:
             raise DataFileError(explain_conflict(overwrites.example, overwrites.conflicts, options))
+        for planned in () if options.replace else inputs:
+            planned.check_stored_rows(screen)
         for planned in inputs:
             if dry_run or not (quiet and planned.is_plain):
                 screen.print_lines(*planned.describe())

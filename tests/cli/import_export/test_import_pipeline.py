@@ -20,6 +20,7 @@ from iotdb_cluster.cli.client.connection import Disconnected, ServerConnection
 from iotdb_cluster.cli.import_export import line_survey, tablet_sender, tsfile_input
 from iotdb_cluster.cli.import_export.files import hashes, records
 from iotdb_cluster.cli.import_export.files.formats import parquet
+from iotdb_cluster.cli.import_export.files.formats.base import DetectionStage
 from iotdb_cluster.cli.import_export.files.formats.registry import all_formats
 from iotdb_cluster.cli.import_export.files.options import Options
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
@@ -70,6 +71,9 @@ WRITERS: dict[str, Callable[[str, SiteRows], object]] = {
         ",_time,_value,_field,_measurement,site",
         *(f",{at},{v},v,m,{site}" for at, site, v in rows),
     ),
+    "sql": lambda name, rows: write_lines(
+        name, "COPY m (time, site, v) FROM stdin;", *(f"{at}\t{site}\t{v}" for at, site, v in rows), "\\."
+    ),
     "lp": lambda name, rows: write_lines(name, *(f"m,site={site} v={v} {at}000000" for at, site, v in rows)),
     "tsfile": lambda name, rows: write_tsfile(Path(name), _chunks(rows), tags=["site"], fields=["v"]),
 }
@@ -116,7 +120,8 @@ def case(request: pytest.FixtureRequest, db: ImportDatabase) -> ImportCase:
 
 
 def test_shared_import_tests_cover_every_format() -> None:
-    assert len(WRITERS.keys() - {"lp", "tsfile"}) == len(all_formats())
+    readable = [each for each in all_formats() if each.stage is not DetectionStage.UNSUPPORTED]
+    assert len(WRITERS.keys() - {"lp", "tsfile"}) == len(readable)
 
 
 def test_types_and_overwrites_are_checked_across_files(case: ImportCase) -> None:
@@ -124,7 +129,7 @@ def test_types_and_overwrites_are_checked_across_files(case: ImportCase) -> None
     second = case.file("second", [(T0, "a", 1), (T0, "b", 0.4)])
     if case.format != "tsfile":  # TsFiles have a precedence
         message = case.run(first, second, code=1)
-        line = {"csv": 3, "xlsx": 3, "flux.csv": 4}.get(case.format, 2)
+        line = {"csv": 3, "sql": 3, "xlsx": 3, "flux.csv": 4}.get(case.format, 2)
         assert f"1 value would be overwritten, so nothing was written: {first}, line {line}, and {second}" in message
     assert "Nothing was written" in case.run(first, second, "--last-wins", "--dry-run")
     assert not case.db.exists()

@@ -117,7 +117,7 @@ def test_repeated_dst_hour_is_not_an_import_conflict(
 
 
 def test_time_in_dst_gap_conflicts_with_the_following_hour(load: Load) -> None:
-    with pytest.raises(DataFileError, match="same instant"):
+    with pytest.raises(DataFileError, match=r"2024-03-31 02:30.* does not exist in Europe/Berlin"):
         load("time,a\n2024-03-31 02:30,1\n2024-03-31 03:30,2\n", **BERLIN)
 
 

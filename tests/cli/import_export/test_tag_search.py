@@ -55,7 +55,8 @@ def test_the_first_part_can_decide_without_another_pass(db: ImportDatabase, monk
 
 
 def test_later_rows_decide_between_two_columns(db: ImportDatabase) -> None:
-    db.load_table(readings("a,b", lambda step, unit: f"x{unit if step < 199 else 0},y{unit}"))
+    output = db.load_table(readings("a,b", lambda step, unit: f"x{unit if step < 199 else 0},y{unit}"))
+    assert f"{NOTE} (rows that repeat a time: 600 of the 800 examined)" in output
     assert tags(db) == ["b"]
 
 

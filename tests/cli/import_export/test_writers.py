@@ -3,15 +3,20 @@
 import io
 import random
 from datetime import datetime
+from pathlib import Path
 from zoneinfo import ZoneInfo
 
 import pyarrow.parquet
 import pytest
 
+from iotdb_cluster.cli.client.connection import PageColumn, ResultPage
+from iotdb_cluster.cli.import_export.exporter import output_format, write_pages
 from iotdb_cluster.cli.import_export.files import writers
+from iotdb_cluster.cli.import_export.files.options import DataFileError
+from iotdb_cluster.cli.import_export.files.sources import open_decompressed
 from iotdb_cluster.cli.import_export.files.writers import ExportField, ExportStyle, create_writer
 from iotdb_cluster.common.columns import Column
-from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.value_types import ClientType, DataType
 
 ZONE = ZoneInfo("Europe/Berlin")
 CLOCK_CHANGE_MS = 1_743_296_400_000
@@ -70,3 +75,29 @@ def test_parquet_keeps_all_pages_across_row_groups(monkeypatch: pytest.MonkeyPat
     stored = zip(table["t"].cast("int64").to_pylist(), table["s"].to_pylist(), table["v"].to_pylist(), strict=True)
     assert repr(list(stored)) == repr([row for rows in pages for row in rows])
     assert 1 < file.num_row_groups < len(pages)
+
+
+@pytest.mark.parametrize("name", ["a.xlsx", "a.XLS", "a.ods", "a.tsv", "a.csv.zip", "a.feather", "a.xml.gz", "a.pdf"])
+def test_export_refuses_the_extension_of_another_format(name: str) -> None:
+    with pytest.raises(DataFileError, match="export cannot write"):
+        output_format(None, Path(name), pytest.fail)
+    assert output_format("csv", Path(name), pytest.fail) == "csv"
+
+
+def test_export_chooses_the_format_by_the_last_known_extension() -> None:
+    names = {"a": "csv", "a.txt": "csv", "a.json.csv": "csv", "a.jsonl.xz": "jsonl", "a.parquet.tmp": "parquet"}
+    assert {name: output_format(None, Path(name), pytest.fail) for name in names} == names
+    notes: list[str] = []
+    assert output_format(None, Path("root.plant.boiler"), notes.append) == "csv"
+    assert "so root.plant.boiler is CSV" in notes[0]
+
+
+@pytest.mark.parametrize("suffix", [".GZ", ".zst", ".bz2", ".xz"])
+def test_export_compresses_as_the_extension_says(tmp_path: Path, suffix: str) -> None:
+    path = tmp_path / f"a.csv{suffix}"
+    page = ResultPage([PageColumn("v", Column.of(DataType.INT32, [7]))], 1)
+    write_pages(iter([page, page]), path, "csv", ExportStyle())
+    stream, raw = open_decompressed(path)
+    with stream, raw:
+        assert stream is not raw
+        assert stream.read() == b"v\n7\n"

@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import cached_property
 from typing import Protocol, cast
 
 from iotdb_cluster.cli.import_export.files.batch import ImportBatch
-from iotdb_cluster.cli.import_export.files.conflicts import likely_cause
+from iotdb_cluster.cli.import_export.files.conflicts import explain_changed_label, likely_cause
 from iotdb_cluster.cli.import_export.files.convert import PartBatch, convert_part
-from iotdb_cluster.cli.import_export.files.describe import describe_plan
+from iotdb_cluster.cli.import_export.files.describe import describe_plan, format_utc_time
 from iotdb_cluster.cli.import_export.files.input_table import InputPart
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
+from iotdb_cluster.cli.import_export.files.other_devices import (
+    StoredRowReader,
+    find_changed_label,
+    possible_label_targets,
+)
 from iotdb_cluster.cli.import_export.files.plan import (
     ImportPlan,
     SeriesLookup,
@@ -41,8 +48,12 @@ class ImportTable(Protocol):
 
     def create(self, columns: Sequence[TableColumn]) -> None: ...
 
-    def overlap_notes(self, plan: ImportPlan) -> list[str]:
-        """Return a warning if the table has values that the file may replace."""
+
+class StoredRows(StoredRowReader, Protocol):
+    """The rows that the table or the tree had before the import."""
+
+    def overlap(self, plan: ImportPlan) -> int | None:
+        """Return the time of a stored row that the file may replace, or None if there is none."""
 
 
 def column_inputs(
@@ -51,6 +62,7 @@ def column_inputs(
     screen: ImportReporter,
     series_lookup: SeriesLookup,
     table: ImportTable | None = None,
+    stored: StoredRows | None = None,
 ) -> list[PlannedInput]:
     """Plan all files of an import together. Without a `table`, they go into the tree."""
     existing = None if table is None else table.columns
@@ -80,7 +92,7 @@ def column_inputs(
     if search is not None and not search.has_equal_times:
         overlapping = set()
     return [
-        _ColumnInput(plan, series_lookup, table, may_overwrite=number in overlapping)
+        _ColumnInput(plan, series_lookup, table, stored, may_overwrite=number in overlapping)
         for number, plan in enumerate(plans)
     ]
 
@@ -115,9 +127,16 @@ def _file_error(message: str, source: InputSource, sources: Sequence[InputSource
 
 class _ColumnInput(PlannedInput):
     def __init__(
-        self, plan: ImportPlan, series_lookup: SeriesLookup, table: ImportTable | None, *, may_overwrite: bool
+        self,
+        plan: ImportPlan,
+        series_lookup: SeriesLookup,
+        table: ImportTable | None,
+        stored: StoredRows | None,
+        *,
+        may_overwrite: bool,
     ) -> None:
         self._table = table
+        self._stored = stored
         self._plan, self._series_lookup = plan, series_lookup
         self.source, self.header, self.is_plain = plan.source, plan.layout.header_line, plan.is_plain
         self.device_rows = plan.rows * len({target.device for target in plan.targets})
@@ -134,9 +153,45 @@ class _ColumnInput(PlannedInput):
         batch.position, batch.convert_again = numbered[0], lambda: self._convert(numbered)
         return batch
 
+    @cached_property
+    def _overlap(self) -> int | None:
+        return None if self._stored is None else self._stored.overlap(self._plan)
+
+    def check_stored_rows(self, screen: ImportReporter) -> None:
+        if self._stored is None or self._overlap is None:
+            return
+        headers = [target.header for target in self._plan.targets]
+        if not possible_label_targets(self._convert((0, next(self._plan.parts()))), headers):
+            return
+        with screen.track_progress(self, "comparing with stored rows") as progress:
+            changed = find_changed_label(self.batches(InputScan(progress)), headers, self._stored)
+        if changed is not None:
+            raise DataFileError(explain_changed_label(self._plan, changed))
+
     def describe(self) -> list[str]:
-        notes = [] if self._table is None else self._table.overlap_notes(self._plan)
-        return describe_plan(self._plan, self._series_lookup) + notes
+        lines = describe_plan(self._plan, self._series_lookup)
+        if self._overlap is not None:
+            options = self._plan.time_reader.options
+            stored, remedy = "the table already has rows with these tags", "tag (--tag or --file-tag)"
+            if self._table is None:
+                stored, remedy = "these series already have points", "path (--device or --device-column)"
+            lines.append(
+                f"  warning: {stored} in this period, such as at {format_utc_time(self._overlap, options.precision)}. "
+                f"Values with the same time are replaced; another device needs its own {remedy}"
+            )
+        return lines
+
+    def label_of(self, cell: InputCell, target: int) -> str:
+        headers = [column.header for column in self._plan.targets]
+        labels = possible_label_targets(cell.batch, headers)
+        return headers[target] if target in labels else ""
+
+    def time_problem(self, cell: InputCell) -> str:
+        reader = self._plan.time_reader
+        cells = cast(PartBatch, cell.batch).cells
+        return reader.skipped_time(
+            replace(cells, columns=[column[cell.row : cell.row + 1] for column in cells.columns])
+        )
 
     def conflict_cause(self, first: InputCell, second: InputCell) -> str:
         return likely_cause(self._plan, *((cast(PartBatch, cell.batch).cells, cell.row) for cell in (first, second)))

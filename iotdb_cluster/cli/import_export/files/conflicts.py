@@ -11,8 +11,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.batch import destination_name, tag_indexes
+from iotdb_cluster.cli.import_export.files.codes import DOTTED_CODES_MAX, are_dotted_codes
 from iotdb_cluster.cli.import_export.files.describe import format_utc_time
 from iotdb_cluster.cli.import_export.files.options import Options
+from iotdb_cluster.cli.import_export.files.other_devices import ChangedLabel
 from iotdb_cluster.cli.import_export.files.overwrites import ValueConflict, ValueLocation
 from iotdb_cluster.cli.import_export.files.plan import ImportPlan
 from iotdb_cluster.cli.import_export.files.planned_input import InputCell, InputScan
@@ -37,14 +39,37 @@ def explain_conflict(conflict: ValueConflict, count: int, options: Options) -> s
         cause = "use --sheet-tag NAME to keep the sheets apart, --sheet to import only one"
     else:
         cause = "use --file-tag NAME to keep the files apart"
+        if header := first.input.label_of(first, conflict.first.target):
+            cause = f"{cause}, use {options.tag_option} '{header}' if that column names the device"
         if options.database is None:
             cause += ", import them with different values of --device"
+    remedy = first.input.time_problem(first) or second.input.time_problem(second)
     return (
         f"{count:,} {'value' if count == 1 else 'values'} would be overwritten, so nothing was written: "
         f"{location} give {_series_name(first, conflict.first.target)} "
         f"different values at the same time, {format_utc_time(conflict.time, options.precision)}; "
-        f"{cause}, or use --last-wins to keep only the last value"
+        f"{remedy or f'{cause}, or use --last-wins to keep only the last value'}"
     )
+
+
+def explain_changed_label(plan: ImportPlan, changed: ChangedLabel) -> str:
+    """Return the error message for a file that would replace the rows of another device."""
+    options = plan.time_reader.options
+    tags = _tag_options(plan, [changed.header])
+    remedy = f"use {tags}, or another --device"
+    if plan.target_table is not None:
+        remedy = f"import all files into a new table with {tags}, or add a tag with --file-tag NAME"
+    return (
+        f"{plan.source.title} would replace the rows of another device, so nothing was written: at "
+        f"{format_utc_time(changed.time, options.precision)}, {changed.header} is '{changed.new}' in the file but "
+        f"'{changed.stored}' in the stored row. To keep both devices, {remedy}; if it is the same device, use --replace"
+    )
+
+
+def _tag_options(plan: ImportPlan, headers: Sequence[str]) -> str:
+    """Return the options that keep the present tags and add these columns."""
+    names = [*(plan.layout.names[index] for index in plan.tags.devices), *headers]
+    return " ".join(f"{plan.time_reader.options.tag_option} '{name}'" for name in names)
 
 
 def _read_cell(location: ValueLocation) -> InputCell:
@@ -79,8 +104,7 @@ def likely_cause(plan: ImportPlan, first: tuple[PartCells, int], second: tuple[P
     if not indexes:
         return "no column distinguishes the rows: correct the times"
     names = [plan.layout.names[index] for index in indexes]
-    option = "--device-column" if plan.target_table is None else "--tag"
-    advice = " ".join(f"{option} '{plan.layout.names[index]}'" for index in (*plan.tags.devices, *indexes))
+    advice = _tag_options(plan, names)
     subject = f"{' and '.join(names)} {'distinguish' if len(names) > 1 else 'distinguishes'}"
     if remaining:
         return f"{subject} most of the rows: first use {advice}; for the rest, correct the times"
@@ -102,19 +126,28 @@ def _distinguishing_columns(plan: ImportPlan, parts: Sequence[PartCells]) -> tup
     def count_matches(index: int, pattern: str) -> int:
         return int(pc.sum(pc.match_substring_regex(columns[index], pattern)).as_py())
 
+    codes_max = min(DOTTED_CODES_MAX, rows // min(2, _count_distinct(key)))  # they recur, given a second time
+    codes = {
+        target.column_index
+        for target in plan.targets
+        if pc.count_distinct(columns[target.column_index]).as_py() <= codes_max
+        and are_dotted_codes(set(pc.unique(columns[target.column_index]).to_pylist()) - {""})
+    }
     candidates = [
         target.column_index
         for target in plan.targets
         if target.header
         and not is_value_name(target.header, state=True)
-        and not count_matches(target.column_index, r"^-?\d*[.,]\d+$")
+        and (target.column_index in codes or not count_matches(target.column_index, r"^-?\d*[.,]\d+$"))
         and count_matches(target.column_index, "^$") * 10 < rows
     ]
     sizes = {index: pc.count_distinct(columns[index]).as_py() for index in candidates}
     labels = {
         index
         for index in candidates
-        if count_matches(index, r"\pL") or (is_identifier_name(plan.layout.names[index]) and sizes[index] < rows)
+        if index in codes
+        or count_matches(index, r"\pL")
+        or (is_identifier_name(plan.layout.names[index]) and sizes[index] < rows)
     }
     candidates.sort(key=lambda index: (index not in labels, sizes[index]))
     choices = [indexes for size in (1, 2) for indexes in combinations(candidates[:CANDIDATES_MAX], size)]

@@ -47,6 +47,12 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
         f"{plan.source.title}: {count_of(plan.rows, 'rows')}, {', '.join(format_notes)}",
         f"  time: {' and '.join(plan.time_reader.columns.names)}{zone}: {', '.join(times)} ...",
     ]
+    if plan.time_reader.counted_days:
+        lines.append(
+            f"  hours: counted from midnight on {', '.join(plan.time_reader.counted_days)}, when the clocks change"
+        )
+    if plan.skipped_time:
+        lines.append(f"  warning: {plan.skipped_time}")
     if plan.target_table is not None:
         tags = [
             *(f"{name} = {value!r}" for name, value in plan.target_table.name_tags.items()),
@@ -55,9 +61,10 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
         lines.append(
             f"  table: {plan.target_table.database}.{plan.target_table.name}; tags: {', '.join(tags) or 'none'}"
         )
-        if (found := plan.target_table.found_tag) in plan.target_table.tags:
+        if (found := plan.target_table.found_tag) and found.name in plan.target_table.tags:
             lines.append(
-                f"  tag: {found}, the only text column with recurring values that tells rows of equal time apart"
+                f"  tag: {found.name}, the only text column with recurring values that tells rows of equal time apart "
+                f"(rows that repeat a time: {found.repeats:,} of the {found.rows:,} examined)"
             )
     elif plan.tags.devices:
         columns = ", ".join(names[column_index] for column_index in plan.tags.devices)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -9,7 +10,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from iotdb_cluster.cli.import_export.files.codes import DOTTED_CODE, DOTTED_CODES_MAX, are_dotted_codes, is_code_name
 from iotdb_cluster.cli.import_export.files.records import QUOTE_MARK
+from iotdb_cluster.cli.import_export.files.tags import is_value_name
 from iotdb_cluster.cli.import_export.files.values import (
     GROUP_SEPARATORS,
     NO_VALUE,
@@ -43,7 +46,10 @@ _EXPORTED_FORMS = {
     ValueClass.DATE: r"^\d{4}-\d\d-\d\d$",
     ValueClass.TIMESTAMP: r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d+(?:Z|[+-]\d\d:\d\d)$",
 }
+BOOLEAN_LETTER = "^[tf]$"
+_LETTER_NAME = re.compile(r"(?i)unit|uom|einheit|scale|sex|gender")  # here, t alone means tonnes
 _INT32_MAX = (1 << 31) - 1
+_PROBE_CELLS = 256
 
 
 @dataclass(slots=True)
@@ -53,6 +59,9 @@ class ColumnEvidence:
     cells: int = 0
     numbers: int = 0
     booleans: int = 0  # the words true and false
+    letters: set[str] = field(default_factory=set)  # t and f, which are PostgreSQL's booleans, if they occur
+    letter_cells: int = 0
+    spellings: set[str] | None = field(default_factory=set)  # the distinct cells, while all may be dotted codes
     has_decimals: bool = False
     is_long: bool = False  # an integer exceeds INT32
     is_huge: bool = False  # an integer exceeds the range in which DOUBLE is exact
@@ -79,6 +88,7 @@ class ColumnEvidence:
             self._add_typed(column)
             return
         self.forms = tuple(kind for kind in self.forms if _all_match(column, _EXPORTED_FORMS[kind]))
+        self._add_spellings(column, cell_format)
         if self._try_add_plain(
             replace_with_null(column, cell_format.nulls) if cell_format.nulls else column, cell_format
         ):
@@ -100,8 +110,20 @@ class ColumnEvidence:
         elif not self._try_add_plain(cleaned, cell_format):
             self._add_formatted(cleaned, cell_format, first_row)
 
+    def _add_spellings(self, column: Any, cell_format: CellFormat) -> None:
+        for cells in (column[:_PROBE_CELLS], column):  # most columns fail at once
+            if self.spellings is None or (cells is column and not _has_point(column)):
+                return
+            distinct = pc.drop_null(clean_numeric_cells(pc.unique(cells), cell_format))
+            if len(distinct) > DOTTED_CODES_MAX or not _all_match(distinct, DOTTED_CODE):
+                self.spellings = None
+            else:
+                self.spellings |= set(distinct.to_pylist())
+                self.spellings = self.spellings if len(self.spellings) <= DOTTED_CODES_MAX else None
+
     def _add_typed(self, column: Any) -> None:
         self.forms = ()
+        self.spellings = None
         self.cells += len(column) - column.null_count
         if pa.types.is_boolean(column.type):
             self.booleans += len(column) - column.null_count
@@ -178,6 +200,9 @@ class ColumnEvidence:
         if numbers < count:
             is_boolean = pc.match_substring_regex(distinct, r"^(?i:true|false)$")
             self.booleans += int(pc.sum(is_boolean.take(encoded.indices)).as_py())
+            is_letter = pc.match_substring_regex(distinct, BOOLEAN_LETTER)
+            self.letters |= set(distinct.filter(is_letter).to_pylist())
+            self.letter_cells += int(pc.sum(is_letter.take(encoded.indices)).as_py())
             self._add_non_numeric(cleaned, is_number, count - numbers, first_row)
 
     def _add_non_numeric(self, cleaned: Any, is_number: Any, count: int, first_row: int) -> None:
@@ -206,8 +231,14 @@ class ColumnEvidence:
             return False  # the numbers were quoted to mark them as strings
         return bool(self.non_numeric) and self.cells >= 5 and self.non_numeric * 5 <= self.cells and not self.has_codes
 
-    def classes(self) -> set[ValueClass]:
+    def classes(self, header: str) -> set[ValueClass]:
         """Return the kinds of value (boolean, integer, text and so on) in the column; none if it is empty."""
+        if self.letter_cells == self.cells > 0 and (len(self.letters) > 1 or not _LETTER_NAME.search(header)):
+            return {ValueClass.BOOLEAN}
+        spellings = self.spellings or set()
+        recurs = 2 * len(spellings) <= self.cells and not is_value_name(header)
+        if self.has_decimal_point and (recurs or is_code_name(header)) and are_dotted_codes(spellings):
+            return {ValueClass.TEXT}
         seen = {
             ValueClass.BOOLEAN: self.booleans,
             ValueClass.LONG if self.is_long else ValueClass.INTEGER: self.numbers and not self.has_decimals,
@@ -215,6 +246,11 @@ class ColumnEvidence:
             ValueClass.TEXT: self.has_codes or self.non_numeric > self.booleans or (self.has_words and not self.cells),
         }
         return {value_class for value_class, is_seen in seen.items() if is_seen}
+
+
+def _has_point(cells: Any) -> bool:
+    data = cells.buffers()[2]
+    return data is not None and bool((np.frombuffer(data, np.uint8) == ord(".")).any())
 
 
 def _all_match(cells: Any, pattern: str) -> bool:

@@ -33,7 +33,7 @@ class InputPart(Protocol):
     def line(self) -> int:
         """The number of the part's first line. It identifies the part, because a file is always split the same way."""
 
-    def cells(self, width: int) -> PartCells: ...
+    def cells(self, width: int, /) -> PartCells: ...
 
     def record(self, row: int) -> tuple[int, str]:
         """Return the line number of a record, and the record as CSV."""
@@ -55,6 +55,7 @@ class InputTable:
     decimal: str | None = None  # if the format defines it
     tags: tuple[str, ...] = ()  # columns that the format defines as identifying the device
     schema_classes: tuple[ValueClass, ...] = ()  # if the format has a schema; types the columns without values
+    clock_column: int | None = None  # if the time of day comes from the headers; see `day_rows`
 
 
 @dataclass(frozen=True)

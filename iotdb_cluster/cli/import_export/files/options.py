@@ -36,7 +36,7 @@ class Options:
     separator: str | None = None
     decimal: str | None = None
     encoding: str | None = None
-    quoting: str | None = None  # "standard" or "iotdb"
+    quoting: str | None = None  # "standard", "iotdb" or "postgres"
     formula_escape: bool = True  # reverse the escape of `formulas`
     sheet: str | None = None
     skip_rows: int | None = None  # lines above the header
@@ -45,6 +45,7 @@ class Options:
     types: Mapping[str, ClientType] = field(default_factory=dict)  # by column, `*` for all others
     rename: Mapping[str, str] = field(default_factory=dict)  # column -> measurement or path; "" excludes it
     last_wins: bool = False  # keep the last of several values for one series and time
+    replace: bool = False  # replace stored rows even if they seem to be another device's
     precision: str = "ms"  # the server's timestamp precision
     database: str | None = None  # None imports into the tree
     table: str | None = None
@@ -52,6 +53,11 @@ class Options:
     sheet_tags: tuple[str, ...] = ()
     source_version: str | None = None  # the IoTDB release that wrote the TsFiles
     server: str = ""  # HOST:PORT
+
+    @property
+    def tag_option(self) -> str:
+        """The spelling of the option for `device_columns` that suits the target, for messages."""
+        return "--device-column" if self.database is None else "--tag"
 
     def resume_key(self, titles: list[str]) -> str:
         """Return the text that identifies an import of these inputs with these options.

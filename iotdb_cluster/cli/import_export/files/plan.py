@@ -68,6 +68,14 @@ class KeySummary(NamedTuple):
     rounded: Mapping[int, str]  # by target: a cell that a double would change, unless the user chose such a type
 
 
+class FoundTag(NamedTuple):
+    """A column that became a tag because it keeps rows of equal time apart, with the evidence for that."""
+
+    name: str
+    repeats: int  # rows that have the time and the other tags of an earlier row
+    rows: int  # that were examined
+
+
 class TargetTable(NamedTuple):
     """The table into which a file is imported. `columns` includes those that the command's files will add."""
 
@@ -77,7 +85,7 @@ class TargetTable(NamedTuple):
     name_tags: Mapping[str, str]  # the values of the tags that come from the name of the file or sheet
     columns: Mapping[str, TableColumn]
     split_columns: frozenset[str] = frozenset()  # those that have a companion with `TEXT_SUFFIX`
-    found_tag: str | None = None  # the tag that was chosen because it keeps rows of equal time apart
+    found_tag: FoundTag | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +112,7 @@ class ImportPlan:
     common_types: Mapping[tuple[str, str], ClientType] = field(default_factory=dict)  # by device and measurement
     schema_types: tuple[ClientType, ...] = ()  # by column, if the format has a schema
     tag_question: str = ""  # the error to report unless a search finds the missing tag of the new table
+    skipped_time: str = ""  # explains a time of the file that does not exist in its zone
 
     @property
     def layout(self) -> FileLayout:

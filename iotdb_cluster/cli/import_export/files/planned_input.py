@@ -74,9 +74,21 @@ class PlannedInput(ABC):
     def describe(self) -> list[str]:
         """Return the plan, as lines for the user."""
 
+    def check_stored_rows(self, _screen: ImportReporter, /) -> None:
+        """Raise `DataFileError` if the input would replace rows that seem to be another device's."""
+        return
+
     def remarks(self) -> list[str]:
         """Return notes for the user about the last scan, such as renamed columns."""
         return []
+
+    def label_of(self, _cell: InputCell, _target: int, /) -> str:
+        """Return the header of a value column if its values in a cell's batch may name a device; else ""."""
+        return ""
+
+    def time_problem(self, _cell: InputCell, /) -> str:
+        """Return why the time of a row cannot be right, and the remedy; "" if it can."""
+        return ""
 
     def conflict_cause(self, _first: InputCell, _second: InputCell, /) -> str:
         """Return the likely reason why two values of this input have the same series and time, and the remedy."""

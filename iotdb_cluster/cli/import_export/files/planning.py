@@ -9,11 +9,13 @@ from functools import cached_property
 from itertools import islice
 
 from iotdb_cluster.cli.import_export.files.column_roles import (
+    CellShape,
     classify_columns,
     find_time_columns,
     is_export_header,
     resolve_column,
 )
+from iotdb_cluster.cli.import_export.files.day_rows import with_row_per_interval
 from iotdb_cluster.cli.import_export.files.evidence import ColumnEvidence
 from iotdb_cluster.cli.import_export.files.formats.base import InputFile
 from iotdb_cluster.cli.import_export.files.formats.delimited import BackslashQuotes
@@ -21,6 +23,7 @@ from iotdb_cluster.cli.import_export.files.formats.registry import open_table
 from iotdb_cluster.cli.import_export.files.headers import declared_categories, parse_header
 from iotdb_cluster.cli.import_export.files.input_table import InputTable, ProgressCallback
 from iotdb_cluster.cli.import_export.files.inputs import stem_of
+from iotdb_cluster.cli.import_export.files.intervals import with_interval_starts
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
@@ -34,6 +37,7 @@ from iotdb_cluster.cli.import_export.files.paths import (
 from iotdb_cluster.cli.import_export.files.plan import (
     FLOATING_TYPES,
     ColumnTarget,
+    FoundTag,
     ImportPlan,
     KeySummary,
     TargetTable,
@@ -81,7 +85,8 @@ def plan_file(
     """
 
     def plan(file: InputFile) -> ImportPlan:
-        table, names = open_table(file), shared or ColumnNames()
+        table = with_interval_starts(with_row_per_interval(open_table(file), options, existing or ()), options)
+        names = shared or ColumnNames()
         starts_table = existing is not None and not existing and names.is_empty
         planner = _Planner.of(table, options, existing, names)
         if starts_table and (tag := planner.tag_of_first_part(source)):
@@ -128,6 +133,9 @@ class _Planner:
             time_columns = find_time_columns(layout, classify_columns(layout), options)
         else:
             time_columns = find_table_time_columns(layout, renamed, existing, options)
+        if table.clock_column is not None:
+            dates = [index for index in time_columns if classify_columns(layout)[index] is not CellShape.TIME_OF_DAY]
+            time_columns = (*dates, table.clock_column)
         time = time_columns_of(table, time_columns, options)
         check_times(layout, time, options)
         unassigned = [
@@ -163,7 +171,9 @@ class _Planner:
         if existing is None:
             suspects = suspected_tags(table, values, tags, options)
         else:
-            suspects = {} if existing else dict.fromkeys(possible_tags(table, values, tags, options), "--tag")
+            suspects = (
+                {} if existing else dict.fromkeys(possible_tags(table, values, tags, options), options.tag_option)
+            )
         return cls(table, options, time, tags, tuple(values), renamed, types, columns, stored, suspects)
 
     @property
@@ -178,7 +188,7 @@ class _Planner:
     def formulas(self) -> bool:
         return self.table.is_csv and self.options.formula_escape
 
-    def tag_of_first_part(self, source: InputSource) -> str | None:
+    def tag_of_first_part(self, source: InputSource) -> FoundTag | None:
         """Return the missing tag of a new table if the first part leaves no other choice, which saves two passes."""
         key_columns = (*self.time.indexes, *self.tags.indexes)
         rows = [row for row in self.layout.sample if len(row) > max(key_columns)]
@@ -230,6 +240,7 @@ class _Planner:
             self.is_export and self.table.is_standard,
             self.formulas,
             schema_types=tuple(series_type([data_type], WHOLE_COLUMN_RULES) for data_type in self.table.schema_classes),
+            skipped_time=survey.skipped_time,
         )
         if self.columns is None:
             return reconcile_tree_plans([plan])[0]
@@ -292,7 +303,9 @@ class _Planner:
         )
         rule = choose_time_rule(self.layout, self.time, evidence, zone, self.options)
         is_local = rule.compact or rule.number_unit == "excel" or evidence.without_zone >= max(1, evidence.cells)
-        return TimeReader(self.time, rule, is_local, self.options)
+        is_same_rule = survey.time_reader is not None and survey.time_reader.rule == rule
+        counted_days = survey.hour_evidence.counted_days(self._zone_name) if is_same_rule else {}
+        return TimeReader(self.time, rule, is_local, self.options, counted_days)
 
     def _tag_question(self, survey: FileSurvey) -> str:
         """Return the error message for the first column that may be a tag and varies within a device, or ""."""
@@ -343,7 +356,7 @@ class _Planner:
         in_quotes = bool(evidence.in_quotes)
         if not self.is_export:
             in_quotes = bool(evidence.needless_quotes) and evidence.in_quotes >= evidence.cells
-        data_type = _type_of({ValueClass.TEXT} if in_quotes and quotes_mark_strings else evidence.classes())
+        data_type = _type_of({ValueClass.TEXT} if in_quotes and quotes_mark_strings else evidence.classes(name))
         if (
             data_type is ClientType.TEXT
             and not in_quotes

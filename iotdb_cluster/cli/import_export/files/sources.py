@@ -226,7 +226,7 @@ def detect_coding(path: Path, options: Options) -> TextCoding:
     """Detect the encoding and the quoting, unless the options give them."""
     encoding = _detect_encoding(path, options.encoding)
     if options.quoting is not None:
-        return TextCoding(encoding, CsvQuoting[options.quoting.upper()])
+        return TextCoding(encoding, CsvQuoting.IOTDB if options.quoting == "iotdb" else CsvQuoting.STANDARD)
     with closing(TextReader(path, TextCoding(encoding))) as reader:
         sample = reader.read(SAMPLE_BYTES)
     if (

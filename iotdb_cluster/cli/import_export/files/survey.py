@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from iotdb_cluster.cli.import_export.files.day_hours import DayHourEvidence
 from iotdb_cluster.cli.import_export.files.evidence import ColumnEvidence
 from iotdb_cluster.cli.import_export.files.headers import parse_header
 from iotdb_cluster.cli.import_export.files.input_table import InputPart, InputTable, ProgressCallback
@@ -77,6 +78,8 @@ class FileSurvey:
     columns: dict[int, ColumnEvidence] = field(default_factory=dict)
     rounded: dict[tuple[int, int], str] = field(default_factory=dict)  # see `rounded_cells`; by key number and column
     time_evidence: TimeEvidence = field(default_factory=TimeEvidence)
+    hour_evidence: DayHourEvidence = field(default_factory=DayHourEvidence)
+    skipped_time: str = ""  # see `TimeReader.skipped_time`
     keys: dict[TagKey, int] = field(default_factory=dict)  # numbered in order of appearance
     spans: TimeSpans = field(default_factory=TimeSpans)
     # by the first line of a part, if there are any
@@ -134,6 +137,9 @@ class FileSurvey:
             if self._positions:
                 self.positions[part.line] = self._positions
             times, valid, self._positions = self.time_reader.read(cells, groups, self._positions)
+            self.skipped_time = self.skipped_time or self.time_reader.skipped_time(cells, times)
+            if self.time.has_hours and self.time.zone is None:
+                self.hour_evidence.add(self.time.day_hours(cells), self.time_reader.rule)
             rows = slice(None) if valid.all() else valid
             self.spans.add(times[rows], key_numbers[rows], len(self.keys))
 

@@ -12,7 +12,7 @@ from iotdb_cluster.cli.import_export.files.headers import declared_categories, p
 from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
-from iotdb_cluster.cli.import_export.files.plan import NUMBER_TYPES, TEXT_SUFFIX, ImportPlan, TargetTable
+from iotdb_cluster.cli.import_export.files.plan import NUMBER_TYPES, TEXT_SUFFIX, FoundTag, ImportPlan, TargetTable
 from iotdb_cluster.cli.import_export.files.rounding import is_identifier_name
 from iotdb_cluster.cli.import_export.files.table_tags import detect_tags
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, is_value_name, tag_columns
@@ -65,7 +65,7 @@ class ColumnNames:
         self._case_sensitive: set[str] = set()
         self._is_tag: dict[str, bool] = {}
         self.has_changed = False  # a later file has changed the columns of an earlier one
-        self.found_tag: str | None = None  # the column that `tag_search` has chosen
+        self.found_tag: FoundTag | None = None  # see `tag_search`
 
     @property
     def is_empty(self) -> bool:
@@ -94,7 +94,8 @@ class ColumnNames:
         for index, name in names.items():
             self.has_changed |= index in tags and self._is_tag.get(name) is False
             self._is_tag[name] = index in tags or self._is_tag.get(name, False)
-        return [index for index, name in names.items() if self._is_tag[name] or name == self.found_tag]
+        found = self.found_tag and self.found_tag.name
+        return [index for index, name in names.items() if self._is_tag[name] or name == found]
 
 
 def column_names(
@@ -232,7 +233,7 @@ def explicit_definition(plan: ImportPlan) -> list[TableColumn]:
 
 
 def reconcile_table_plans(
-    plans: Sequence[ImportPlan], existing: ColumnsByName, found_tag: str | None = None
+    plans: Sequence[ImportPlan], existing: ColumnsByName, found_tag: FoundTag | None = None
 ) -> list[ImportPlan]:
     """Return the plans with one definition of the table, in which a new column fits the values of all files."""
     time = declared_time_name(plans[0].layout)

@@ -27,7 +27,7 @@ _EVENT_ID = re.compile(
     r"(?:.*_)?(?:batch|lot|order|job|run|trip|shift|session|event|alarm|error|fault|status|state|mode|quality|message"
     r"|msg|record|row|recipe|product|operator|driver|type)_(?:id|uuid)"
 )
-_STATES = frozenset({*TRUE, *FALSE, "ok", "running", "stopped", "idle", "fault", "open", "closed"}) - {"0", "1"}
+STATES = frozenset({*TRUE, *FALSE, "ok", "running", "stopped", "idle", "fault", "open", "closed"}) - {"0", "1"}
 _EMPTY = frozenset({*NO_NUMBER, *NO_VALUE})
 
 
@@ -43,7 +43,7 @@ def _identifiers(table: InputTable, index: int) -> list[str]:
         return []
     cells = [cell for row in table.layout.sample if index < len(row) and (cell := row[index].strip()) not in _EMPTY]
     reading = r"[+-]?\d*[.,]\d+" if is_id else r"[+-]?[\d.,]+\D*"
-    has_readings = any(re.fullmatch(reading, cell) for cell in cells) or {cell.lower() for cell in cells} <= _STATES
+    has_readings = any(re.fullmatch(reading, cell) for cell in cells) or {cell.lower() for cell in cells} <= STATES
     return [] if has_readings else cells
 
 

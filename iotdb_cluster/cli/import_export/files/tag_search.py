@@ -23,7 +23,7 @@ from iotdb_cluster.cli.import_export.files.hashes import (
     value_hashes,
 )
 from iotdb_cluster.cli.import_export.files.options import Options
-from iotdb_cluster.cli.import_export.files.plan import ImportPlan, no_existing_series
+from iotdb_cluster.cli.import_export.files.plan import FoundTag, ImportPlan, no_existing_series
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
 from iotdb_cluster.cli.import_export.files.prefetch import prefetch_map
 from iotdb_cluster.cli.import_export.files.survey import KEYS_MAX
@@ -40,7 +40,7 @@ RUN_HASHES = 500_000  # kept in memory for each count
 class TagSearch(NamedTuple):
     """The result of a search. `separating` has all text columns that tell the rows apart, even unsuitable ones."""
 
-    tag: str | None
+    tag: FoundTag | None
     separating: Sequence[str]
     has_equal_times: bool
 
@@ -113,18 +113,21 @@ def search_tag(plans: Sequence[ImportPlan], options: Options, screen: ImportRepo
     with ExitStack() as stack:
         all_keys, all_rows = _new_hashes(stack), _new_hashes(stack)
         counts = {name: _TextColumnCounts(stack) for name in names}
+        rows = 0
         for tablet in (tablet for plan in plans for tablet in _tablets(plan, screen)):
             keys = mix_hashes(mix_hashes(tablet.times.astype(np.uint64)) + device_hashes(tablet))
             columns = {tablet.shape.measurements[index]: tablet.columns[index] for index in value_indexes(tablet)}
             values = {name: mix_hashes(value_hashes(column) + name_hash(name)) for name, column in columns.items()}
+            rows += len(keys)
             all_keys.add(keys)
             all_rows.add(sum((values[name] * column.mask() for name, column in columns.items()), keys))
             for name in names:
                 counts[name].add(keys, columns.get(name), values.get(name))
-        if not all_keys.has_duplicates():
+        if not (repeats := rows - all_keys.count_distinct()):
             return TagSearch(None, (), has_equal_times=False)
         distinct_rows = all_rows.count_distinct()
         separating = [name for name in names if counts[name].separates(distinct_rows)]
         suitable = [name for name in separating if counts[name].is_tag_like()]
         is_found = len(suitable) == 1 and counts[suitable[0]].overwrites_itself()
-        return TagSearch(suitable[0] if is_found else None, separating, has_equal_times=True)
+        tag = FoundTag(suitable[0], repeats, rows) if is_found else None
+        return TagSearch(tag, separating, has_equal_times=True)

@@ -8,7 +8,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.cli.import_export.files.evidence import CODE
+from iotdb_cluster.cli.import_export.files.evidence import BOOLEAN_LETTER, CODE
 from iotdb_cluster.cli.import_export.files.records import QUOTE_MARK
 from iotdb_cluster.cli.import_export.files.values import (
     CellFormat,
@@ -20,7 +20,7 @@ from iotdb_cluster.cli.import_export.files.values import (
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.schema.inference import ValueClass
 
-_CELLS, _NUMBERS, _DECIMALS, _LONG, _BOOLEANS, _CODES, _QUOTED = _COUNTERS = range(7)
+_CELLS, _NUMBERS, _DECIMALS, _LONG, _BOOLEANS, _LETTERS, _CODES, _QUOTED = _COUNTERS = range(8)
 _INT32_MAX = (1 << 31) - 1
 
 
@@ -43,6 +43,7 @@ class TagTypes:
             numbers = pc.cast(strings, pa.float64())
             self._count(_QUOTED, to_mask(pc.starts_with(column, QUOTE_MARK)), keys)
             self._count(_BOOLEANS, to_mask(pc.match_substring_regex(cleaned, r"^(?i:true|false)$")), keys)
+            self._count(_LETTERS, to_mask(pc.match_substring_regex(cleaned, BOOLEAN_LETTER)), keys)
         is_cell, is_number = to_mask(pc.is_valid(cleaned)), to_mask(pc.is_valid(numbers))
         is_integer = to_mask(pc.match_substring_regex(strings, r"^[+-]?\d+$"))
         magnitude = np.abs(pc.fill_null(numbers, 0).to_numpy(zero_copy_only=False))
@@ -61,9 +62,11 @@ class TagTypes:
 
     def classes(self, key: int, *, quotes_mean_text: bool) -> set[ValueClass]:
         """Return the kinds of value, such as integer or text, in the non-empty cells of one tag combination."""
-        cells, numbers, decimals, long, booleans, codes, quoted = self._counts[:, key].tolist()
+        cells, numbers, decimals, long, booleans, letters, codes, quoted = self._counts[:, key].tolist()
         if quotes_mean_text and quoted >= max(cells, 1):
             return {ValueClass.TEXT}
+        if letters == cells > 0:
+            return {ValueClass.BOOLEAN}
         seen = {
             ValueClass.BOOLEAN: booleans,
             ValueClass.LONG if long else ValueClass.INTEGER: numbers > decimals,

@@ -89,8 +89,7 @@ def is_value_name(header: str, *, state: bool = False) -> bool:
 def tag_columns(table: InputTable, unassigned: Sequence[int], options: Options) -> TagColumns:
     """Choose the tag columns among the `unassigned` ones: by the options, by the format, or by the headers."""
     names = table.layout.names
-    option = "--device-column" if options.database is None else "--tag"
-    devices = [resolve_column(text, names, option) for text in options.device_columns]
+    devices = [resolve_column(text, names, options.tag_option) for text in options.device_columns]
     quantity = None
     if options.measurement_column is not None:
         quantity = resolve_column(options.measurement_column, names, "--measurement-column")
@@ -170,7 +169,7 @@ def suspected_tags(table: InputTable, values: Sequence[int], tags: TagColumns, o
         is_identifier = is_identifier or (len(values) == 2 and is_tag_name(word) and len(set(cells)) < len(cells))
         if (is_identifier and _holds_tags(table, index, numbers=False)) or (has_generic_value and is_words):
             names_quantity = has_generic_value and tags.quantity is None and not _DEVICE.fullmatch(word)
-            suspects[index] = "--measurement-column" if names_quantity else "--device-column"
+            suspects[index] = "--measurement-column" if names_quantity else options.tag_option
     return suspects
 
 

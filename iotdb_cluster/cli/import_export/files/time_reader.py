@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, tzinfo
 from typing import Any, NamedTuple
@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import pyarrow.compute as pc
 
+from iotdb_cluster.cli.import_export.files.day_hours import DayHours
 from iotdb_cluster.cli.import_export.files.headers import DAY_OF_YEAR, time_separators
 from iotdb_cluster.cli.import_export.files.options import Options
 from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings
@@ -21,6 +22,7 @@ from iotdb_cluster.cli.import_export.files.repeated_hour import (
 from iotdb_cluster.cli.import_export.files.tags import RowsByTags, TagKey
 from iotdb_cluster.cli.import_export.files.times import TimeRule, parse_times
 from iotdb_cluster.cli.import_export.files.values import replace_with_null, trim_cells
+from iotdb_cluster.cli.import_export.files.zone_offsets import near_forward_change, offsets_at
 from iotdb_cluster.cli.import_export.files.zones import zone_of_cell
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.precision import PER_SECOND
@@ -49,6 +51,7 @@ class TimeColumns:
     zone: int | None = None
     zone_header: str = ""
     clock_digits: int | None = None  # if the last column is the time of day: 4 for HHMM, 6 for HHMMSS, 0 for HH:MM
+    has_hours: bool = False  # the last column has hours, which may be counted from midnight; see `day_hours`
 
     @property
     def all_indexes(self) -> tuple[int, ...]:
@@ -61,14 +64,21 @@ class TimeColumns:
         """Return one time per row, given the cells of each time column."""
         if self.clock_digits is None:
             return _join_cells(columns, self.names)
-        dates = trim_cells(_join_cells(columns[:-1], self.names[:-1]))
-        dates = pc.replace_substring_regex(dates, r"^(\d{4})(\d\d)(\d\d)$", r"\1-\2-\3")
         clocks = replace_with_null(trim_cells(columns[-1]), ("",))
         if self.clock_digits:
             digits = pc.utf8_lpad(pc.replace_substring_regex(clocks, r"\.0$", ""), self.clock_digits, "0")
             separated = r"\1:\2" if self.clock_digits == 4 else r"\1:\2:\3"
             clocks = pc.replace_substring_regex(digits, "^" + r"(\d\d)" * (self.clock_digits // 2) + "$", separated)
-        return pc.binary_join_element_wise(dates, clocks, " ")
+        return pc.binary_join_element_wise(self._dates(columns), clocks, " ")
+
+    def day_hours(self, cells: PartCells) -> DayHours:
+        columns = [cells.columns[index] for index in self.indexes]
+        return DayHours.of(self._dates(columns), columns[-1])
+
+    def _dates(self, columns: Sequence[Any]) -> Any:
+        dates = pc.dictionary_encode(_join_cells(columns[:-1], self.names[:-1]))
+        distinct = pc.replace_substring_regex(trim_cells(dates.dictionary), r"^(\d{4})(\d\d)(\d\d)$", r"\1-\2-\3")
+        return distinct.take(dates.indices)
 
 
 class RowTimes(NamedTuple):
@@ -87,13 +97,16 @@ class TimeReader:
     rule: TimeRule
     is_local: bool
     options: Options = field(compare=False)
+    counted_days: Mapping[str, int] = field(default_factory=dict)  # see `DayHourEvidence.counted_days`
 
     def read(self, cells: PartCells, groups: RowsByTags, previous_positions: RepeatedHourPositions) -> RowTimes:
         strings = self.columns.strings(cells)
         zones: list[tuple[tzinfo, BoolArray]] = []
         if self.columns.zone is None:
             times, valid = parse_times(strings, self.rule)
-            zones.append((self.rule.zone, valid))
+            is_counted = self._count_hours(cells, times)
+            zones.append((self.rule.zone, valid & ~is_counted))
+            valid = valid | is_counted
         else:
             times, valid = parse_times(strings, replace(self.rule, zone=UTC))
             names = pc.dictionary_encode(pc.fill_null(trim_cells(cells.columns[self.columns.zone]), ""))
@@ -108,3 +121,35 @@ class TimeReader:
             if self.is_local and zone.utcoffset(None) is None:
                 positions = resolve_repeated_hour(times, rows, groups, zone, PER_SECOND[self.rule.precision], positions)
         return RowTimes(times, valid, positions)
+
+    def _count_hours(self, cells: PartCells, times: Int64Array) -> BoolArray:
+        if not self.counted_days:
+            return np.zeros(len(times), np.bool_)
+        return self.columns.day_hours(cells).count_from_midnight(self.counted_days, self.rule.precision, times)
+
+    def skipped_time(self, cells: PartCells, times: Int64Array | None = None) -> str:
+        """Explain the first time that does not exist because the clocks go forward; "" if there is none.
+
+        With the parsed `times`, only the rows near such a change are parsed again.
+        """
+        zone, per_second = self.rule.zone, PER_SECOND[self.rule.precision]
+        if not self.is_local or self.columns.zone is not None or zone.utcoffset(None) is not None:
+            return ""
+        if times is not None:
+            rows = near_forward_change(times // per_second, zone)
+            if not len(rows):
+                return ""
+            cells = replace(cells, columns=[column.take(rows) for column in cells.columns])
+        strings = self.columns.strings(cells)
+        times, valid = parse_times(strings, self.rule)
+        offsets = (parse_times(strings, replace(self.rule, zone=UTC))[0] - times) // per_second
+        valid &= ~self._count_hours(cells, times)
+        skipped = np.flatnonzero(valid & (offsets != offsets_at(np.where(valid, times // per_second, 0), zone)))
+        if not len(skipped):
+            return ""
+        hours, minutes = divmod(abs(int(offsets[skipped[0]])) // 60, 60)
+        fixed_zone = f"{'-' if offsets[skipped[0]] < 0 else '+'}{hours:02}:{minutes:02}"
+        return (
+            f"{plain_strings(strings)[skipped[0]].as_py()} does not exist in {zone}, where the clocks go forward at "
+            f"that time: if the source keeps standard time all year, use --zone {fixed_zone}"
+        )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from datetime import UTC, tzinfo
 from typing import Any
@@ -15,6 +16,7 @@ from iotdb_cluster.cli.import_export.files.column_roles import (
     is_export_header,
     is_packed_clock,
 )
+from iotdb_cluster.cli.import_export.files.day_hours import HOUR_CELL
 from iotdb_cluster.cli.import_export.files.headers import is_complete_date, packed_clock_digits
 from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
@@ -40,7 +42,14 @@ def time_columns_of(table: InputTable, indexes: tuple[int, ...], options: Option
     has_date = has_date_parts or (len(indexes) == 2 and shapes[indexes[0]] is CellShape.DATE)
     if has_date and is_packed_clock(table.layout, indexes[-1]):
         return replace(time, clock_digits=packed_clock_digits(names[-1]) or _clock_digits(table, indexes[-1]))
-    return replace(time, clock_digits=0) if has_date_parts and shapes[indexes[-1]] is CellShape.TIME_OF_DAY else time
+    if not has_date:
+        return time
+    first_cells = [[row[index].strip() for row in table.layout.sample if index < len(row)] for index in indexes]
+    has_hours = 10 * sum(re.match(HOUR_CELL, cell) is not None for cell in first_cells[-1]) >= 9 * len(first_cells[-1])
+    is_compact = not has_date_parts and any(re.fullmatch(r"\d{8}", cell) for cell in first_cells[0])
+    has_clock = shapes[indexes[-1]] is CellShape.TIME_OF_DAY
+    is_joined_as_clock = (has_date_parts and has_clock) or (is_compact and (has_clock or has_hours))
+    return replace(time, clock_digits=0 if is_joined_as_clock else None, has_hours=has_hours)
 
 
 def _clock_digits(table: InputTable, index: int) -> int:

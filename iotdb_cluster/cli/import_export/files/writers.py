@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import bz2
 import gzip
 import json
+import lzma
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, tzinfo
@@ -26,6 +28,7 @@ from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.tables.catalog import Category
 
+COMPRESSED_SUFFIXES = (".gz", ".zst", ".bz2", ".xz")
 _FLOATING_TYPES = (ClientType.FLOAT, ClientType.DOUBLE)
 _ESCAPES = (("\\", "\\\\"), ('"', '\\"'), ("\n", "\\n"), ("\r", "\\r"), ("\t", "\\t"))
 DICTIONARY_BYTES_MAX = 64 << 10  # of a Parquet column; with more distinct values, plain ones are smaller and cheaper
@@ -92,12 +95,15 @@ def create_writer(file_format: str, file: IO[bytes], fields: Sequence[ExportFiel
 
 
 def wrap_compressor(file: IO[bytes], name: str) -> IO[bytes]:
-    """Wrap a file in a compressor if `name` ends in .gz or .zst. Closing the compressor leaves the file open."""
+    """Wrap a file in the compressor that the extension of `name` asks for. Closing it leaves the file open."""
+    name = name.lower()
     if name.endswith(".gz"):
         return cast(IO[bytes], gzip.GzipFile(fileobj=file, mode="wb", compresslevel=6, mtime=0))
     if name.endswith(".zst"):
         return cast(IO[bytes], zstandard.ZstdCompressor().stream_writer(file, closefd=False))
-    return file
+    if name.endswith(".bz2"):
+        return bz2.BZ2File(file, "wb")
+    return lzma.LZMAFile(file, "wb") if name.endswith(".xz") else file
 
 
 def _string_scalar(text: str) -> Any:

@@ -46,6 +46,7 @@ class DetectionStage(IntEnum):
     """The order in which formats are tried."""
 
     BINARY = auto()  # recognized by a signature, before any attempt to decode text
+    UNSUPPORTED = auto()
     TEXT = auto()
     CSV_VARIANT = auto()
     FALLBACK = auto()

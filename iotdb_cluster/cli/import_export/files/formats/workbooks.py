@@ -16,12 +16,12 @@ from itertools import repeat
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
+from iotdb_cluster.cli.import_export.files.codes import is_code_name
 from iotdb_cluster.cli.import_export.files.formats.base import DetectionStage, ImportFormat, InputFile
 from iotdb_cluster.cli.import_export.files.formats.delimited import converted_table
 from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords
 from iotdb_cluster.cli.import_export.files.records import csv_field
-from iotdb_cluster.cli.import_export.files.rounding import is_identifier_name
 from iotdb_cluster.cli.import_export.files.sources import TemporaryCopy
 from iotdb_cluster.cli.import_export.files.tags import is_value_name
 from iotdb_cluster.cli.import_export.files.values import NO_VALUE
@@ -32,7 +32,6 @@ _NUMBER = re.compile(r"[+-]?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?")
 _SHORTEST_NUMBER = re.compile(r"-?(?:0|[1-9]\d*)(?:\.\d*[1-9])?")
 _FRACTION = re.compile(r"\d+\.\d*[1-9]0*")
 _CODE = re.compile(r"\d+[eE]\d+|\+\d{9,}")  # programs write a reading as 1.2E4 or 1E+04
-_LABEL_NAME = re.compile(r"(?i)(?:^|[\W_])(?:fw|firmware|ver|\w*version|revision|release|build|batch|lot|sku)\W*$")
 
 _CHUNK_BYTES = 1 << 20
 _FORMULA_ELEMENT = re.compile(rb"<(?:\w+:)?f[ >/]")
@@ -92,7 +91,7 @@ class SheetColumn:
             elif len(self._spellings) < SPELLINGS_MAX and _FRACTION.fullmatch(value):
                 self._has_collision |= self._spellings.setdefault(value.rstrip("0"), value) != value
         elif isinstance(value, str) and not self._in_data:
-            self._is_label |= is_identifier_name(value) or _LABEL_NAME.search(value) is not None
+            self._is_label |= is_code_name(value)
             self._is_shared |= is_value_name(value, state=True)
 
     def field(self, text: str) -> str:

@@ -1,0 +1,250 @@
+"""Turns a table with a row per day and a column per interval into one with a row per interval."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Any, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from iotdb_cluster.cli.import_export.files.column_roles import (
+    CellShape,
+    classify_cells,
+    is_export_header,
+    resolve_column,
+)
+from iotdb_cluster.cli.import_export.files.headers import date_parts, declared_categories, is_complete_date
+from iotdb_cluster.cli.import_export.files.input_table import InputPart, InputTable, ProgressCallback
+from iotdb_cluster.cli.import_export.files.layout import SAMPLE_ROWS, FileLayout
+from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
+from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings
+from iotdb_cluster.cli.import_export.files.values import CellFormat, clean_numeric_cells, to_mask, trim_cells
+
+CLOCK_COLUMN, VALUE_COLUMN = "clock", "value"
+CLOCK_HEADERS_MIN = 3
+_DAY_MINUTES = 1_440
+_CLOCK = r"(\d{1,2})[:h](\d\d)(?::00)?(?:\s?([AaPp])\.?[Mm]\.?)?"
+_CLOCK_HEADER = re.compile(rf"(\D*?){_CLOCK}(?:\s*(?:to|bis|[-–~])\s*{_CLOCK})?(\D*)")
+_PACKED_HEADER = re.compile(r"(\D*)([0-2]\d)(00|15|30|45)(\D*)")
+_NUMBERED_HEADER = re.compile(r"(\D*)(\d{1,3})(\D*)")
+# With any other word, such as `sensor`, numbered columns are different series.
+_INTERVAL_WORD = re.compile(r"(?i)|h|he|hh|hr|hour|hour ending|hora|heure|ora|stunde|period|periodo|interval|sp|qh")
+_ENERGY_WORD = re.compile(r"(?i)[kmg]?(?:wh?|varh?)")
+_STEP_MINUTES = {count + extra * count // 24: _DAY_MINUTES // count for count in (24, 48, 96) for extra in (0, 1)}
+_MIDNIGHT = r"[ T]0?0:00(?::00(?:\.0+)?)?$"
+_DAILY_NAME = re.compile(r"(?i)total|sum|min|max|peak|mean|av(?:g|erage)|count")
+
+
+class _Header(NamedTuple):
+    """A header that names an interval. `word` is the text around its number or time."""
+
+    column: int
+    word: str
+    number: int  # minutes since midnight, or the number of the interval
+
+
+class _Intervals(NamedTuple):
+    """The time of day of each interval, and the columns that hold them, by the name of their series."""
+
+    clocks: list[str]
+    series: dict[str, list[int]]
+
+
+def _word(before: str, after: str) -> str:
+    return " ".join(re.findall(r"[^\W_]+", f"{before} {after}"))
+
+
+def _clock_header(index: int, name: str) -> _Header | None:
+    if match := _CLOCK_HEADER.fullmatch(name):
+        hour = int(match[2]) if not match[4] else int(match[2]) % 12 + 12 * (match[4] in "Pp")
+        return _Header(index, _word(match[1], match[8]), hour * 60 + int(match[3]))
+    return None
+
+
+def _by_word(headers: Sequence[_Header | None]) -> dict[str, list[_Header]]:
+    groups: dict[str, list[_Header]] = {}
+    for header in filter(None, headers):
+        groups.setdefault(header.word, []).append(header)
+    return groups
+
+
+def _minutes_by_word(names: Sequence[str]) -> dict[str, list[_Header]]:
+    """Return the groups of headers that divide a day, with the time of each in minutes."""
+    clocks = _by_word([_clock_header(index, name) for index, name in enumerate(names)])
+    if groups := {word: group for word, group in clocks.items() if len(group) >= CLOCK_HEADERS_MIN}:
+        return groups
+    packed = [
+        match and _Header(index, _word(match[1], match[4]), int(match[2]) * 60 + int(match[3]))
+        for index, match in enumerate(map(_PACKED_HEADER.fullmatch, names))
+    ]
+    if groups := {word: group for word, group in _by_word(packed).items() if len(group) in _STEP_MINUTES}:
+        return groups
+    numbered = [
+        match and _Header(index, _word(match[1], match[3]), int(match[2]))
+        for index, match in enumerate(map(_NUMBERED_HEADER.fullmatch, names))
+    ]
+    return {
+        word: [header._replace(number=header.number * _STEP_MINUTES[len(group)]) for header in group]
+        for word, group in _by_word(numbered).items()
+        if len(group) in _STEP_MINUTES
+        and (_INTERVAL_WORD.fullmatch(word) or _ENERGY_WORD.fullmatch(word))
+        and sorted(header.number for header in group) in (list(range(first, len(group) + first)) for first in (0, 1))
+    }
+
+
+def _find_intervals(names: Sequence[str]) -> _Intervals | None:
+    groups = _minutes_by_word(names)
+    if not groups:
+        return None
+    minutes, *others = ([header.number for header in group] for group in groups.values())
+    if any(other != minutes for other in others):
+        raise DataFileError(
+            f"the columns for {' and '.join(map(repr, groups))} divide the day differently: split the file, or use "
+            "--wide to store each column as a series with one value per day"
+        )
+    if minutes[-1] == 0 and 0 < minutes[0] < minutes[-2]:  # the last interval ends at midnight
+        minutes[-1] = _DAY_MINUTES
+    series = {
+        VALUE_COLUMN if _INTERVAL_WORD.fullmatch(word) else word: [header.column for header in group]
+        for word, group in groups.items()
+    }
+    return _Intervals([f"{minute // 60:02}:{minute % 60:02}" for minute in minutes], series)
+
+
+@dataclass(frozen=True)
+class _DayLayout:
+    """How the columns of a day's row become rows. The other columns come first, then the clock and the series."""
+
+    width: int
+    intervals: _Intervals
+    others: Sequence[int]
+    dates: Collection[int]
+    daily: Collection[int]  # other columns that measure the whole day, and so go only into its first row
+    nulls: tuple[str, ...]
+
+    def unpivot(self, cells: PartCells) -> tuple[list[Any], list[int]]:
+        """Return the columns with a row for each interval that has a value, and the record of each row."""
+        days, count = len(cells.columns[0]), len(self.intervals.clocks)
+        series = [_stack([cells.columns[index] for index in group]) for group in self.intervals.series.values()]
+        filled = [to_mask(pc.is_valid(clean_numeric_cells(column, CellFormat(nulls=self.nulls)))) for column in series]
+        is_kept = np.any(filled, axis=0).reshape(count, days).T
+        is_kept[~is_kept.any(axis=1), 0] = True  # its other columns may have values
+        day, interval = np.nonzero(is_kept)
+        first_rows = pa.array(day, mask=np.diff(day, prepend=-1) == 0)
+        columns = [
+            self._other_column(index, cells.columns[index]).take(first_rows if index in self.daily else day)
+            for index in self.others
+        ]
+        columns.append(pa.array(self.intervals.clocks, pa.string()).take(interval))
+        columns += [column.take(interval * days + day) for column in series]
+        records = day if cells.rows is None else np.array(cells.rows, np.int64)[day]
+        return columns, records.tolist()
+
+    def _other_column(self, index: int, column: Any) -> Any:
+        return pc.replace_substring_regex(trim_cells(column), _MIDNIGHT, "") if index in self.dates else column
+
+
+def _stack(columns: Sequence[Any]) -> Any:
+    if len({column.type for column in columns}) > 1:
+        columns = [column if pa.types.is_string(column.type) else plain_strings(column) for column in columns]
+    return pa.concat_arrays(columns)
+
+
+@dataclass(frozen=True)
+class _DayPart:
+    """A part with a row per interval. The record of a row is that of its whole day."""
+
+    part: InputPart
+    layout: _DayLayout
+
+    @property
+    def line(self) -> int:
+        return self.part.line
+
+    def cells(self, _width: int, /) -> PartCells:
+        cells = self.part.cells(self.layout.width)
+        columns, records = self.layout.unpivot(cells)
+        return PartCells(columns, cells.malformed, records)
+
+    def record(self, row: int) -> tuple[int, str]:
+        return self.part.record(row)
+
+    def head(self) -> _DayPart:
+        return replace(self, part=self.part.head())
+
+
+@dataclass(frozen=True)
+class _Sample:
+    """The first rows of a table with a row per day."""
+
+    layout: FileLayout
+
+    @cached_property
+    def columns(self) -> list[list[str]]:
+        rows = [row for row in self.layout.sample if len(row) == self.layout.width]
+        return [[row[index].strip() for row in rows] for index in range(self.layout.width)]
+
+    def date_columns(self, others: Sequence[int]) -> list[int]:
+        """Return the columns with dates; none if a row has a time of day."""
+        shapes = {
+            index: classify_cells([re.sub(_MIDNIGHT, "", cell) for cell in self.columns[index]]) for index in others
+        }
+        dates = [index for index, shape in shapes.items() if shape is CellShape.DATE]
+        parts = list(date_parts(self.layout.names))
+        return dates or (parts if is_complete_date([self.layout.names[index] for index in parts]) else [])
+
+    def measures_day(self, index: int) -> bool:
+        cells = [cell for cell in self.columns[index] if cell]
+        is_numeric = all(re.fullmatch(r"[+-]?[\d.,]+", cell) for cell in cells)
+        has_decimals = not all(cell.isdigit() for cell in cells)
+        return is_numeric and (has_decimals or _DAILY_NAME.search(self.layout.names[index]) is not None)
+
+
+def with_row_per_interval(table: InputTable, options: Options, stored_columns: Collection[str]) -> InputTable:
+    """Return the table with a row per interval, if it has a row per day and a column per interval.
+
+    It stays as it is with --wide, and if `stored_columns`, those of the target table, include the intervals.
+    """
+    names = table.layout.names
+    if options.wide or table.tags or is_export_header(names) or declared_categories(names):
+        return table
+    if (intervals := _find_intervals(names)) is None:
+        return table
+    in_series = {index for group in intervals.series.values() for index in group}
+    others = [index for index in range(len(names)) if index not in in_series]
+    sample = _Sample(table.layout)
+    dates = sample.date_columns(others)
+    if not dates or any(names[index].lower() in stored_columns for index in in_series):
+        return table
+    new_names = [*(names[index] for index in others), CLOCK_COLUMN, *intervals.series]
+    tag_options = (*options.device_columns, *filter(None, [options.measurement_column]))
+    tags = {
+        others[index]
+        for text in tag_options
+        if (index := resolve_column(text, new_names, options.tag_option)) < len(others)
+    }
+    daily = {index for index in others if index not in (*dates, *tags) and sample.measures_day(index)}
+    layout = _DayLayout(len(names), intervals, others, dates, daily, options.nulls)
+
+    def parts(progress: ProgressCallback) -> Iterator[InputPart]:
+        return (_DayPart(part, layout) for part in table.parts(progress))
+
+    if not sample.columns[0]:
+        raise NoRecords("No records!")
+    columns, _ = layout.unpivot(PartCells([pa.array(cells, pa.string()) for cells in sample.columns], [], None))
+    rows = [[cell or "" for cell in row] for row in zip(*(c[:SAMPLE_ROWS].to_pylist() for c in columns), strict=True)]
+    note = f"with a column per interval, from {intervals.clocks[0]} to {intervals.clocks[-1]}"
+    return replace(
+        table,
+        layout=replace(table.layout, names=new_names, sample=rows, units=()),
+        parts=parts,
+        format_notes=(*table.format_notes, note),
+        is_standard=False,
+        schema_classes=(),
+        clock_column=len(others),
+    )

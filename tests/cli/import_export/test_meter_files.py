@@ -1,0 +1,194 @@
+"""The layouts of meter exports: a column per interval, counted hours, intervals, and clocks without summer time."""
+
+from collections.abc import Callable
+from datetime import datetime
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+import openpyxl
+import pytest
+
+from iotdb_cluster.cli.import_export.files import records
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.planning import plan_file
+from iotdb_cluster.cli.import_export.files.sources import InputSource
+from tests.cli.import_export.offline_import import ImportedData
+
+Load = Callable[..., ImportedData]
+HOUR = 3_600_000
+MADRID = {"zone": ZoneInfo("Europe/Madrid"), "zone_name": "Europe/Madrid", "zone_given": True}
+
+
+def ms(text: str) -> int:
+    return round(datetime.fromisoformat(text).timestamp() * 1_000)
+
+
+def clock(minutes: int) -> str:
+    return f"{minutes // 60:02}:{minutes % 60:02}"
+
+
+def table(*rows: list) -> str:
+    return "".join(",".join(map(str, row)) + "\n" for row in rows)
+
+
+@pytest.mark.parametrize(
+    ("header", "count", "first"),
+    [
+        (lambda n: f"[{clock(30 * n + 30)}]", 48, 1),
+        (lambda n: clock((30 * n + 30) % 1_440), 48, 1),
+        (lambda n: f"{n}:00:00", 24, 0),
+        (lambda n: f"{clock(15 * n)} - {clock(15 * n + 15)}", 96, 0),
+        (lambda n: f"{(n + 11) % 12 + 1}:00 {'AP'[n // 12]}M", 24, 0),
+        (lambda n: clock(30 * n).replace(":", ""), 48, 0),
+        (lambda n: f"H{n + 1:02}", 24, 1),
+        (lambda n: f"Period {n + 1}", 48, 1),
+        (lambda n: n + 1, 24, 1),
+    ],
+)
+def test_a_column_per_interval_is_one_series(load: Load, header: Callable, count: int, first: int) -> None:
+    days = ([f"2019-11-{13 + day}", *(day * count + n + 0.5 for n in range(count))] for day in range(2))
+    loaded = load(table(["Date", *map(header, range(count))], *days))
+    times = {ms("2019-11-13T00:00Z") + (first + n) * 24 * HOUR // count: n + 0.5 for n in range(2 * count)}
+    assert loaded.points == {"root.f.value": times}
+
+
+def test_a_days_meter_is_in_every_row_and_its_total_in_one(load: Load) -> None:
+    text = table(
+        ["MPAN", "Day", "Total", "kWh 08:00", "kvarh 08:00", "kWh 16:00", "kvarh 16:00", "kWh 24:00", "kvarh 24:00"],
+        [11, 20191113, 6, 1, 4, 2, 5, 3, 6],
+        [12, 20191113, 9, "", "", 9, "", "-", ""],
+    )
+    loaded = load(text, device_columns=("MPAN",))
+    assert {path.replace("`", ""): values for path, values in loaded.values.items()} == {
+        "root.f.11.Total": [6],
+        "root.f.11.kWh": [1, 2, 3],
+        "root.f.11.kvarh": [4, 5, 6],
+        "root.f.12.Total": [9],
+        "root.f.12.kWh": [9],
+    }
+
+
+def test_a_workbook_has_times_as_headers(load: Load, tmp_path: Path) -> None:
+    workbook = openpyxl.Workbook()
+    workbook.active.append(["Date", *(datetime(2000, 1, 1, hour).time() for hour in range(24))])
+    workbook.active.append([datetime(2019, 11, 13), *range(24)])
+    workbook.save(tmp_path / "f.xlsx")
+    assert load(tmp_path / "f.xlsx").points == {"root.f.value": {ms("2019-11-13T00Z") + n * HOUR: n for n in range(24)}}
+
+
+def test_other_numbered_columns_stay_apart(load: Load) -> None:
+    row = ["2019-11-13", *range(24)]
+    assert len(load(table(["Date", *(f"sensor{n + 1}" for n in range(24))], row)).points) == 24
+    assert len(load(table(["Date", *(f"H{n + 1}" for n in range(24))], row), wide=True).points) == 24
+    assert len(load(table(["time", *(f"H{n + 1}" for n in range(24))], ["2019-11-13 10:00", *range(24)])).points) == 24
+
+
+DAYS = {"2025-03-30": 23, "2025-10-26": 25}
+
+
+@pytest.mark.parametrize("change", DAYS)
+@pytest.mark.parametrize("first", [0, 1])
+@pytest.mark.parametrize("form", ["rows", "parts", "columns"])
+def test_hours_are_counted_from_midnight(
+    load: Load, monkeypatch: pytest.MonkeyPatch, change: str, first: int, form: str
+) -> None:
+    monkeypatch.setattr(records, "BLOCK_BYTES", 400)
+    days = {f"{change[:8]}{int(change[8:]) + step}": 24 if step else DAYS[change] for step in (-1, 0, 1)}
+    hours = [(day, first + hour) for day, count in days.items() for hour in range(count)]
+    text = table(["Fecha", "Hora", "v"], *([day, hour, n] for n, (day, hour) in enumerate(hours)))
+    if form == "parts":
+        text = text.replace("Fecha", "year,month,day").replace("-", ",")
+    elif form == "columns":
+        values = {key: n for n, key in enumerate(hours)}
+        numbers = range(first, first + 25)
+        rows = ([day, *(values.get((day, hour), "") for hour in numbers)] for day in days)
+        text = table(["Fecha", *(f"H{hour}" for hour in numbers)], *rows)
+    loaded = load(text, **MADRID)
+    midnight = round(datetime.fromisoformat(hours[0][0]).replace(tzinfo=MADRID["zone"]).timestamp() * 1_000)
+    assert list(loaded.points.values()) == [{midnight + (first + n) * HOUR: n for n in range(len(hours))}]
+    assert not loaded.reasons
+
+
+@pytest.mark.parametrize(
+    ("day", "hours", "midnight"),
+    [
+        ("2025-03-30", [1, *range(3, 25)], "+01:00"),
+        ("2025-03-30", [1, 2, *range(4, 25)], "+01:00"),
+        ("2025-10-26", [1, 2, *range(2, 25)], "+02:00"),
+        ("2025-10-26", list(range(1, 9)), "+02:00"),
+    ],
+    ids=["clock skips 2", "clock skips 3", "clock repeats 2", "unfinished day"],
+)
+def test_other_numberings_give_consecutive_hours(load: Load, day: str, hours: list[int], midnight: str) -> None:
+    loaded = load(table(["date", "hour", "v"], *([day, hour, n] for n, hour in enumerate(hours))), **MADRID)
+    assert loaded.points == {"root.f.v": {ms(f"{day}T00:00{midnight}") + (n + 1) * HOUR: n for n in range(len(hours))}}
+
+
+def test_a_day_of_25_hours_needs_its_zone(load: Load) -> None:
+    with pytest.raises(DataFileError, match="26/10/2025 has 25 hours in the file, but 24 in UTC: use --zone"):
+        load(table(["Fecha", "Hora", "v"], *(["26/10/2025", hour, hour] for hour in range(1, 26))))
+
+
+@pytest.mark.parametrize(
+    ("header", "cells"),
+    [
+        ("Energy consumption time period", "2024-03-14 {0}:00\xa0to 2024-03-14 {1}:00"),
+        ("MTU", '"14.03.2024 {0} - 14.03.2024 {1}"'),
+        ("period", "2024-03-14T{0}Z/2024-03-14T{1}Z"),
+        ("time", "2024-03-14 {0} – {1}"),
+        ("date,slot", "2024-03-14,{0}-{1}"),
+    ],
+)
+def test_an_interval_is_stored_at_its_start(load: Load, header: str, cells: str) -> None:
+    rows = ([cells.format(clock(15 * n), clock(15 * n + 15)), n] for n in range(4))
+    loaded = load(table([header, "v"], *rows))
+    assert loaded.points == {"root.f.v": {ms("2024-03-14T00:00Z") + n * HOUR // 4: n for n in range(4)}}
+
+
+def test_offsets_and_shifts_are_not_intervals(load: Load) -> None:
+    loaded = load(table(["time", "shift"], *([f"2024-03-14 0{n}:00-05:00", "06:00 - 14:00"] for n in range(4, 8))))
+    assert loaded.points == {"root.f.shift": {ms(f"2024-03-14T0{n}:00-05:00"): "06:00 - 14:00" for n in range(4, 8)}}
+
+
+def test_a_time_that_does_not_exist_is_explained(load: Load, tmp_path: Path) -> None:
+    explanation = "2016-03-27 02:00:00 does not exist in Europe/Madrid, .* use --zone \\+01:00$"
+    with pytest.raises(DataFileError, match=explanation):
+        load(table(["time", "level"], *([f"2016-03-27 0{hour}:00:00", hour] for hour in range(5))), **MADRID)
+    for hour, is_skipped in {1: False, 2: True, 3: False}.items():
+        (path := tmp_path / "f.csv").write_text(table(["time", "level"], [f"2016-03-27 0{hour}:30:00", 1]))
+        assert bool(plan_file(InputSource(path, "f.csv"), Options(**MADRID)).skipped_time) == is_skipped
+
+
+@pytest.mark.parametrize(
+    ("name", "content"),
+    [
+        ("NEM12", b"100,NEM12,202401010000,A,B\n200,6001234567,E1,1,E1,N1,1,kWh,30,\n300,20240101,0.1,0.2\n900\n"),
+        ("NEM12", b"200,6001234567,E1,1,E1,N1,1,kWh,30,\r\n300,20240101,0.1,0.2\r\n"),
+        ("Green Button", b'<?xml version="1.0"?>\n<feed xmlns:espi="http://naesb.org/espi">'),
+        ("XML", '<?xml version="1.0"?><a/>'.encode("utf-16")),
+        ("EDIFACT", b"UNA:+.? 'UNB+UNOC:3+99"),
+        ("SQLite", b"SQLite format 3\0\x10\x00\xff\xfe\x81"),
+        ("binary COPY", b"PGCOPY\n\xff\r\n\0"),
+    ],
+)
+def test_other_formats_are_refused_by_name(load: Load, name: str, content: bytes) -> None:
+    with pytest.raises(DataFileError, match=f"this is .*{name}.*, which import cannot read: "):
+        load(content)
+
+
+def test_dotted_codes_are_text(load: Load) -> None:
+    def types(name: str, cells: list[str]) -> str:
+        rows = ([1_700_000_000 + n, cell, n] for n, cell in enumerate(cells))
+        return load(table(["time", name, "v"], *rows)).types[f"root.f.{name}"]
+
+    assert types("pos", ["1.1", "1.2", "1.10"] * 2) == types("firmware", ["1.1", "1.10"]) == "TEXT"
+    assert types("kw", ["1.1", "1.10", "1.05"] * 2) == types("kw", ["1.1", "1.10"]) == "DOUBLE"
+
+
+@pytest.mark.parametrize("steps", [1, 4])
+def test_advice_names_a_column_of_dotted_codes(load: Load, steps: int) -> None:
+    rows = ([1_700_000_000 + n, code, f"{n}.{len(code)}"] for n in range(steps) for code in ("1.1", "1.10"))
+    text = table(["time", "pos", "kw"], *rows)
+    with pytest.raises(DataFileError, match="pos distinguishes the rows: use --device-column 'pos'"):
+        load(text)
+    assert len(load(text, device_columns=("pos",)).points) == 2
