@@ -58,6 +58,7 @@ _BLOCK_FLAGS = frozenset(
 _ROWS_CHECKED_SINGLY_MAX = 16  # for more, one numpy comparison is faster
 _LITTLE, _BITMAP, _SPARSE = 1, 2, 4
 _ROW_NUMBER = np.dtype("<i4")
+ROW_NUMBER_BYTES = _ROW_NUMBER.itemsize  # of each value of a sparse column, and of their count
 _TIME_WIRE = np.dtype(">i8")
 _TIME_LITTLE = np.dtype("<i8")
 _LENGTH_WIRE = np.dtype(">u4")
@@ -218,7 +219,7 @@ def encoded_bytes(block: Block) -> int:
     for column in block.columns:
         if isinstance(column, SparseColumn):
             cells = column.cells
-            size += _ROW_NUMBER.itemsize * (1 + len(cells))
+            size += ROW_NUMBER_BYTES * (1 + len(cells))
         else:
             cells = column.values
             size += 0 if column.valid is None else (rows + 7) // 8
@@ -355,7 +356,7 @@ def _decode_sparse_rows(payload: bytes, offset: int, flags: bytes, rows: int) ->
     columns = flags.count(_SPARSE) + flags.count(_SPARSE | _LITTLE)
     if not columns:
         return iter(()), offset
-    numbers = np.frombuffer(payload, _ROW_NUMBER, (len(payload) - offset) // _ROW_NUMBER.itemsize, offset)
+    numbers = np.frombuffer(payload, _ROW_NUMBER, (len(payload) - offset) // ROW_NUMBER_BYTES, offset)
     counts = numbers[:columns]
     bounds = offsets_of(counts)
     if len(counts) < columns or counts.min() < 0 or columns + bounds.item(-1) > len(numbers):

@@ -29,7 +29,7 @@ from iotdb_cluster.common.columns import Array, BoolArray, Int64Array, TextColum
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import ENTRY_BLOCKS_MAX, ENTRY_BYTES_MAX
 from iotdb_cluster.common.sparse_columns import SparseColumn, compact, take_rows_of
-from iotdb_cluster.data.blocks import block_overhead, encoded_bytes
+from iotdb_cluster.data.blocks import ROW_NUMBER_BYTES, block_overhead, encoded_bytes
 from iotdb_cluster.data.entries import HEADER_BYTES
 
 RowSelection: TypeAlias = Int64Array | None
@@ -328,7 +328,7 @@ def _fixed_bytes(block: Block) -> int:
     sparse_columns = (
         sum(isinstance(column, SparseColumn) for column in block.columns) if isinstance(block, Tablet) else 0
     )
-    return block_overhead(block) + 4 * sparse_columns
+    return block_overhead(block) + ROW_NUMBER_BYTES * sparse_columns
 
 
 def _name_bytes(block: Block) -> Int64Array | int:
@@ -350,7 +350,8 @@ def _row_bytes(block: Block) -> Int64Array:
     for column in block.columns:
         if isinstance(column, SparseColumn):
             cells = column.cells
-            sizes[column.rows] += 4 + (4 + cells.lengths if isinstance(cells, TextColumn) else column.type.width)
+            value_bytes = 4 + cells.lengths if isinstance(cells, TextColumn) else column.type.width
+            sizes[column.rows] += ROW_NUMBER_BYTES + value_bytes
             continue
         if isinstance(column.values, TextColumn):
             fixed += 4
