@@ -107,6 +107,13 @@ def _fitting_values(values: Int64Array, written: ClientType, stored: ClientType)
     return np.asarray(is_exact & (numbers == np.trunc(numbers)) & (numbers >= bounds.min) & (numbers <= bounds.max))
 
 
+def _cells_of(keys: Array, wanted: Sequence[int], key_count: int) -> Int64Array:
+    """Return the cells that have one of the wanted keys, given the key of each cell."""
+    is_wanted = np.zeros(key_count, np.bool_)
+    is_wanted[wanted] = True
+    return np.flatnonzero(is_wanted.take(keys))
+
+
 def _type_conflict(column: TableColumn, key: LineKey) -> CallerError:
     text = f"field type conflict: '{column.name}' has the type {column.type.name}, not {key.type.name}"
     return table_error(TableStatus.TYPE_MISMATCH, text)
@@ -156,11 +163,20 @@ class _Fitter:
     def _reject_misfits(self, columns: Mapping[LineKey, TableColumn], rejections: Rejections) -> None:
         """Reject the lines with a number that its column cannot hold."""
         lines = self._lines
+        narrowed: dict[tuple[ClientType, ClientType], list[int]] = {}
         for index, key in enumerate(lines.keys):
             if (column := columns.get(key)) is not None and _narrows(column, key):
-                cells = np.flatnonzero(lines.columns == index)
-                if len(misfits := cells[~_fitting_values(lines.values[cells], key.type, column.type)]):
-                    lines.reject(lines.rows[misfits], _type_conflict(column, key), rejections)
+                narrowed.setdefault((key.type, column.type), []).append(index)
+        misfits = [np.zeros(0, np.int64)]
+        for types, indexes in narrowed.items():
+            cells = _cells_of(lines.columns, indexes, len(lines.keys))
+            misfits.append(cells[~_fitting_values(lines.values[cells], *types)])
+        cells = np.concatenate(misfits)
+        for index in np.unique(lines.columns[cells]).tolist() if len(cells) else ():
+            key = lines.keys[index]
+            lines.reject(
+                lines.rows[cells[lines.columns[cells] == index]], _type_conflict(columns[key], key), rejections
+            )
 
     def _unused(self, key: LineKey) -> TableColumn | None:
         """Return the column with the name of a new key, if line protocol has not written to it yet."""
@@ -275,14 +291,23 @@ def _pivot(lines: Lines, indexes: Int64Array, table: GrantScope, columns: Mappin
         rows, keys, values = position.take(rows[kept]), keys[kept], values[kept]
     positions: dict[TableColumn, int] = {}
     position_of = np.zeros(len(lines.keys), np.int16)
+    to_floats, to_integers = [], []
     for index in np.flatnonzero(np.bincount(keys)).tolist():
         key = lines.keys[index]
-        position_of[index] = positions.setdefault(columns[key], len(positions))
-        if key.type is ClientType.INT64 and columns[key].type in (ClientType.DOUBLE, ClientType.FLOAT):
-            values = np.where(keys == index, values.astype(np.float64).view(np.int64), values)
-        elif key.type is ClientType.DOUBLE and columns[key].type in (ClientType.INT32, ClientType.INT64):
-            values = values.copy()
-            values[keys == index] = values[keys == index].view(np.float64)
+        column = columns[key]
+        position_of[index] = positions.setdefault(column, len(positions))
+        if key.type is column.type:
+            continue
+        if key.type is ClientType.INT64 and column.type in (ClientType.DOUBLE, ClientType.FLOAT):
+            to_floats.append(index)
+        elif key.type is ClientType.DOUBLE and column.type in (ClientType.INT32, ClientType.INT64):
+            to_integers.append(index)
+    if to_floats or to_integers:
+        values = values.copy()
+        cells = _cells_of(keys, to_floats, len(lines.keys))
+        values.view(np.float64)[cells] = values[cells]
+        cells = _cells_of(keys, to_integers, len(lines.keys))
+        values[cells] = values[cells].view(np.float64)
     used = list(positions)
     types = tuple([ClientType.STRING if column.type is ClientType.BLOB else column.type for column in used])
     arrange = _sparse_columns if is_sparse(len(values), len(used) * len(indexes)) else _dense_columns
