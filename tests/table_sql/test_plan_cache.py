@@ -91,7 +91,7 @@ def check(query, text, *parameters):
     """Compare a query's outcome through the cache with that of a plan without variables that uses the engine."""
     run = partial(query, text, *parameters, zone=BERLIN)
     header, rows = outcome(run)
-    with patch.object(plan_cache, "STATEMENT_CACHE_CHARS_MAX", 0):
+    with patch.object(plan_cache, "LONG_CHARS_MAX", 0):
         fresh_header, fresh_rows = outcome(
             partial(run, rules=tuple(rule for rule in RULES if rule is not bypass_engine))
         )
@@ -117,6 +117,14 @@ def test_a_panel_is_planned_once(db, plannings, panel, is_postgres):
     for number in range(4):
         text, parameters, db.now = refreshed(panel, number)
         assert check(db.postgres_query, text, parameters) if is_postgres else check(db.query, text)
+    assert plannings.call_count == 1
+
+
+def test_a_long_query_is_planned_once_unless_it_lists_many_values(db, plannings):
+    columns = ", ".join(f"max(v) AS {'column' * 20}{number}" for number in range(40))
+    for k, maximum in zip("abc", (19.5, 18.5, 19.0), strict=True):
+        assert db.query(f"SELECT {columns} FROM p WHERE k = '{k}'")[1] == [(maximum,) * 40]
+    assert db.query(f"SELECT count(*) FROM p WHERE n IN {tuple(range(30, 1_200))}")[1] == [(10,)]
     assert plannings.call_count == 1
 
 

@@ -146,9 +146,13 @@ class ColumnScope:
         advice = "put a string in single quotes" if may_be_string and isinstance(node.parent, exp.Predicate) else ""
         raise unknown_column(shorten(".".join((*qualifier, node.name))), advice)
 
+    @cached_property
+    def _times(self) -> list[RelationField]:
+        return [column for column in self.fields if column.is_time and not column.hidden]
+
     def time(self, function: str) -> SqlValue:
         """Return the time column, for a function that orders by it."""
-        times = [column for column in self.fields if column.is_time and not column.hidden]
+        times = self._times
         if len(times) != 1:
             times = [column for column in self._by_name.get(TIME_COLUMN, ()) if column.belongs_to(())]
         if not times:

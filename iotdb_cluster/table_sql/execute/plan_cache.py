@@ -24,6 +24,9 @@ SHAPE_CACHE_BYTES = MIB
 VARIANTS_MAX = 8  # plans with one key that make different assumptions; also the sets of pinned inputs of one shape
 INLINE_STEPS_MAX = 500  # of the plans that are bound on the event loop
 INLINE_LEXED_CHARS_MAX = 1_000
+# A query that is long because it lists many columns is likely to recur, unlike one that lists many values.
+LONG_CHARS_MAX = 64 * KIB
+LONG_LITERALS_MAX = 64
 SCAN_BYTES = 4 * KIB  # this and the next are estimated sizes in the cache
 STEP_BYTES = 600
 
@@ -52,12 +55,16 @@ def planned_query(
     length = len(text) + sum(1 + len(parameter.value or "") for parameter in options.parameters)
     if length > STATEMENT_CACHE_CHARS_MAX:
         _leave_event_loop()
+    if length > LONG_CHARS_MAX or length - len(text) > STATEMENT_CACHE_CHARS_MAX:
         return translate(options.workspace(split(text)), lookup, options.rules, fallbacks, options.extension)
     known = KnownText(text, split)
     recalled = known.recall()
     if recalled is None and length > INLINE_LEXED_CHARS_MAX:
         _leave_event_loop()
     statement = recalled or split(text)
+    if length > STATEMENT_CACHE_CHARS_MAX and len(statement.literals) + len(options.parameters) > LONG_LITERALS_MAX:
+        statement = split(text) if recalled else statement
+        return translate(options.workspace(statement), lookup, options.rules, fallbacks, options.extension)
     request = _Request(statement, options, lookup, fallbacks)
     if (query := request.cached()) is None:
         _leave_event_loop()
