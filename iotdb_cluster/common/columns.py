@@ -276,7 +276,7 @@ def native(values: Values) -> Values:
     """Return the values as a contiguous array in the machine's byte order."""
     if isinstance(values, TextColumn):
         return values
-    return np.ascontiguousarray(values, dtype=values.dtype.newbyteorder("="))
+    return np.ascontiguousarray(values, None if values.dtype.isnative else values.dtype.newbyteorder("="))
 
 
 def concat_values(parts: Sequence[Values]) -> Values:

@@ -6,7 +6,9 @@ correct but takes time for every row. Code that handles many columns at once use
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
+from typing import NamedTuple
 
 import numpy as np
 
@@ -14,10 +16,12 @@ from iotdb_cluster.common.columns import (
     Array,
     BoolArray,
     Column,
+    Int64Array,
     Values,
     concat_columns,
     concat_values,
     native,
+    offsets_of,
     spread,
 )
 from iotdb_cluster.common.value_types import DataType
@@ -25,6 +29,8 @@ from iotdb_cluster.common.value_types import DataType
 ROWS_PER_VALUE_MIN = 8  # a fuller column is handled faster with a cell for every row
 SPARSE_ROWS_MIN = 32  # a shorter one is, too
 SPARSE_VALUE_CELLS = 2  # the memory of a value with its row number, in cells of eight bytes
+STACK_VALUES_MAX = 1 << 15  # a larger stack would save no more calls, and not fit in the CPU's cache
+SEARCHED_SHARE_MAX = 1 / 32  # fewer rows of a column are looked up by binary search
 
 
 def is_sparse(values: int, rows: int) -> bool:
@@ -66,6 +72,10 @@ class SparseColumn(Column):
 
     def __getitem__(self, index: slice | Array) -> SparseColumn:
         if not isinstance(index, slice):
+            if len(self.rows) and len(index) < SEARCHED_SHARE_MAX * self.count:
+                nearest = self.rows.searchsorted(index)
+                (rows,) = (self.rows.take(nearest, mode="clip") == index).nonzero()
+                return SparseColumn(self.type, len(index), rows, self.cells[nearest[rows]])
             cell_of = np.full(self.count, -1, np.int32)
             cell_of[self.rows] = np.arange(len(self.rows))
             selected = cell_of[index]
@@ -73,6 +83,8 @@ class SparseColumn(Column):
             return SparseColumn(self.type, len(selected), rows, self.cells[selected[rows]])
         start, stop, step = index.indices(self.count)
         if step == 1:
+            if stop - start == self.count:
+                return self
             first, last = self.rows.searchsorted((start, stop)).tolist()
             return SparseColumn(self.type, max(0, stop - start), self.rows[first:last] - start, self.cells[first:last])
         if (start, stop, step) == (self.count - 1, -1, -1):
@@ -109,26 +121,78 @@ def compact(column: Column) -> Column:
     return SparseColumn(column.type, len(column), rows, column.values[rows])
 
 
+class ColumnStack(NamedTuple):
+    """The values of sparse columns of one type, one column after another, so that one call of numpy handles them all.
+
+    Column i is known to the caller as `numbers[i]`, and has `counts[i]` values.
+    """
+
+    type: DataType
+    numbers: Sequence[int]
+    counts: Int64Array
+    rows: Array
+    cells: Values
+
+    @classmethod
+    def of(cls, members: Sequence[tuple[int, SparseColumn]]) -> ColumnStack:
+        numbers, columns = zip(*members, strict=True)
+        rows = [column.rows for column in columns]
+        counts = np.array(list(map(len, rows)))
+        if len(columns) == 1:
+            return cls(columns[0].type, numbers, counts, rows[0], columns[0].cells)
+        cells = concat_values([column.cells for column in columns])
+        return cls(columns[0].type, numbers, counts, np.concatenate(rows), cells)
+
+    def offsets(self, step: int) -> Int64Array:
+        """Return i * `step` for each value of column i."""
+        return (np.arange(len(self.counts)) * step).repeat(self.counts)
+
+
+def stacks_of(columns: Iterable[tuple[int, SparseColumn]]) -> Iterator[ColumnStack]:
+    """Combine numbered columns into stacks. A column of strings, or with many values, has its own."""
+    pending: dict[DataType, list[tuple[int, SparseColumn]]] = {}
+    sizes: dict[DataType, int] = {}
+    for member in columns:
+        kind = member[1].type
+        size = len(member[1].rows)
+        if kind is DataType.TEXT or 2 * size > STACK_VALUES_MAX:
+            yield ColumnStack.of([member])
+            continue
+        pending.setdefault(kind, []).append(member)
+        sizes[kind] = size = sizes.get(kind, 0) + size
+        if size >= STACK_VALUES_MAX:
+            del sizes[kind]
+            yield ColumnStack.of(pending.pop(kind))
+    yield from map(ColumnStack.of, pending.values())
+
+
 def take_rows_of(columns: Sequence[Column | None], index: slice | Array) -> list[Column | None]:
     """Return the same rows of columns of equal length. `index` is a slice, a mask or distinct row numbers."""
-    counts = () if isinstance(index, slice) else [c.count for c in columns if isinstance(c, SparseColumn)]
-    if isinstance(index, slice) or len(counts) < 2:
+    sparse = () if isinstance(index, slice) else [(n, c) for n, c in enumerate(columns) if isinstance(c, SparseColumn)]
+    if isinstance(index, slice) or len(sparse) < 2:
         return [None if column is None else column[index] for column in columns]
+    taken = [None if column is None or isinstance(column, SparseColumn) else column[index] for column in columns]
     rows = np.flatnonzero(index) if index.dtype == np.bool_ else index
-    targets = np.full(counts[0], -1)  # of each row in the result
-    targets[rows] = np.arange(len(rows))
-    span = np.array((rows.min(), rows.max() + 1) if len(rows) else (0, 0))
+    count = len(rows)
+    low, high = (int(rows.min()), int(rows.max()) + 1) if count else (0, 0)
+    if 2 * (high - low) < sparse[0][1].count:
+        sparse = [(number, column[low:high]) for number, column in sparse]
+        rows = rows - low
+    targets = np.full(sparse[0][1].count, -1)  # of each row in the result
+    targets[rows] = np.arange(count)
     is_ascending = bool((rows[1:] > rows[:-1]).all())
-
-    def take(column: SparseColumn) -> SparseColumn:
-        first, last = column.rows.searchsorted(span).tolist()
-        moved = targets.take(column.rows[first:last])
+    for stack in stacks_of(sparse):
+        moved = targets.take(stack.rows)
         (kept,) = (moved >= 0).nonzero()
-        if not is_ascending:
-            kept = kept[moved[kept].argsort(kind="stable")]
-        return SparseColumn(column.type, len(rows), moved[kept], column.cells[first:last][kept])
-
-    return [take(c) if isinstance(c, SparseColumn) else None if c is None else c[index] for c in columns]
+        bounds = kept.searchsorted(offsets_of(stack.counts)).tolist()
+        if not is_ascending:  # sorting numbers that end with their index is several times faster than an argsort
+            bits = len(moved).bit_length()
+            kept = np.sort((moved + stack.offsets(count))[kept] << bits | kept) & (1 << bits) - 1
+        moved = moved[kept]
+        cells = stack.cells[kept]
+        for number, (first, end) in zip(stack.numbers, pairwise(bounds), strict=True):
+            taken[number] = SparseColumn(stack.type, count, moved[first:end], cells[first:end])
+    return taken
 
 
 def join_columns(count: int, parts: Sequence[tuple[int, Column]]) -> Column:
@@ -137,13 +201,13 @@ def join_columns(count: int, parts: Sequence[tuple[int, Column]]) -> Column:
     Rows that no part covers are null.
     """
     kind = parts[0][1].type
-    held = sum([len(part.rows) if isinstance(part, SparseColumn) else len(part) for _, part in parts])
-    if is_sparse(held, count):
-        present = [(first, len(part), *part.present()) for first, part in parts]
-        rows = [np.arange(length) if rows is None else rows for _, length, rows, _ in present]
-        shifts = np.repeat([first for first, _ in parts], list(map(len, rows)))
-        cells = native(concat_values([cells for *_, cells in present]))
-        return SparseColumn(kind, count, np.concatenate(rows) + shifts, cells)
+    held = [len(part.rows) if isinstance(part, SparseColumn) else len(part) for _, part in parts]
+    if is_sparse(sum(held), count):
+        sparse = [part if isinstance(part, SparseColumn) else _as_sparse(part) for _, part in parts]
+        part_rows = [part.rows for part in sparse]
+        rows = np.concatenate(part_rows, dtype=np.int64)
+        rows += np.array([first for first, _ in parts]).repeat(list(map(len, part_rows)))
+        return SparseColumn(kind, count, rows, native(concat_values([part.cells for part in sparse])))
     pieces = []
     end = 0
     for first, part in parts:
@@ -155,6 +219,11 @@ def join_columns(count: int, parts: Sequence[tuple[int, Column]]) -> Column:
         pieces.append(Column.nulls(kind, count - end))
     joined = concat_columns(pieces)
     return Column(kind, native(joined.values), joined.valid)
+
+
+def _as_sparse(column: Column) -> SparseColumn:
+    rows, cells = column.present()
+    return SparseColumn(column.type, len(column), np.arange(len(column)) if rows is None else rows, cells)
 
 
 def concat_optional(parts: Sequence[tuple[int, Column | None]]) -> Column | None:

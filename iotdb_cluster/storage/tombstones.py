@@ -5,15 +5,16 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import repeat
+from itertools import compress, repeat
 from operator import add
 from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.cache import Memo, cached
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.storage.row_keys import RowKeys
 from iotdb_cluster.storage.types import Position
 
@@ -194,6 +195,9 @@ class TimeRangeSet:
         is_few = len(self.lows) < len(times)
         if is_few and np.array_equal(times.searchsorted(self.lows), times.searchsorted(self.highs, "right")):
             return column
+        if isinstance(column, SparseColumn):
+            (kept,) = (~self.mask(times[column.rows])).nonzero()
+            return SparseColumn(column.type, column.count, column.rows[kept], column.cells[kept])
         deleted = self.mask(times)
         return column.masked(~deleted) if deleted.any() else column
 
@@ -201,16 +205,20 @@ class TimeRangeSet:
 NOTHING_DELETED = TimeRangeSet(())
 
 
-def deleted_ranges(tombstones: Iterable[Tombstone], path: str) -> TimeRangeSet:
-    """Return the time ranges that tombstones delete from the series at `path`."""
-    ranges: list[tuple[int, int]] = []
-    single: list[Int64Array] = []
-    for tombstone in tombstones:
-        if not tombstone.covers(path):
-            continue
-        if tombstone.rows is None:
-            ranges.append((tombstone.low, tombstone.high))
-        elif len(times := tombstone.rows.times_of(path.rpartition(".")[0])):
-            single.append(times)
-    deleted = TimeRangeSet(ranges) if ranges else NOTHING_DELETED
-    return deleted.with_times(np.concatenate(single)) if single else deleted
+def deleted_ranges(tombstones: Sequence[Tombstone], device: str, measurements: Iterable[str]) -> list[TimeRangeSet]:
+    """Return the time ranges that tombstones delete from each of a device's series."""
+
+    def ranges_of(covers: tuple[bool, ...]) -> TimeRangeSet:
+        ranges: list[tuple[int, int]] = []
+        single: list[Int64Array] = []
+        for tombstone in compress(tombstones, covers):
+            if tombstone.rows is None:
+                ranges.append((tombstone.low, tombstone.high))
+            elif len(times := tombstone.rows.times_of(device)):
+                single.append(times)
+        deleted = TimeRangeSet(ranges) if ranges else NOTHING_DELETED
+        return deleted.with_times(np.concatenate(single)) if single else deleted
+
+    by_tombstones = Memo(ranges_of)  # most series have the same
+    paths = [f"{device}.{measurement}" for measurement in measurements]
+    return [by_tombstones[tuple([tombstone.covers(path) for tombstone in tombstones])] for path in paths]

@@ -134,4 +134,6 @@ def _pack_bits(flags: BoolArray) -> pa.Buffer:
 
 
 def _unpack_bits(bits: pa.Buffer, first: int, count: int) -> BoolArray:
-    return np.unpackbits(np.frombuffer(bits, np.uint8), count=first + count, bitorder="little")[first:].view(np.bool_)
+    whole_bytes, first = divmod(first, 8)
+    flags = np.unpackbits(np.frombuffer(bits, np.uint8, -1, whole_bytes), count=first + count, bitorder="little")
+    return flags[first:].view(np.bool_)

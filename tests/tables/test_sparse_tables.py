@@ -122,9 +122,22 @@ class Model:
         name = self.random.choice(NUMBERS)
         passing = [(*key, row[name]) for key, row in sorted(self.rows.items()) if row.get(name, 0) > 100]
         assert self.sql(f"SELECT truck, time, {name} FROM bus WHERE {name} > 100 ORDER BY 1, 2") == passing
+        passing = [row for row in rows if (row[2 + list(COLUMNS).index(name)] or 0) > 100]
+        assert self.sql(f"SELECT * FROM bus WHERE {name} > 100 ORDER BY truck, time") == passing
+        assert self.sql("SELECT * FROM bus ORDER BY truck, time LIMIT 9") == rows[:9]
+        self._check_ends(rows)
         self._check_aggregates("0", lambda _truck, _time: 0)
         self._check_aggregates("truck", lambda truck, _time: truck)
         self._check_aggregates("date_bin(150ms, time)", lambda _truck, time: time - time % 150)
+
+    def _check_ends(self, rows: list[tuple[Any, ...]]) -> None:
+        expected = []
+        for truck in TRUCKS:
+            columns = list(zip(*(row[2:] for row in rows if row[1] == truck), strict=True))
+            values = [[value for value in column if value is not None] or [None] for column in columns]
+            expected.append((truck, *(column[0] for column in values), *(column[-1] for column in values)))
+        calls = [*map("first({})".format, COLUMNS), *map("last({})".format, COLUMNS)]
+        assert self.sql(f"SELECT truck, {', '.join(calls)} FROM bus GROUP BY 1 ORDER BY 1") == expected
 
     def _check_aggregates(self, key_sql: str, key_of: Any) -> None:
         groups: dict[Any, list[dict[str, Any]]] = {}

@@ -9,7 +9,7 @@ import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
-from iotdb_cluster.common.sparse_columns import SparseColumn
+from iotdb_cluster.common.sparse_columns import SparseColumn, stacks_of, take_rows_of
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, segments_of, sort_by_group
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
@@ -40,7 +40,15 @@ from iotdb_cluster.storage import (
 )
 from iotdb_cluster.storage.read.series_statistics import series_states
 from iotdb_cluster.storage.statistics.blocks import block_states, blocks_suffice, inexact_blocks
-from iotdb_cluster.storage.statistics.states import Needs, Partials, dense, reduce_points, run_starts, sparse
+from iotdb_cluster.storage.statistics.states import (
+    Needs,
+    Partials,
+    dense,
+    reduce_points,
+    reduce_stack,
+    run_starts,
+    sparse,
+)
 from iotdb_cluster.storage.statistics.window_plan import SeriesWindowPlan
 
 SEPARATE_SERIES_MAX = 2  # up to this many series are read faster one by one than by a scan
@@ -159,12 +167,41 @@ class _Aggregation:
         columns = [*rows.columns, *(compute(rows.times, rows.columns) if compute else ())]
         for positions in part.layers:
             _hide_lower_layers(columns, positions)
-        for position, needs, output_index in interruptible(part.outputs):
+        sparse_outputs = []
+        for output in interruptible(part.outputs):
+            position, needs, output_index = output
             column = columns[position]
-            if runs is not None and (needs or isinstance(column, SparseColumn) or column.valid is not None):
+            if isinstance(column, SparseColumn):
+                if len(column.rows):
+                    sparse_outputs.append(output)
+                continue
+            if runs is not None and (needs or column.valid is not None):
                 column = column[runs.order]  # counting a column without nulls needs only the bounds
             states = reduce_points(times, column, bounds, keys + output_index * self._window_count, needs)
             self.collector.add((states.partials.type, needs), states)
+        if sparse_outputs:
+            chosen: Sequence[Column | None] = [columns[output.position] for output in sparse_outputs]
+            chosen = chosen if runs is None else take_rows_of(chosen, runs.order)
+            self._reduce_sparse(sparse_outputs, chosen, times, bounds, keys)
+
+    def _reduce_sparse(
+        self,
+        outputs: Sequence[AggregateOutput],
+        columns: Sequence[Column | None],
+        times: Int64Array | None,
+        bounds: Int64Array,
+        keys: Int64Array,
+    ) -> None:
+        """Add the states of outputs whose columns are sparse, many at a time. The rest is as in `reduce_points`."""
+        by_needs: dict[Needs, list[tuple[int, SparseColumn]]] = {}
+        for (_, needs, output_index), column in zip(outputs, columns, strict=True):
+            if isinstance(column, SparseColumn):
+                by_needs.setdefault(needs, []).append((output_index * self._window_count, column))
+        runs = np.arange(len(keys)).repeat(np.diff(bounds))
+        for needs, numbered in by_needs.items():
+            for stack in interruptible(stacks_of(numbered)):
+                states = reduce_stack(times, stack, runs, keys, needs)
+                self.collector.add((states.partials.type, needs), states)
 
     def _add_summary(self, readers: Sequence[ShardReader], part: DevicePart) -> None:
         """Aggregate a part from stored per-device totals and the remaining rows. Scan instead if a sum is inexact."""

@@ -131,7 +131,8 @@ def _end_rows(
     scan = OpenScan((device,), request.intervals, batch_rows=min(missing, SCAN_BATCH_ROWS), ascending=ascending)
     batches = []
     for batch in interruptible(open_cursor(shards, scan)):
-        batches.append(RowBatch(batch.times, batch.columns[: part.returned])[:missing])
+        returned = RowBatch(batch.times, batch.columns[: part.returned])
+        batches.append(returned if len(returned) <= missing else returned[:missing])
         missing -= len(batches[-1])
         if not missing or (
             sum([each.nbytes for each in batches]) > available and _copy(batches, ascending).nbytes > available

@@ -15,15 +15,15 @@ from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, c
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation
 from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS, SparseColumn, concat_optional, is_sparse
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.index import DeviceDirectory
 from iotdb_cluster.storage.chunk.multi_device_statistics import MultiDeviceStatistics
 from iotdb_cluster.storage.chunk.pages import NO_BITMAP, FieldReader, PageReader, PageRecord
-from iotdb_cluster.storage.rows.device_set import RowIndex, row_count
+from iotdb_cluster.storage.rows.device_set import RowIndex, ValuedRows, row_count
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.rows.row_set import RowSet
+from iotdb_cluster.storage.rows.row_set import RowSet, without_empty_columns
 from iotdb_cluster.storage.rows.time_index import TimeIndex
 from iotdb_cluster.storage.statistics.blocks import unpack_blocks
 from iotdb_cluster.storage.tombstones import TimeRangeSet
@@ -107,11 +107,12 @@ class MultiDeviceGroup:
 
         `cached` enables the page cache. A `single_read` keeps no pages, so it may decode just a part of them.
         """
+        before = self._last_pages, self._cached
         self._last_pages, self._cached = None if single_read else {}, cached
         try:
             yield
         finally:
-            self._last_pages, self._cached = None, True
+            self._last_pages, self._cached = before
 
     def rows_of(self, device: str) -> slice:
         """Return the rows of one of the group's devices."""
@@ -252,6 +253,27 @@ class MultiDeviceGroup:
         valid = np.concatenate(pieces)
         return valid if restore is None else valid[restore]
 
+    def valued_rows_near(self, key: SeriesKey, rows: Int64Array) -> ValuedRows:
+        offsets = self.head.page_offsets
+        pages = offsets.searchsorted(rows, "right") - 1
+        valued = self._valued_rows(key, np.bincount(pages).nonzero()[0].tolist())
+        return ValuedRows(valued, offsets[pages], offsets[pages + 1])
+
+    def valued_rows_in(self, key: SeriesKey, rows: slice) -> Array:
+        starts = self.head.page_starts
+        valued = self._valued_rows(
+            key, range(bisect_right(starts, rows.start) - 1, bisect_right(starts, rows.stop - 1))
+        )
+        return valued[slice(*valued.searchsorted((rows.start, rows.stop)).tolist())]
+
+    def _valued_rows(self, key: SeriesKey, pages: Sequence[int]) -> Array:
+        number, starts = self.head.columns[key], self.head.page_starts
+        valued = [
+            self.pages.valued_rows(*self._records(number, page), starts[page + 1] - starts[page]) + starts[page]
+            for page in interruptible(pages)
+        ]
+        return valued[0] if len(valued) == 1 else np.concatenate(valued)
+
     def sequences(self, rows: RowIndex) -> None:
         del rows
 
@@ -320,6 +342,9 @@ class MultiDeviceGroup:
         def load() -> tuple[Array, int]:
             before = np.zeros(len(self.starts), np.int64)  # the values before each device's rows, and in total
             for rows in self.steps():
+                if self._is_sparse(self.head.columns[key]):
+                    before += self.valued_rows_in(key, rows).searchsorted(self.starts)
+                    continue
                 valid = self.presence(key, rows)
                 filled = np.arange(row_count(rows)) if valid is None else np.flatnonzero(valid)
                 before += filled.searchsorted(self.starts - rows.start)
@@ -438,4 +463,4 @@ class DeviceSource:
             hidden.null_out(column, times) if hidden and column is not None else column
             for column, hidden in zip(self._group.columns(self._wanted, rows), self._hidden, strict=True)
         ]
-        return RowSet(times, columns)
+        return RowSet(times, without_empty_columns(columns))

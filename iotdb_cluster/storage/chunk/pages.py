@@ -136,14 +136,16 @@ class PageReader:
         except CorruptData as error:
             raise CorruptData(f"{self.path}: the page at {offset}: {error}") from error
         if is_sparse(count, rows):
-            return SparseColumn(kind, rows, self._sparse_rows(record, bitmap, rows), values)
+            return SparseColumn(kind, rows, self.valued_rows(record, bitmap, rows), values)
         if (valid := self.presence(record, bitmap, rows)) is None:
             return Column(kind, values)
         valid.flags.writeable = False
         return Column(kind, spread(values, valid, rows), valid)
 
-    def _sparse_rows(self, record: PageRecord, bitmap: PageRecord, rows: int) -> Array:
-        """Return the rows of a sparse page that have a value. They are cached, because columns can share a bitmap."""
+    def valued_rows(self, record: PageRecord, bitmap: PageRecord, rows: int) -> Array:
+        """Return the rows of a page that have a value. They are cached, because sparse columns can share a bitmap."""
+        if not bitmap[1]:
+            return np.arange(rows if self.presence(record, bitmap, rows) is None else 0)
         key = self.path, bitmap[0], record[3]
         if (numbers := self.cache.pages.get(key)) is None:
             valid = self.presence(record, bitmap, rows)

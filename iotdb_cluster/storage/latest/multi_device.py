@@ -10,6 +10,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, Values, concat_values, offsets_of
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.sparse_columns import is_sparse
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.latest.bounds import SearchBounds
@@ -155,6 +156,31 @@ def _is_worth_caching(group: MultiDeviceGroup, key: SeriesKey, wanted_devices: i
 def _read_edge(
     device_set: DeviceSetRows, key: SeriesKey, indexes: Int64Array, first: bool
 ) -> tuple[Int64Array, Int64Array, Column]:
+    if is_sparse(device_set.cell_count(key), device_set.starts.item(-1)):
+        rows = _sparse_edge_rows(device_set, key, indexes, first)
+    else:
+        rows = _edge_rows(device_set, key, indexes, first)
+    return rows, device_set.times(rows), device_set.column(key, rows) or Column.nulls(key[1], len(rows))
+
+
+def _sparse_edge_rows(device_set: DeviceSetRows, key: SeriesKey, indexes: Int64Array, first: bool) -> Int64Array:
+    """Compute `_edge_rows` for a column that is mostly null, page by page from each device's end or beginning."""
+    lows, highs = device_set.starts[indexes], device_set.starts[indexes + 1]
+    rows, pending = lows.copy(), np.arange(len(indexes))
+    while len(pending):
+        present, page_begins, page_ends = device_set.valued_rows_near(key, lows if first else highs - 1)
+        begins, ends = np.maximum(lows, page_begins), np.minimum(highs, page_ends)
+        firsts, stops = present.searchsorted(begins), present.searchsorted(ends)
+        has_value = firsts < stops
+        rows[pending[has_value]] = present[(firsts if first else stops - 1)[has_value]]
+        lows, highs = (ends, highs) if first else (lows, begins)
+        (unresolved,) = (~has_value & (lows < highs)).nonzero()
+        pending, lows, highs = pending[unresolved], lows[unresolved], highs[unresolved]
+    return rows
+
+
+def _edge_rows(device_set: DeviceSetRows, key: SeriesKey, indexes: Int64Array, first: bool) -> Int64Array:
+    """Return each device's last or first row with a value in a column, or any of its rows if it has none."""
     rows = device_set.starts[indexes] if first else device_set.starts[indexes + 1] - 1
     valid = device_set.presence(key, rows)
     unresolved = np.flatnonzero(~valid) if valid is not None else rows[:0]
@@ -166,7 +192,7 @@ def _read_edge(
         if present is not None:
             offsets = _marked_row(present, counts, first=first) - offsets_of(counts)[:-1]
             rows[unresolved[step]] = begins + np.clip(offsets, 0, counts - 1)
-    return rows, device_set.times(rows), device_set.column(key, rows) or Column.nulls(key[1], len(rows))
+    return rows
 
 
 def _marked_row(marks: BoolArray, counts: Int64Array, *, first: bool) -> Int64Array:

@@ -21,7 +21,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.latest.bounds import SearchBounds
 from iotdb_cluster.storage.latest.multi_device import PointCandidates, offer_source
-from iotdb_cluster.storage.latest.series import has_device, series_point
+from iotdb_cluster.storage.latest.series import device_points, has_device
 from iotdb_cluster.storage.read.latest_cache import ENTRY_BYTES
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
@@ -146,12 +146,14 @@ class _Search:
 
     def _search_by_series(self, reader: ShardReader) -> Iterator[SeriesPoints]:
         by_type: dict[DataType, list[tuple[int, int, Any]]] = {}
-        for position, device in zip(self._positions.tolist(), self._names, strict=True):
+        for position, device in interruptible(zip(self._positions.tolist(), self._names, strict=True)):
             if not has_device(reader.snapshot, device):
                 continue
-            done = self._done[:, position].tolist()
-            for number, key in enumerate(interruptible(self._wanted)):
-                if not done[number] and (point := series_point(reader, device, key, self._bounds)) is not None:
+            numbers = np.flatnonzero(~self._done[:, position]).tolist()
+            wanted = list(map(self._wanted.__getitem__, numbers))
+            device_point = device_points(reader, device, list(dict.fromkeys(wanted)), self._bounds).get
+            for number, key in zip(numbers, wanted, strict=True):
+                if (point := device_point(key)) is not None:
                     by_type.setdefault(key[1], []).append((number * len(self._devices) + position, *point))
         for kind, points in by_type.items():
             series, times, values = zip(*points, strict=True)
@@ -189,10 +191,11 @@ class _Search:
         Each lookup covers all sources of the shard, so its result has the highest rank.
         """
         names = map(self._names.__getitem__, interruptible(positions.tolist()))
-        points = [series_point(reader, device, candidates.key, self._bounds) or (0, None) for device in names]
+        key = candidates.key
+        points = [device_points(reader, device, [key], self._bounds).get(key, (0, None)) for device in names]
         if points:
             times, values = zip(*points, strict=True)
-            candidates.offer(positions, np.array(times), INT64_MAX, Column.of(candidates.key[1], values))
+            candidates.offer(positions, np.array(times), INT64_MAX, Column.of(key[1], values))
 
 
 def _where(points: SeriesPoints, kept: BoolArray) -> SeriesPoints:

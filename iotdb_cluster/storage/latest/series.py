@@ -1,24 +1,31 @@
-"""Finds the latest point of one series in one shard. For a few series, this is faster than using arrays."""
+"""Finds the latest points of one device's series in one shard. For a few devices, this is faster than using arrays."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from operator import itemgetter
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 import numpy as np
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.latest.bounds import SearchBounds
 from iotdb_cluster.storage.read.latest_cache import ENTRY_BYTES
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.rows.row_set import output_column
+from iotdb_cluster.storage.rows.row_set import RowSet
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
+from iotdb_cluster.storage.shared.parts import whole_file
 from iotdb_cluster.storage.statistics.blocks import BLOCK, from_bits
 from iotdb_cluster.storage.types import Point
 
 CACHED_STRING_BYTES_MAX = 1_024
+JOINT_SERIES_MIN = 8  # series are read together if there are this many for each group that a file has of their device
+
+Points: TypeAlias = dict[SeriesKey, Point]
 
 
 class _CachedPoint(NamedTuple):
@@ -35,78 +42,173 @@ def has_device(snapshot: ShardSnapshot, device: str) -> bool:
     return in_memory or any(file.has_device(device) for file in snapshot.files)
 
 
-def series_point(reader: ShardReader, device: str, key: SeriesKey, bounds: SearchBounds) -> Point | None:
-    """Return the latest or earliest live point within the bounds. Raises CorruptData."""
+def device_points(reader: ShardReader, device: str, wanted: Sequence[SeriesKey], bounds: SearchBounds) -> Points:
+    """Return the latest or earliest live point within the bounds of each series that has one. Raises CorruptData."""
     low, high, earliest = bounds
-    if not earliest and high < INT64_MAX and (point := _latest_unflushed(reader.snapshot, device, key, high)):
-        return point if point[0] >= low else None
-    point = _earliest(reader, device, key) if earliest else _cached_latest(reader, device, key)
-    if point is None or low <= point[0] <= high:
-        return point
-    return _read(reader, device, key, bounds) if bounds.score(point[0]) > bounds.score_max else None
+    points = {} if earliest or high == INT64_MAX else _latest_unflushed(reader.snapshot, device, wanted, high)
+    if others := _without(wanted, points):
+        points |= _earliest(reader, device, others) if earliest else _cached_latest(reader, device, others)
+    within = {key: point for key, point in points.items() if low <= point[0] <= high}
+    if len(within) == len(points):
+        return points
+    beyond = [key for key, point in points.items() if bounds.score(point[0]) > bounds.score_max]
+    return within | _read(reader, device, beyond, bounds)
 
 
-def _read(reader: ShardReader, device: str, key: SeriesKey, bounds: SearchBounds) -> Point | None:
-    rows = next(reader.rows(device, [key], *bounds), None)
-    if rows is None:
-        return None
-    time = rows.times.item(0)  # inverted in a descending scan
-    return (time if bounds.earliest else ~time), output_column(key[1], rows[:1].columns[0], 1).values.tolist()[0]
+def _without(wanted: Sequence[SeriesKey], points: Points) -> Sequence[SeriesKey]:
+    return [key for key in wanted if key not in points] if points else wanted
 
 
-def _earliest(reader: ShardReader, device: str, key: SeriesKey) -> Point | None:
-    totals = None if key[1] is DataType.TEXT else reader.series_totals([(device, *key)])[0]
-    if totals is None:
-        return _read(reader, device, key, SearchBounds(INT64_MIN, INT64_MAX, earliest=True))
-    blocks = np.frombuffer(totals, BLOCK)
-    return (blocks["first_time"].item(0), from_bits(key[1], blocks["first"]).item(0)) if totals else None
+def _are_read_together(snapshot: ShardSnapshot, device: str, count: int) -> bool:
+    """Return whether `count` series of a device share their time columns enough for one scan to be the fastest read."""
+    if count < JOINT_SERIES_MIN:
+        return False
+    return all(
+        device not in file.row_groups() and JOINT_SERIES_MIN * len(file.multi_device_groups((device,))) <= count
+        for file in map(whole_file, snapshot.files)
+    )
 
 
-def _cached_latest(reader: ShardReader, device: str, key: SeriesKey) -> Point | None:
+def _read(reader: ShardReader, device: str, wanted: Sequence[SeriesKey], bounds: SearchBounds) -> Points:
+    """Read a device's rows from one end of the bounds, until each series has a point."""
+    is_joint = _are_read_together(reader.snapshot, device, len(wanted))
+    points: Points = {}
+    for keys in [wanted] if is_joint else interruptible([key] for key in wanted):
+        points |= _read_together(reader, device, keys, bounds)
+    return points
+
+
+def _read_together(reader: ShardReader, device: str, wanted: Sequence[SeriesKey], bounds: SearchBounds) -> Points:
+    low, high, earliest = bounds
+    points: Points = {}
+    while wanted and low <= high:
+        total = len(wanted) + len(points)
+        for rows in reader.rows(device, wanted, low, high, earliest):
+            _add_first_points(points, wanted, rows, earliest)
+            if 2 * (total - len(points)) <= len(wanted):  # a new scan reads at most half as many columns
+                reached = rows.times.item(-1)
+                low, high = (reached + 1, high) if earliest else (low, ~reached - 1)
+                break
+        else:
+            break
+        wanted = _without(wanted, points)
+    return points
+
+
+def _add_first_points(points: Points, wanted: Sequence[SeriesKey], rows: RowSet, earliest: bool) -> None:
+    """Add the first value of each column that has no point yet. The times of a descending scan are inverted."""
+    for key, column in zip(wanted, rows.columns, strict=True):
+        if column is None or key in points:
+            continue
+        if isinstance(column, SparseColumn):
+            if not len(column.rows):
+                continue
+            row = column.rows.item(0)
+            value = column.cells[:1]
+        else:
+            row = 0 if column.valid is None else int(column.valid.argmax())
+            if column.valid is not None and not column.valid.item(row):
+                continue
+            value = column.values[row : row + 1]
+        time = rows.times.item(row)
+        points[key] = time if earliest else ~time, value.tolist()[0]
+
+
+def _earliest(reader: ShardReader, device: str, wanted: Sequence[SeriesKey]) -> Points:
+    is_joint = _are_read_together(reader.snapshot, device, len(wanted))
+    points: Points = {}
+    unread = []
+    for key in interruptible(wanted):
+        totals = None if is_joint or key[1] is DataType.TEXT else reader.series_totals([(device, *key)])[0]
+        if totals is None:
+            unread.append(key)
+        elif totals:
+            blocks = np.frombuffer(totals, BLOCK)
+            points[key] = blocks["first_time"].item(0), from_bits(key[1], blocks["first"]).item(0)
+    return points | _read(reader, device, unread, SearchBounds(INT64_MIN, INT64_MAX, earliest=True))
+
+
+def _cached_latest(reader: ShardReader, device: str, wanted: Sequence[SeriesKey]) -> Points:
     snapshot, sequence = reader.snapshot, reader.snapshot.sequence
-    cache_key = snapshot.instance_id, device, key
-    entry: _CachedPoint | None = reader.latest_cache.get(cache_key)
-    if entry is not None and entry.since <= sequence <= entry.until:
-        return entry.point
-    # only inserts followed, all still in memtables
-    if entry is not None and snapshot.settled <= entry.until < sequence:
-        point = _latest_in_memory(snapshot, device, key, entry.until, entry.point)
-        since = entry.since if point is entry.point else sequence
-    else:
-        point, since = _latest(reader, device, key), sequence
-    size = len(point[1]) if point is not None and key[1] is DataType.TEXT else 0
-    if size <= CACHED_STRING_BYTES_MAX and (entry is None or entry.until < sequence):
-        reader.latest_cache.put(cache_key, _CachedPoint(since, sequence, point), ENTRY_BYTES + size)
-    return point
+    entries: list[_CachedPoint | None] = reader.latest_cache.get_many(
+        [(snapshot.instance_id, device, key) for key in wanted]
+    )
+    points: Points = {}
+    outdated: dict[SeriesKey, _CachedPoint | None] = {}
+    for key, entry in zip(wanted, entries, strict=True):
+        if entry is None or not entry.since <= sequence <= entry.until:
+            outdated[key] = entry
+        elif entry.point is not None:
+            points[key] = entry.point
+    if not outdated:
+        return points
+    for key, renewed in _renew(reader, device, outdated).items():
+        point, entry = renewed.point, outdated[key]
+        if point is not None:
+            points[key] = point
+        size = len(point[1]) if point is not None and key[1] is DataType.TEXT else 0
+        if size <= CACHED_STRING_BYTES_MAX and (entry is None or entry.until < sequence):
+            reader.latest_cache.put((snapshot.instance_id, device, key), renewed, ENTRY_BYTES + size)
+    return points
+
+
+def _renew(
+    reader: ShardReader, device: str, entries: dict[SeriesKey, _CachedPoint | None]
+) -> dict[SeriesKey, _CachedPoint]:
+    """Return a cache entry for the reader's snapshot in place of each missing or outdated one."""
+    snapshot, sequence = reader.snapshot, reader.snapshot.sequence
+    unknown = []
+    by_age: dict[int, dict[SeriesKey, _CachedPoint]] = {}
+    for key, entry in entries.items():
+        # only inserts followed, all still in memtables
+        if entry is not None and snapshot.settled <= entry.until < sequence:
+            by_age.setdefault(entry.until, {})[key] = entry
+        else:
+            unknown.append(key)
+    points = _latest(reader, device, unknown) if unknown else {}
+    renewed = {key: _CachedPoint(sequence, sequence, points.get(key)) for key in unknown}
+    for until, known in by_age.items():
+        written = _latest_in_memory(snapshot, device, list(known), until)
+        for key, (since, _, point) in known.items():
+            if (newer := written.get(key)) is not None and (point is None or newer[0] >= point[0]):
+                renewed[key] = _CachedPoint(sequence, sequence, newer)
+            else:
+                renewed[key] = _CachedPoint(since, sequence, point)
+    return renewed
 
 
 def _latest_in_memory(
-    snapshot: ShardSnapshot, device: str, key: SeriesKey, after: int, point: Point | None, high: int = INT64_MAX
-) -> Point | None:
-    """Return the latest of `point` and the series' memtable writes after a sequence number, ignoring deletions."""
+    snapshot: ShardSnapshot, device: str, wanted: Sequence[SeriesKey], after: int, high: int = INT64_MAX
+) -> Points:
+    """Return the latest points among the memtables' writes after a sequence number, ignoring deletions."""
+    points: Points = {}
     for memtable in snapshot.memtables:
-        written = memtable.latest(device, key, after, snapshot.sequence, high)
-        if written is not None and (point is None or written[0] >= point[0]):
-            point = written
-    return point
+        for key, written in memtable.latest(device, wanted, after, snapshot.sequence, high).items():
+            if key not in points or written[0] >= points[key][0]:
+                points[key] = written
+    return points
 
 
-def _latest_unflushed(snapshot: ShardSnapshot, device: str, key: SeriesKey, high: int) -> Point | None:
-    """Return the latest point up to `high` if it is in a memtable and newer than all files, otherwise None."""
+def _latest_unflushed(snapshot: ShardSnapshot, device: str, wanted: Sequence[SeriesKey], high: int) -> Points:
+    """Return those of the latest points up to `high` that are in a memtable and newer than all files."""
     if not snapshot.memtables or any(tombstone.sequence for tombstone in snapshot.tombstones):
-        return None
-    point = _latest_in_memory(snapshot, device, key, 0, None, high)
-    return point if point is not None and all(file.info.last_time < point[0] for file in snapshot.files) else None
+        return {}
+    flushed = max([file.info.last_time for file in snapshot.files], default=INT64_MIN - 1)
+    points = _latest_in_memory(snapshot, device, wanted, 0, high)
+    return {key: point for key, point in points.items() if point[0] > flushed}
 
 
-def _latest(reader: ShardReader, device: str, key: SeriesKey) -> Point | None:
+def _latest(reader: ShardReader, device: str, wanted: Sequence[SeriesKey]) -> Points:
     snapshot = reader.snapshot
     spans = [span for file in snapshot.files if (span := file.last_span(device)) is not None]
     first, last = max(spans, key=itemgetter(1), default=(INT64_MIN, INT64_MIN))
+    points: Points = {}
     if not any(tombstone.sequence for tombstone in snapshot.tombstones):
-        point = _latest_in_memory(snapshot, device, key, 0, None)
-        if point is not None and point[0] > last:
-            return point
-    # Earlier groups are opened only if the one that ends last has no point of the series.
-    point = _read(reader, device, key, SearchBounds(first, INT64_MAX, earliest=False)) if spans else None
-    return point or _read(reader, device, key, SearchBounds(INT64_MIN, INT64_MAX, earliest=False))
+        points = {
+            key: point for key, point in _latest_in_memory(snapshot, device, wanted, 0).items() if point[0] > last
+        }
+    # Earlier groups are opened only for the series that have no point in the one that ends last.
+    for low, high in (first, INT64_MAX), (INT64_MIN, first - 1):
+        if low <= high and (wanted := _without(wanted, points)):
+            points |= _read(reader, device, wanted, SearchBounds(low, high, earliest=False))
+    return points

@@ -24,6 +24,7 @@ PACKED_BYTES_MAX = 4 * MIB  # a larger array is not extended, because moving it 
 EXTRACTION_COST_ROWS = 1_500  # sorting this many rows costs as much as extracting those of one device
 EXTRACTIONS_MAX = 64  # extractions between two sorts; each one searches all unsorted rows
 SEARCHED_BLOCKS_MAX = 64  # with more unsorted tablets or shapes, a reader of one device sorts instead of searching
+SEARCHED_COLUMNS_MAX = 2_048  # the same for the columns of those tablets, each of which costs as much as in a sort
 
 
 class PackedRows:
@@ -126,6 +127,8 @@ class WriteBuffer:
             if self.device is not None or blocks > SEARCHED_BLOCKS_MAX:
                 return None
             tablets, packed = sorted_tablets + self.tablets, sorted_packed + self.packed
+            if sum([len(item.tablet.columns) for item in tablets]) > SEARCHED_COLUMNS_MAX:
+                return None
             extracted = [device_rows for rows in packed if (device_rows := rows.rows_of(device)) is not None]
         extracted += [device_rows for item in tablets if (device_rows := _rows_of(item, device)) is not None]
         if not extracted:

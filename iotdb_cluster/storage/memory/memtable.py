@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Any
 
 import numpy as np
 
@@ -20,14 +21,14 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SHARED_MEMTABLE_BYTES
 from iotdb_cluster.common.sparse_columns import SparseColumn
-from iotdb_cluster.runtime.cancellation import InlineAwareLock, interruption_point
+from iotdb_cluster.runtime.cancellation import InlineAwareLock, interruptible, interruption_point
 from iotdb_cluster.storage.memory.buffers import READ_COST_ROWS, WriteBuffer
 from iotdb_cluster.storage.memory.newest_times import NewestTimes
 from iotdb_cluster.storage.memory.runs import SortedRun, WrittenRows
 from iotdb_cluster.storage.rows.device_names import GrowingNames
 from iotdb_cluster.storage.rows.device_set import RowIndex
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.rows.row_set import RowSet, merge_rows
+from iotdb_cluster.storage.rows.row_set import RowSet, merge_rows, without_empty_columns
 from iotdb_cluster.storage.statistics.blocks import SeriesTotal
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import Point, Position
@@ -300,19 +301,24 @@ class Memtable:
             runs += self._sort_buffer(buffer) if extracted is None else extracted
         return [(run, rows) for run in runs if run.newest > after and (rows := run.rows_of(number)) is not None]
 
-    def latest(self, device: str, key: SeriesKey, after: int, limit: int, high: int = INT64_MAX) -> Point | None:
-        """Return a series' latest point up to `high` in the writes after < sequence <= limit, ignoring tombstones."""
-        best: tuple[int, int, SortedRun, int] | None = None
-        for run, rows in reversed(self.device_runs(device, (key,), limit, after)):
-            if best is not None and run.last_time < best[0]:
+    def latest(
+        self, device: str, wanted: Collection[SeriesKey], after: int, limit: int, high: int = INT64_MAX
+    ) -> dict[SeriesKey, Point]:
+        """Return each series' latest point up to `high` in the writes after < sequence <= limit, ignoring deletions."""
+        best: dict[SeriesKey, tuple[int, int, Any]] = {}
+        for run, all_rows in reversed(self.device_runs(device, wanted, limit, after)):
+            rows = run.within(all_rows, INT64_MIN, high)
+            if rows.start >= rows.stop:
                 continue
-            row = _latest_row(run, run.within(rows, INT64_MIN, high), key, after, limit)
-            if row >= 0:
-                time, sequence = run.all_times.item(row), run.all_sequences.item(row)
-                if best is None or (time, sequence) > best[:2]:
-                    best = time, sequence, run, row
-        column = None if best is None else best[2].column(key, slice(best[3], best[3] + 1))
-        return None if best is None or column is None else (best[0], column.values.tolist()[0])
+            last_time = run.all_times.item(rows.stop - 1)
+            for key in interruptible(filter(run.keys.__contains__, wanted)):
+                if key in best and last_time < best[key][0]:
+                    continue
+                if (cell := run.last_cell(key, rows, after, limit)) is not None:
+                    point = run.all_times.item(cell[0]), run.all_sequences.item(cell[0]), cell[1]
+                    if key not in best or point[:2] > best[key][:2]:
+                        best[key] = point
+        return {key: (time, value) for key, (time, _, value) in best.items()}
 
     def totals(self, device: str, key: SeriesKey, limit: int) -> list[SeriesTotal] | None:
         """Return the statistics of a series up to sequence `limit`; None if its rows must be merged for that."""
@@ -342,25 +348,13 @@ class Memtable:
         parts = [(run, index) for run, rows in runs if (index := _visible(run, rows, limit, low, high)) is not None]
         if not parts:
             return RowSet(np.empty(0, np.int64), [None] * len(wanted))
-        row_sets = [RowSet(run.times(index), run.columns(wanted, index)) for run, index in parts]
+        row_sets = [RowSet(run.times(index), without_empty_columns(run.columns(wanted, index))) for run, index in parts]
         sequences = [run.sequences(index) for run, index in parts]
         for tombstone in tombstones:
             covered = [number for number, (name, _) in enumerate(wanted) if tombstone.covers(f"{device}.{name}")]
             for rows, written in zip(row_sets, sequences, strict=True) if covered else ():
                 _delete(device, rows, covered, written, tombstone)
         return row_sets[0] if len(parts) == 1 and parts[0][0].distinct else merge_rows(row_sets, sequences)[0]
-
-
-def _latest_row(run: SortedRun, rows: slice, key: SeriesKey, after: int, limit: int) -> int:
-    """Return the index of a device's last non-null row with after < sequence <= limit, or -1."""
-    if key not in run.keys or rows.start >= rows.stop:
-        return -1
-    last = slice(rows.stop - 1, rows.stop)
-    if after < run.all_sequences.item(last.start) <= limit and ((valid := run.presence(key, last)) is None or valid[0]):
-        return int(last.start)
-    sequences, valid = run.sequences(rows), run.presence(key, rows)
-    eligible = np.flatnonzero((sequences > after) & (sequences <= limit) & (True if valid is None else valid))
-    return int(rows.start + eligible[-1]) if len(eligible) else -1
 
 
 def _visible(run: SortedRun, rows: slice, limit: int, low: int, high: int) -> RowIndex | None:

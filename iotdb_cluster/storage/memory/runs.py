@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from iotdb_cluster.common.blocks import Shape, Tablet, shape_of
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, offsets_of
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, offsets_of
 from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS, SparseColumn, join_columns, take_rows_of
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.rows.device_names import DeviceNames
-from iotdb_cluster.storage.rows.device_set import RowIndex, group_starts, sort_rows
+from iotdb_cluster.storage.rows.device_set import RowIndex, ValuedRows, group_starts, sort_rows
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.time_index import TimeIndex
 from iotdb_cluster.storage.statistics.blocks import SeriesTotal, total_of_points
@@ -147,6 +147,25 @@ class SortedRun:
             self._totals[cache_key] = total
         return total
 
+    def last_cell(self, key: SeriesKey, rows: slice, after: int, limit: int) -> tuple[int, Any] | None:
+        """Return the last of some rows that has a value in a column and after < sequence <= limit, and that value."""
+        column = self._columns[key]
+        if isinstance(column, SparseColumn):
+            end = int(column.rows.searchsorted(rows.stop))
+            if not end or (row := column.rows.item(end - 1)) < rows.start:
+                return None
+            if after < self.all_sequences.item(row) <= limit:
+                return row, column.cells[end - 1 : end].tolist()[0]
+        elif after < self.all_sequences.item(row := rows.stop - 1) <= limit:
+            cell = row if self._order is None else self._order.item(row)
+            if column.valid is None or column.valid.item(cell):
+                return row, column.values[cell : cell + 1].tolist()[0]
+        present, values = column[rows if self._order is None else self._order[rows]].present()
+        present = np.arange(rows.start, rows.stop) if present is None else present + rows.start
+        sequences = self.all_sequences[present]
+        (eligible,) = ((sequences > after) & (sequences <= limit)).nonzero()
+        return (present.item(eligible[-1]), values[eligible[-1:]].tolist()[0]) if len(eligible) else None
+
     def rows_passing(self, key: SeriesKey, test: Callable[[Column], BoolArray]) -> BoolArray:
         """Return which rows pass a test of a column's cells, which are not gathered for it."""
         passes = test(self._columns[key])
@@ -202,6 +221,17 @@ class SortedRun:
             return column[rows].valid
         valid = column.valid
         return None if valid is None else valid[rows if self._order is None else self._order[rows]]
+
+    def valued_rows_near(self, key: SeriesKey, rows: Int64Array) -> ValuedRows:
+        del rows
+        return ValuedRows(self.valued_rows_in(key, slice(0, len(self))), 0, len(self))
+
+    def valued_rows_in(self, key: SeriesKey, rows: slice) -> Array:
+        column = self._columns[key]
+        if isinstance(column, SparseColumn):
+            return column.rows[slice(*column.rows.searchsorted((rows.start, rows.stop)).tolist())]
+        valid = self.presence(key, rows)
+        return np.arange(rows.start, rows.stop) if valid is None else valid.nonzero()[0] + rows.start
 
     def sequences(self, rows: RowIndex) -> Int64Array:
         return self.all_sequences[rows]

@@ -41,7 +41,10 @@ SLICE_CELLS = 1 << 19  # times and values that a scan holds at a time; 8 bytes o
 DIRECT_SHARDS_MAX = 2  # one device is read from this many shards without planning a scan
 COMBINED_CELLS_MAX = 1 << 16  # of its pages that are combined into a slice
 UNCACHED_ROWS_MIN = 1 << 16  # that a slice reads from one group
+PLACEHOLDER_CELLS_DIVISOR = 4  # a column without its values takes an eighth of its memory, or half if it is sparse
 _ONE_STREAMED = np.ones(1, np.bool_)
+_NO_ROWS = np.empty(0, np.int64)
+_NO_CELLS = {kind: Column.nulls(kind, 0).values for kind in DataType}
 LONG_HISTORY_ROWS = 8_192  # unflushed rows from which a device's cached statistics beat a scan
 SCANNED_WINDOW_ROWS_MAX = 8_192  # with fewer rows per window, the window edges touch every page anyway
 
@@ -109,13 +112,15 @@ class MultiDeviceScan(NamedTuple):
         """Yield, for each source, the estimated size of each device's rows in 8-byte cells."""
         decoded = [key for key in self.wanted if key not in self.presence_only]
         strings = [key for key in decoded if key[1] is DataType.TEXT]
-        row_cells = 1 + (0 if self.keeps_sparse else len(decoded)) + (len(self.wanted) - len(decoded)) // 8
+        undecoded = [key for key in self.wanted if key in self.presence_only]
+        row_cells = 1 if self.keeps_sparse else 1 + len(decoded) + len(undecoded) // 8
         for source, _, indexes in located:
             begins, ends = source.device_set.starts[indexes], source.device_set.starts[1:][indexes]
             cells = (ends - begins) * row_cells
             if self.keeps_sparse:
-                held = source.device_set.held_cells(decoded, np.stack((begins, ends)))
-                cells += held[1] - held[0]
+                for keys, divisor in (decoded, 1), (undecoded, PLACEHOLDER_CELLS_DIVISOR):
+                    held = source.device_set.held_cells(keys, np.stack((begins, ends)))
+                    cells += (held[1] - held[0]) // divisor
             if strings:
                 before, after = (
                     source.device_set.text_bytes(strings, begins),
@@ -347,7 +352,7 @@ def _device_pages(
             pages = (rows for span in ranges for rows in reader.rows(device, scan.wanted, *span))
             for rows in pages if skipper is None else skipper.count_and_filter(pages):
                 row_set = _without_values(rows, scan) if scan.presence_only else rows
-                width = len(scan.presence_only) // 8 if scan.keeps_sparse else len(scan.wanted)
+                width = 0 if scan.keeps_sparse else len(scan.wanted)
                 cells = max(len(row_set) * (width + 1), row_set.nbytes // 8)
                 step = max(1, len(row_set) * scan.slice_cells // cells)
                 for begin in range(0, len(row_set), step):
@@ -360,8 +365,14 @@ def _device_pages(
 def _without_values(rows: RowSet, scan: MultiDeviceScan) -> RowSet:
     """Replace the presence-only columns by placeholders, so the rows can be combined with `ScanSource.read`'s."""
     zeros = np.zeros(len(rows), np.bool_)
+
+    def placeholder(column: Column) -> Column:
+        if isinstance(column, SparseColumn):
+            return SparseColumn(DataType.BOOLEAN, column.count, column.rows, zeros[: len(column.rows)])
+        return Column(DataType.BOOLEAN, zeros, column.valid)
+
     columns = [
-        Column(DataType.BOOLEAN, zeros, column.valid) if column is not None and key in scan.presence_only else column
+        placeholder(column) if column is not None and key in scan.presence_only else column
         for key, column in zip(scan.wanted, rows.columns, strict=True)
     ]
     return RowSet(rows.times, columns)
@@ -415,5 +426,9 @@ def _output_column(kind: DataType, column: Column | None, count: int) -> Column:
 
 def _sparse_output_column(kind: DataType, column: Column | None, count: int) -> Column:
     if column is None:
-        return SparseColumn(kind, count, np.empty(0, np.int64), Column.nulls(kind, 0).values)
-    return column if isinstance(column, SparseColumn) and column.type is kind else _output_column(kind, column, count)
+        return SparseColumn(kind, count, _NO_ROWS, _NO_CELLS[kind])
+    if not isinstance(column, SparseColumn):
+        return _output_column(kind, column, count)
+    if column.type is kind:
+        return column
+    return SparseColumn(kind, count, column.rows, Column.nulls(kind, len(column.rows)).values)

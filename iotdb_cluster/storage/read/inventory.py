@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from itertools import compress
 from typing import NamedTuple
@@ -13,6 +14,7 @@ from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS
 from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.reader import RowGroup
 from iotdb_cluster.storage.read.device_scan import MultiDeviceScan, scan_pieces
 from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
@@ -25,6 +27,7 @@ from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 GROUP_SLICE_CELLS = 1 << 20
 SPARSE_SLICE_VALUES = 512  # for each column of a wide and sparse group, because each costs Python time in every slice
+KEPT_PAGE_CELLS_MAX = 8 << 20  # of the pages of wide and sparse groups that a scan keeps from one slice to the next
 SMALL_GROUP_ROWS = 256  # groups with fewer values per series are pooled, ...
 POOLING_GAIN_MIN = 4  # ... if that divides their number of columns by this
 
@@ -261,6 +264,23 @@ class Inventory:
         if group.density < 1 and not presence_only:
             slice_cells = max(GROUP_SLICE_CELLS, SPARSE_VALUE_CELLS * SPARSE_SLICE_VALUES * len(group.keys))
             scan = scan._replace(slice_cells=slice_cells, keeps_sparse=True)
-        for piece in scan_pieces(scan):
-            piece.positions = group.positions[piece.positions]
-            yield piece
+        with ExitStack() as stack:
+            for stored in _groups_with_kept_pages(scan):
+                stack.enter_context(stored.sequential(cached=False))
+            for piece in scan_pieces(scan):
+                piece.positions = group.positions[piece.positions]
+                yield piece
+
+
+def _groups_with_kept_pages(scan: MultiDeviceScan) -> Iterator[MultiDeviceGroup]:
+    """Yield the groups whose current pages should stay decoded. A page of sparse columns has rows of many slices."""
+    cells = 0
+    for source, _, _ in scan.located if scan.keeps_sparse else ():
+        if isinstance(group := source.device_set, MultiDeviceGroup):
+            bounds = group.head.page_offsets
+            text_bytes = group.text_bytes(scan.wanted, bounds)
+            held = group.held_cells(scan.wanted, bounds) + (0 if text_bytes is None else text_bytes // 8)
+            cells += int(np.diff(held).max())
+            if cells > KEPT_PAGE_CELLS_MAX:
+                return
+            yield group

@@ -83,18 +83,18 @@ class ShardReader:
 
     # --- sources ------------------------------------------------------------------------------------------------------
 
-    def _deleted_ranges(self, file: ShardFile, device: str, measurement: str) -> TimeRangeSet:
+    def _deleted_ranges(self, file: ShardFile, device: str, wanted: Sequence[SeriesKey]) -> list[TimeRangeSet]:
         if not self.snapshot.tombstones:
-            return NOTHING_DELETED
+            return [NOTHING_DELETED] * len(wanted)
         since = max(file.info.high, file.info.folded)
-        path = f"{device}.{measurement}"
-        return deleted_ranges((tombstone for tombstone in self.snapshot.tombstones if tombstone.position > since), path)
+        tombstones = [tombstone for tombstone in self.snapshot.tombstones if tombstone.position > since]
+        return deleted_ranges(tombstones, device, [name for name, _ in wanted])
 
     def _file_sources(
         self, file: ShardFile, device: str, wanted: Sequence[SeriesKey], low: int, high: int
     ) -> Iterator[PagedSource]:
         if file.info.first_time <= high and file.info.last_time >= low and file.has_device(device):
-            hidden = [self._deleted_ranges(file, device, name) for name, _ in wanted]
+            hidden = self._deleted_ranges(file, device, wanted)
             yield from file.row_sources(device, wanted, hidden, low, high)
 
     def _memtable_rows(
@@ -191,7 +191,7 @@ class ShardReader:
         for file in snapshot.files:
             totals = file.totals(device, key)
             if totals and snapshot.tombstones:
-                hidden = self._deleted_ranges(file, device, measurement)
+                (hidden,) = self._deleted_ranges(file, device, [key])
                 totals = [total for total in totals if not hidden.contains(*total[:2])]
                 if any(hidden.overlaps(*total[:2]) for total in totals):
                     return None

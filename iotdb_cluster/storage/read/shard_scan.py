@@ -39,7 +39,6 @@ from iotdb_cluster.storage.read.sources import (
 )
 from iotdb_cluster.storage.read.sparse_shards import JoinedShards
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
-from iotdb_cluster.storage.rows import grouping
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
@@ -159,19 +158,20 @@ class _ShardScan:
     def __init__(self, skipper: PageSkipper, summarizer: Summarizer | None, slice_cells: int, with_times: bool) -> None:
         self._skipper, self._summarizer = skipper, summarizer
         self._slice_cells, self._with_times = slice_cells, with_times
-        self._keeps_sparse = summarizer is not None and len(skipper.wanted) > grouping.NARROW_SERIES_MAX
+        self._keeps_sparse = summarizer is not None and skipper.is_wide
+        self._reads_sparse = self._keeps_sparse or (skipper.is_wide and bool(skipper.filters))  # until rows pass them
         self._small: list[ScanPiece] = []
         self._small_cells = 0
 
     def run(self, readers: Sequence[SnapshotReader], devices: Sequence[str]) -> Iterator[DeviceTotals | DeviceRows]:
         # One device is stored in order, and planning each shard pays only if that saves reading many columns.
-        if len(devices) == 1 and not self._keeps_sparse:
+        if len(devices) == 1 and not self._reads_sparse:
             yield from ordered_rows(readers, devices, self._skipper, self._slice_cells)
             return
         selection, batches = ScanSelection(devices), shard_batches(readers)
         for batch in interruptible(batches):
             scan = MultiDeviceScan.of(batch, selection, self._skipper, self._slice_cells)
-            scan = scan._replace(keeps_sparse=self._keeps_sparse)
+            scan = scan._replace(keeps_sparse=self._reads_sparse)
             cells = scan.device_cells()
             total = int(cells.sum())
             located = _without(scan.located, scan.has_row_groups)
@@ -217,7 +217,7 @@ class _ShardScan:
                 else:
                     yield from self._read_independent(scan, part, cached)
         for piece in scan_pieces(scan._replace(located=overlapping)) if overlapping else ():
-            matches = self._skipper.text_matches(piece.columns)
+            matches = self._skipper.merged_matches(piece.columns)
             if (kept := piece if matches is None else piece.where(matches)) is not None:
                 yield from self._emit(kept)
 
@@ -257,7 +257,9 @@ class _ShardScan:
         """Yield a batch of scanned rows or, if it is small, buffer it to be combined with other small batches."""
         cells = max(len(piece.times) * (1 if self._keeps_sparse else 1 + len(piece.columns)), piece.rows.nbytes // 8)
         if cells >= SMALL_PIECE_CELLS:
-            yield DeviceRows.of(piece, self._skipper.wanted, keeps_sparse=self._keeps_sparse)
+            is_expanded = self._reads_sparse and not self._keeps_sparse
+            for part in piece.parts(max(1, self._slice_cells // len(piece.columns))) if is_expanded else (piece,):
+                yield DeviceRows.of(part, self._skipper.wanted, keeps_sparse=self._keeps_sparse)
             return
         if self._small_cells + cells > self._slice_cells or len(self._small) == COMBINED_PIECES_MAX:
             yield from self._flush()

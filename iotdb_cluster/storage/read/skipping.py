@@ -26,6 +26,7 @@ from iotdb_cluster.storage.read.value_bounds import (
     admitted_pages,
     column_filters,
 )
+from iotdb_cluster.storage.rows import grouping
 from iotdb_cluster.storage.rows.device_set import row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet
@@ -77,6 +78,11 @@ class PageSkipper:
         undecoded = set(wanted) - {key for number, key in enumerate(wanted) if number not in presence_only}
         filters = column_filters(bounds, wanted, undecoded) if statistics_enabled() else []
         return cls(wanted, low, high, filters, counters or ScanCounters(), undecoded)
+
+    @property
+    def is_wide(self) -> bool:
+        """Whether so many columns are wanted that each row costs much more to pass on than to test."""
+        return len(self.wanted) > grouping.NARROW_SERIES_MAX
 
     def narrow(self, overlap_group: OverlapGroup) -> OverlapGroup:
         """Restrict overlapping sources to the devices and pages that may have matching rows."""
@@ -213,20 +219,24 @@ class PageSkipper:
         return ranges
 
     def count_and_filter(self, pages: Iterator[RowSet]) -> Iterator[RowSet]:
-        """Count the merged pages of a device as read, and yield their rows that may pass the filters on strings."""
+        """Count the merged pages of a device as read, and yield their rows that may pass the filters."""
         for rows in interruptible(pages):
             self.counters.pages_read += sum(column is not None for column in rows.columns)
-            if (matches := self.text_matches(rows.columns)) is None:
+            if (matches := self.merged_matches(rows.columns)) is None:
                 yield rows
             elif matches.any():
                 yield rows[matches]
 
-    def text_matches(self, columns: Sequence[Column | None]) -> BoolArray | None:
-        """Return which merged rows pass the filters on strings, or None if dropping the others is not worthwhile."""
+    def merged_matches(self, columns: Sequence[Column | None]) -> BoolArray | None:
+        """Return which merged rows pass the filters, or None if dropping the others is not worthwhile.
+
+        Numbers are tested only in a wide scan.
+        """
         masks = [
             condition.matches(column)
             for condition in self.filters
-            if isinstance(condition, TextFilter) and (column := columns[self.wanted.index(condition.key)]) is not None
+            if (self.is_wide or isinstance(condition, TextFilter))
+            and (column := columns[self.wanted.index(condition.key)]) is not None
         ]
         if not masks:
             return None

@@ -12,12 +12,13 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, offsets_of
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.sparse_columns import take_rows_of
+from iotdb_cluster.common.sparse_columns import SparseColumn, compact, is_sparse, take_rows_of
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.read.rare_values import RareRows
 from iotdb_cluster.storage.read.value_bounds import ColumnFilter
+from iotdb_cluster.storage.rows import grouping
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows, RowIndex, row_count, row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, live_rows
@@ -84,6 +85,16 @@ class ScanPiece:
         ranks = self.ranks if isinstance(self.ranks, int) else self.ranks[rows]
         (present,) = counts.nonzero()
         return ScanPiece(self.positions[present], counts[present], self.times[rows], columns, ranks)
+
+    def parts(self, rows_max: int) -> Iterator[ScanPiece]:
+        """Divide the piece into consecutive ones of at most `rows_max` rows."""
+        starts = offsets_of(self.counts)
+        for begin in range(0, len(self.times), rows_max):
+            rows = slice(begin, begin + rows_max)
+            counts = np.diff(starts.clip(rows.start, rows.stop))
+            ranks = self.ranks if isinstance(self.ranks, int) else self.ranks[rows]
+            columns = take_rows_of(self.columns, rows)
+            yield ScanPiece(self.positions[counts > 0], counts[counts > 0], self.times[rows], columns, ranks)
 
     def where_runs(self, keep: BoolArray, *, with_times: bool) -> ScanPiece | None:
         """Filter rows by the mask `keep`, faster than `where` if it has long runs. The times may be left out."""
@@ -187,8 +198,9 @@ class ScanSource:
                 times = device_set.times(rows.index) if with_times or self.deletions else zero_times(count)
             if unread := [key for key in wanted if key not in presence_only and key not in rows.columns]:
                 rows.columns.update(zip(unread, device_set.columns(unread, rows.index), strict=True))
+            is_wide = len(wanted) > grouping.NARROW_SERIES_MAX
             columns = [
-                _presence(device_set, key, rows.index, count) if key in presence_only else rows.columns[key]
+                _presence(device_set, key, rows.index, count, is_wide) if key in presence_only else rows.columns[key]
                 for key in wanted
             ]
         sequences, indexes = device_set.sequences(rows.index), rows.indexes
@@ -289,36 +301,45 @@ class ScanSource:
         begins = np.cumsum(piece.counts) - piece.counts
         for tombstone, times, sequence in interruptible(self.deletions):
             covered = self.device_set.names.covered(tombstone, numbers, measurements)
-            listed = None  # a tombstone with rows covers the same devices in all its columns
+            keeps: dict[bytes, BoolArray | None] = {}  # by the covered devices, which most columns have in common
             for number, (segments, column) in enumerate(zip(covered, piece.columns, strict=True)):
                 if column is None or not len(segments):
                     continue
-                rows = row_ranges(begins[segments], piece.counts[segments])
-                deleted = times.mask(piece.times[rows])
-                if tombstone.rows is not None:
-                    if listed is None:
-                        devices = self.device_set.names.indexes_in(tombstone.rows.devices, numbers[segments])
-                        listed = tombstone.rows.contains(devices.repeat(piece.counts[segments]), piece.times[rows])
-                    deleted &= listed
-                if not isinstance(piece.ranks, int):
-                    deleted &= piece.ranks[rows] < sequence
-                if deleted.any():
-                    keep = np.ones(len(piece.times), np.bool_)
-                    keep[rows] = ~deleted
+                if (devices := segments.tobytes()) not in keeps:
+                    rows = row_ranges(begins[segments], piece.counts[segments])
+                    deleted = times.mask(piece.times[rows])
+                    if tombstone.rows is not None:
+                        listed = self.device_set.names.indexes_in(tombstone.rows.devices, numbers[segments])
+                        deleted &= tombstone.rows.contains(listed.repeat(piece.counts[segments]), piece.times[rows])
+                    if not isinstance(piece.ranks, int):
+                        deleted &= piece.ranks[rows] < sequence
+                    keeps[devices] = _all_except(len(piece.times), rows, deleted)
+                if (keep := keeps[devices]) is not None:
                     piece.columns[number] = column.masked(keep)
+
+
+def _all_except(count: int, rows: RowIndex, deleted: BoolArray) -> BoolArray | None:
+    """Return a mask of `count` rows without those of `rows` that are `deleted`, or None if none is."""
+    if not deleted.any():
+        return None
+    keep = np.ones(count, np.bool_)
+    keep[rows] = ~deleted
+    return keep
 
 
 def zero_times(count: int) -> Int64Array:
     return _ZERO_TIMES[:count] if count <= len(_ZERO_TIMES) else np.zeros(count, np.int64)
 
 
-def _presence(device_set: DeviceSetRows, key: SeriesKey, rows: RowIndex, count: int) -> Column | None:
+def _presence(device_set: DeviceSetRows, key: SeriesKey, rows: RowIndex, count: int, is_wide: bool) -> Column | None:
     """Return a cheap placeholder for a column, with its null mask but without its values."""
-    return (
-        Column(DataType.BOOLEAN, np.zeros(count, np.bool_), device_set.presence(key, rows))
-        if key in device_set.keys
-        else None
-    )
+    if key not in device_set.keys:
+        return None
+    if is_wide and isinstance(rows, slice) and is_sparse(device_set.cell_count(key), device_set.starts.item(-1)):
+        valued = device_set.valued_rows_in(key, rows) - rows.start
+        return SparseColumn(DataType.BOOLEAN, count, valued, np.zeros(len(valued), np.bool_))
+    column = Column(DataType.BOOLEAN, np.zeros(count, np.bool_), device_set.presence(key, rows))
+    return compact(column) if is_wide else column
 
 
 class reporting_corruption:  # noqa: N801 - used like a function; a generator would take several times as long

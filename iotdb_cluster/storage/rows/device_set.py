@@ -16,6 +16,14 @@ RowIndex: TypeAlias = slice | Int64Array  # a slice has a start and a stop; an a
 SORTED_RUNS_MAX = 64  # up to this many, merging sorted runs is faster than sorting afresh
 
 
+class ValuedRows(NamedTuple):
+    """The ascending rows of some pages that have a value, and the bounds of the page of each requested row."""
+
+    rows: Array
+    page_begins: int | Int64Array
+    page_ends: int | Int64Array
+
+
 class DeviceSetRows(Protocol):
     """Immutable rows of a set of devices, sorted by device and time, in memory or in a file.
 
@@ -65,6 +73,14 @@ class DeviceSetRows(Protocol):
 
     def presence(self, key: SeriesKey, rows: RowIndex) -> BoolArray | None:
         """Return a mask of the given rows in which a column is not null, or None if it has no nulls."""
+        ...
+
+    def valued_rows_near(self, key: SeriesKey, rows: Int64Array) -> ValuedRows:
+        """Return the rows with a value in a column, of the pages that hold the given rows. A run is one page."""
+        ...
+
+    def valued_rows_in(self, key: SeriesKey, rows: slice) -> Array:
+        """Return those of the given rows that have a value in a column, which should be mostly null."""
         ...
 
     def sequences(self, rows: RowIndex) -> Int64Array | None:

@@ -29,7 +29,12 @@ class RowSet:
         return self.times.nbytes + sum(column.nbytes for column in self.columns if column is not None)
 
     def __getitem__(self, index: slice | BoolArray) -> RowSet:
-        return RowSet(self.times[index], take_rows_of(self.columns, index))
+        return RowSet(self.times[index], without_empty_columns(take_rows_of(self.columns, index)))
+
+
+def without_empty_columns(columns: Iterable[Column | None]) -> list[Column | None]:
+    """Replace the sparse columns that have no values by None, which later steps pass over."""
+    return [None if isinstance(column, SparseColumn) and not len(column.rows) else column for column in columns]
 
 
 def live_rows(row_set: RowSet) -> BoolArray | None:
@@ -72,8 +77,11 @@ def collapse_duplicates(times: Int64Array, columns: list[Column | None], changes
     for column in columns:
         if isinstance(column, SparseColumn):
             rows = row_after_merge[column.rows]
-            (kept,) = np.diff(rows, append=-1).nonzero()
-            merged.append(SparseColumn(column.type, len(starts), rows[kept], column.cells[kept]))
+            cells = column.cells
+            if np.count_nonzero(is_overwritten := rows[:-1] == rows[1:]):
+                (kept,) = np.append(~is_overwritten, True).nonzero()
+                rows, cells = rows[kept], cells[kept]
+            merged.append(SparseColumn(column.type, len(starts), rows, cells))
             continue
         if column is None or column.valid is None:
             merged.append(None if column is None else column[lasts])
@@ -133,6 +141,8 @@ def output_column(kind: DataType, column: Column | None, count: int) -> Column:
     """Return a column in the form that readers get: native and contiguous, and all nulls in place of None."""
     if column is None:
         return Column.nulls(kind, count)
+    if isinstance(column, SparseColumn) and len(column.rows) < column.count:
+        return Column(column.type, native(column.values), column.valid)
     column = column.dense()
     values = column.values if isinstance(column.values, TextColumn) else native(column.values)
     valid = column.valid

@@ -25,7 +25,7 @@ from iotdb_cluster.common.columns import (
     spread,
 )
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.sparse_columns import SparseColumn
+from iotdb_cluster.common.sparse_columns import ColumnStack
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.statistics.extremes import segment_bounds, segment_maximums, segment_minimums
 from iotdb_cluster.storage.statistics.sums import exact_sums, merged_sums
@@ -166,13 +166,8 @@ def reduce_points(
     The runs must cover the column, be non-empty and ascend in time. Runs of nulls get no state. Without `times`, the
     first and last times are 0.
     """
-    values, valid = (column.cells, None) if isinstance(column, SparseColumn) else (column.values, column.valid)
-    if isinstance(column, SparseColumn):
-        counts = np.diff(column.rows.searchsorted(bounds))
-        keys, counts = keys[counts > 0], counts[counts > 0]
-        bounds = offsets_of(counts)
-        times = None if times is None else times[column.rows]
-    elif valid is None or not len(keys):
+    values, valid = column.values, column.valid
+    if valid is None or not len(keys):
         counts = bounds[1:] - bounds[:-1]
     else:
         single = len(keys) == 1
@@ -198,6 +193,25 @@ def reduce_points(
     if Needs.SUM in needs:
         out.sum_hi, out.sum_lo = exact_sums(np.asarray(values), first, int(counts.max()))
     return States(keys, out)
+
+
+def reduce_stack(
+    times: Int64Array | None, stack: ColumnStack, runs: Int64Array, keys: Int64Array, needs: Needs
+) -> States:
+    """Apply `reduce_points` to each column of a stack, and add the column's number to its keys.
+
+    Row r is in the run `runs[r]`.
+    """
+    cell_runs = runs.take(stack.rows) + stack.offsets(len(keys))
+    begins = run_starts(cell_runs)
+    members, run_numbers = np.divmod(cell_runs[begins], len(keys))
+    return reduce_points(
+        None if times is None else times[stack.rows],
+        Column(stack.type, stack.cells),
+        np.append(begins, len(cell_runs)),
+        keys[run_numbers] + np.array(stack.numbers)[members],
+        needs,
+    )
 
 
 def merge_states(states: States) -> States:

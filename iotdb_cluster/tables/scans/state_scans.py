@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import starmap
+from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -39,6 +41,8 @@ from iotdb_cluster.tables.scans.row_scans import (
     source_keys,
 )
 from iotdb_cluster.tables.views import source_types
+
+STACKED_ROWS_MAX = 1_024  # with more rows in a batch, its fields are converted one by one
 
 Outputs = Callable[[MeasurementInfo], Sequence[tuple[int, Needs]]]  # the numbers and needs of a measurement's outputs
 
@@ -77,13 +81,13 @@ def _number_groups(groups: Int64Array) -> tuple[Int64Array, Int64Array]:
     return np.unique(groups, return_inverse=True)
 
 
-def _output(response: StatesByKind, kind: StateKind, number: int, cells: int) -> States:
-    """Extract one output's aggregation states from a response, with keys renumbered from 0 to `cells` - 1."""
+def _outputs(response: StatesByKind, kind: StateKind, first: int, last: int, cells: int) -> States:
+    """Extract the aggregation states of the outputs `first` to `last` from a response, with keys counted from 0."""
     states = response.get(kind)
     if states is None:
         return States(np.zeros(0, np.int64), empty(*kind, 0))
-    selected = states.take(slice(*np.searchsorted(states.keys, (number * cells, (number + 1) * cells)).tolist()))
-    return States(selected.keys - number * cells, selected.partials)
+    selected = states.take(slice(*states.keys.searchsorted((first * cells, (last + 1) * cells)).tolist()))
+    return States(selected.keys - first * cells, selected.partials)
 
 
 def _merge_types(pieces: Sequence[States], kind: DataType) -> States:
@@ -108,27 +112,67 @@ def _widen(states: Partials, kind: DataType) -> Partials:
 
 
 class _AlignedStates:
-    """A field's partial aggregates, aligned with the result rows whose ascending keys are `cells`."""
+    """The partial aggregates of some fields, aligned with their result rows, whose ascending keys are `cells`."""
 
-    def __init__(self, states: States, cells: Int64Array) -> None:
-        self.partials = states.partials
-        self.rows: Int64Array = np.arange(len(cells))
+    def __init__(self, states: States, cells: Int64Array, fields: int) -> None:
+        self._partials = states.partials
+        self._rows: Int64Array = np.arange(len(cells))
         self._count = len(cells)
+        self._fields = fields
         self._valid: BoolArray | None = None
         if np.array_equal(cells, states.keys):
             return
         rows = np.minimum(np.searchsorted(cells, states.keys), len(cells) - 1)
-        matched = np.flatnonzero(cells[rows] == states.keys)  # all, except while a restore writes column by column
-        self.partials = states.partials if len(matched) == len(rows) else take(states.partials, matched)
-        self.rows = rows[matched]
-        self._valid = spread(np.ones(len(matched), np.bool_), self.rows, len(cells))
+        # Other states are those of other fields, or of a restore that writes column by column.
+        matched = np.flatnonzero(cells[rows] == states.keys)
+        self._partials = states.partials if len(matched) == len(rows) else take(states.partials, matched)
+        self._rows = rows[matched]
+        self._valid = spread(np.ones(len(matched), np.bool_), self._rows, len(cells))
 
-    def array(self, values: Values | None, kind: ClientType) -> pa.Array:
-        if values is None or not len(self.rows):
-            return pa.nulls(self._count, ARROW_TYPES[kind])
-        if len(self.rows) == self._count:
-            return to_arrow(Column(kind.stored_type, values), kind)
-        return to_arrow(Column(kind.stored_type, spread(values, self.rows, self._count), self._valid), kind)
+    def counts(self) -> list[pa.Array]:
+        """Return the numbers of points, as an array for each field."""
+        return self._by_field(integer_array(spread(self._partials.count, self._rows, self._count)))
+
+    def arrays(self, name: str, kind: ClientType) -> list[pa.Array]:
+        """Return one part of the states, such as "min", as an array for each field."""
+        values = _state_values(self._partials, name)
+        if values is None or not len(self._rows):
+            return self._by_field(pa.nulls(self._count, ARROW_TYPES[kind]))
+        if len(self._rows) == self._count:
+            return self._by_field(to_arrow(Column(kind.stored_type, values), kind))
+        column = Column(kind.stored_type, spread(values, self._rows, self._count), self._valid)
+        return self._by_field(to_arrow(column, kind))
+
+    def _by_field(self, array: pa.Array) -> list[pa.Array]:
+        rows = self._count // self._fields
+        return [array] if self._fields == 1 else [array.slice(first, rows) for first in range(0, self._count, rows)]
+
+
+class _FieldOutputs(NamedTuple):
+    """A field's type and needs, and the kind and number of its output for each type of series."""
+
+    type: ClientType
+    needs: Needs
+    sources: Sequence[tuple[StateKind, int]]
+
+
+def _align_fields(
+    response: StatesByKind, fields: Sequence[_FieldOutputs], cells: int, keys: Int64Array
+) -> Iterator[tuple[list[int], _AlignedStates]]:
+    """Yield the indexes of similar fields, with their states for the rows `keys`. Each output has `cells` keys."""
+    stacks: dict[tuple[ClientType, StateKind], dict[int, int]] = {}  # the index of each output's field
+    for index, (kind, _, sources) in enumerate(fields):
+        if len(sources) == 1 and len(keys) <= STACKED_ROWS_MAX:
+            ((source, number),) = sources
+            if stacks.setdefault((kind, source), {}).setdefault(number, index) == index:
+                continue
+        pieces = [_outputs(response, source, number, number, cells) for source, number in sources]
+        yield [index], _AlignedStates(_merge_types(pieces, kind.stored_type), keys, 1)
+    for (_, source), indexes in stacks.items():
+        numbers = sorted(indexes)
+        states = _outputs(response, source, numbers[0], numbers[-1], cells)
+        stacked = keys if len(numbers) == 1 else np.add.outer((np.array(numbers) - numbers[0]) * cells, keys).ravel()
+        yield [indexes[number] for number in numbers], _AlignedStates(states, stacked, len(numbers))
 
 
 def _state_columns(needs: Needs, kind: ClientType) -> Iterator[tuple[str, ClientType]]:
@@ -157,11 +201,14 @@ class AggregateCursor:
         self._scan = scan
         self._fields = [(scan.devices.table.by_name[name], needs) for name, needs in scan.fields]
         self._outputs: dict[FieldKey, list[tuple[int, Needs]]] = {}
+        self._field_outputs = []
         columns = [("device", pa.int32()), ("time", pa.int64())]
         columns += [(name, pa.int64()) for name in ("rows", "first_time", "last_time")]
         for index, (field, needs) in enumerate(self._fields):
             for key in source_keys(field):
                 self._outputs.setdefault(key, []).append((index + 1, needs))
+            kinds = dict.fromkeys([state_kind(source.stored_type, needs) for source in source_types(field)])
+            self._field_outputs.append(_FieldOutputs(field.type, needs, [(kind, index + 1) for kind in kinds]))
             columns.append((f"count_{index}", pa.int64()))
             columns += [(f"{name}_{index}", ARROW_TYPES[kind]) for name, kind in _state_columns(needs, field.type)]
         self.schema = pa.schema(columns)
@@ -208,19 +255,18 @@ class AggregateCursor:
                 added = yield Aggregate(parts, with_times, starts, ends)
                 response = merge_responses([response, added]) if response else added
             cells = len(leaders) * windows
-            rows = _output(response, state_kind(DataType.INT64, Needs.COUNT), 0, cells)
+            rows = _outputs(response, state_kind(DataType.INT64, Needs.COUNT), 0, 0, cells)
             if not len(rows):
                 continue
             group, window = np.divmod(rows.keys, windows)
             arrays = [integer_array(leaders[group], ClientType.INT32), integer_array(starts[window])]
             arrays += map(integer_array, (rows.partials.count, rows.partials.first_time, rows.partials.last_time))
-            for index, (field, needs) in enumerate(self._fields):
-                state_kinds = dict.fromkeys(state_kind(source.stored_type, needs) for source in source_types(field))
-                pieces = [_output(response, source, index + 1, cells) for source in state_kinds]
-                states = _AlignedStates(_merge_types(pieces, field.type.stored_type), rows.keys)
-                arrays.append(integer_array(spread(states.partials.count, states.rows, len(rows))))
-                for name, kind in _state_columns(needs, field.type):
-                    arrays.append(states.array(_state_values(states.partials, name), kind))
+            by_field: dict[int, tuple[pa.Array, ...]] = {}
+            for indexes, states in _align_fields(response, self._field_outputs, cells, rows.keys):
+                kind, needs, _ = self._field_outputs[indexes[0]]
+                columns = [states.counts(), *starmap(states.arrays, _state_columns(needs, kind))]
+                by_field.update(zip(indexes, zip(*columns, strict=True), strict=True))
+            arrays += [array for index in range(len(by_field)) for array in by_field[index]]
             return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
         return None
 
@@ -239,6 +285,9 @@ class LatestCursor:
             [*(key for field in self._fields for key in source_keys(field)), *map(key_of, row_measurements)]
         )
         self._numbers = {key: number for number, key in enumerate(keys)}
+        self._field_outputs = [
+            _FieldOutputs(field.type, Needs.ENDS, list(map(self._source, source_keys(field)))) for field in self._fields
+        ]
         self._row_keys = list(dict.fromkeys(map(key_of, row_measurements)))
         self._unread = order_by_set(devices.selection)
         # A probe precedes an aggregation. With the same chunks, the data groups look up their names only once.
@@ -254,8 +303,8 @@ class LatestCursor:
         number = self._numbers.get(key_of(measurement))
         return [] if number is None else [(number, Needs.ENDS)]
 
-    def _states(self, response: StatesByKind, key: FieldKey, devices: int) -> States:
-        return _output(response, (ClientType[key[1]].stored_type, Needs.ENDS), self._numbers[key], devices)
+    def _source(self, key: FieldKey) -> tuple[StateKind, int]:
+        return (ClientType[key[1]].stored_type, Needs.ENDS), self._numbers[key]
 
     def next(self) -> Steps[pa.RecordBatch | None]:
         while len(self._unread):
@@ -275,19 +324,20 @@ class LatestCursor:
             arrays = [integer_array(chunk[cells], ClientType.INT32)]
             for end, response, times in results:
                 arrays.append(integer_array(times[cells]))
-                for field in self._fields:
-                    pieces = [self._states(response, key, len(chunk)) for key in source_keys(field)]
-                    points = _AlignedStates(_merge_types(pieces, field.type.stored_type), cells)
-                    arrays.append(points.array(_state_values(points.partials, end), field.type))
-                    arrays.append(points.array(_state_values(points.partials, f"{end}_time"), ClientType.INT64))
+                by_field: dict[int, tuple[pa.Array, pa.Array]] = {}
+                for indexes, points in _align_fields(response, self._field_outputs, len(chunk), cells):
+                    values = points.arrays(end, self._fields[indexes[0]].type)
+                    pairs = zip(values, points.arrays(f"{end}_time", ClientType.INT64), strict=True)
+                    by_field.update(zip(indexes, pairs, strict=True))
+                arrays += [array for index in range(len(by_field)) for array in by_field[index]]
             return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
         return None
 
     def _row_times(self, response: StatesByKind, end: str, devices: int) -> tuple[Int64Array, BoolArray]:
         """Return the time of each device's first or last row, and whether it has one."""
         times, has_rows = np.full(devices, INT64_MAX if end == "first" else INT64_MIN), np.zeros(devices, np.bool_)
-        for key in self._row_keys:
-            states = self._states(response, key, devices)
+        for kind, number in map(self._source, self._row_keys):
+            states = _outputs(response, kind, number, number, devices)
             if end == "first":
                 times[states.keys] = np.minimum(times[states.keys], states.partials.first_time)
             else:
