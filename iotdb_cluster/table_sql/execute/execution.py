@@ -22,6 +22,7 @@ from iotdb_cluster.table_sql.execute.explain import explanation
 from iotdb_cluster.table_sql.execute.footprint import BATCH_BYTES, Footprint, fitting_rows
 from iotdb_cluster.table_sql.execute.inputs import (
     READ_AHEAD_BYTES,
+    READ_AHEAD_COLUMNS,
     ClusterRead,
     DeclinedScansError,
     OpenInput,
@@ -169,7 +170,8 @@ class Execution:
 
         try:
             if query.statement.analyze or not query.statement.explain:
-                bytes_max = math.inf if self._read is None else READ_AHEAD_BYTES
+                ahead_bytes = READ_AHEAD_BYTES * (1 + len(query.columns) // READ_AHEAD_COLUMNS)
+                bytes_max = math.inf if self._read is None else ahead_bytes
                 return query, (yield from InputOpener(query, scans, self._connection, open_scan, bytes_max).open())
             inputs = {}
             for scan in scans:

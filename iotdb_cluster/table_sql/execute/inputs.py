@@ -21,6 +21,7 @@ from iotdb_cluster.table_sql.execute.device_batches import RenumberedCursor, dev
 from iotdb_cluster.table_sql.execute.device_selection import select_devices
 from iotdb_cluster.table_sql.execute.early_stops import SMALL_INPUT, LimitedCursor, open_end_rows
 from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineInput
+from iotdb_cluster.table_sql.execute.leading_devices import open_leading_devices
 from iotdb_cluster.table_sql.execute.nearest_rows import NearestRowCursor, lookup_groups, within_nearest_rows
 from iotdb_cluster.table_sql.execute.neighbor_edges import NeighborCursor, plan_edge_batches
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe, WindowGrid
@@ -72,6 +73,7 @@ Read: TypeAlias = Callable[[ClusterRead], Any]
 """Blocks the calling thread until the event loop has carried out a read."""
 
 READ_AHEAD_BYTES = MIB  # per scan, before DuckDB starts; a smaller input never makes its thread wait
+READ_AHEAD_COLUMNS = 512  # and as much again for each such number of result columns, which DuckDB is slow to plan
 WINDOWS_MAX = 1_000_000  # windows in a pushed aggregation
 UNCHECKED_CELLS_MAX = 500_000  # groups times windows; with more, the extent of the data is looked up first
 UNCHECKED_DAYS_MAX = 4_000  # likewise for calendar windows, whose clock changes must be searched
@@ -291,7 +293,8 @@ def _request_opener(parts: DeviceParts, connection: EngineConnection) -> Reads[C
     """Return the function that opens a cursor for a request of a scan. Raises DeclinedScansError."""
     plan = parts.plan
     if isinstance(plan.form, EndRows):
-        return partial(open_end_rows, parts.reader, plan.form.per_second)
+        open_rows = partial(open_end_rows, parts.reader, plan.form.per_second)
+        return open_rows if plan.form.order is None else partial(open_leading_devices, open_rows, plan.form.order)
     if plan.fragment is None or not (neighbors := plan.fragment.neighbors):
         return parts.reader.scan
     whole = FragmentScan(parts.devices, plan.fragment, parts.groups, parts.grid.low, parts.grid.high)

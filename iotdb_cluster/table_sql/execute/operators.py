@@ -39,7 +39,9 @@ from iotdb_cluster.tables.arrays import array_of, column_of, integer_array, to_i
 from iotdb_cluster.tables.scans.value_tests import passing_rows
 
 CELLS_MAX = 1 << 19  # rows times columns of a small input
+SMALL_ROWS = 256  # so few are a small input with any number of columns, each of which is costly for the engine to plan
 INLINE_SORTED_MAX = 16_384  # rows times keys that are sorted on the event loop
+BATCH_TAKEN_COLUMNS_MIN = 8  # from this many, taking the rows of one batch is faster than those of each array
 MAGNITUDE_MAX = 1 << 61  # with larger times or widths a window's start may overflow, which the engine reports
 
 
@@ -54,7 +56,11 @@ class _Rows(NamedTuple):
     def take(self, positions: Int64Array) -> _Rows:
         indexes = integer_array(positions)
         distinct = {id(array): array for array in self.columns.values()}  # a column can have many names
-        taken = {key: array.take(indexes) for key, array in distinct.items()}
+        if len(distinct) < BATCH_TAKEN_COLUMNS_MIN:
+            taken = {key: array.take(indexes) for key, array in distinct.items()}
+        else:
+            batch = pa.RecordBatch.from_arrays(list(distinct.values()), names=[""] * len(distinct))
+            taken = dict(zip(distinct, batch.take(indexes).columns, strict=True))
         return _Rows(len(positions), {name: taken[id(array)] for name, array in self.columns.items()})
 
 
@@ -70,7 +76,7 @@ def direct_batches(
     if all(_streams(each, opened) for each in operators):
         return (_run(operators, formulas, plan.results, _Rows.of(batch)) for batch in opened.as_input(read).batches())
     width = len(opened.schema) + sum([len(each.columns) for each in operators if isinstance(each, ProjectRows)])
-    if not opened.is_complete or opened.rows * width > CELLS_MAX:
+    if not opened.is_complete or opened.rows > max(CELLS_MAX // width, SMALL_ROWS):
         return None
     if not opened.ahead:  # an aggregation without keys has a row even then
         return None if RequireWholeGroups(()) in operators else iter(())

@@ -14,6 +14,7 @@ from iotdb_cluster.table_sql.plan.scans import (
     ROWS_EACH_MAX,
     AnyRows,
     EndRows,
+    LabelOrder,
     LimitedRows,
     Reduction,
     TimeLimit,
@@ -67,6 +68,9 @@ def _limit_rows(plan: QueryPlan, node: Select, rows: TableRows, count: int) -> N
         node.input = read_end_row(plan, node.input, rows, newest=newest)
     elif order and key is order[0] and not rows.remaining:
         scan.form = LimitedRows(TimeLimit(count, newest, plan.calendar.per_second), limits_devices)
+    elif limits_devices and order and scan.is_label(order[0].name) and not rows.remaining:
+        devices = LabelOrder(scan.columns[order[0].name].name, order[0].descending, order[0].nulls_first)
+        scan.form = EndRows(count, newest, plan.calendar.per_second, devices)
     elif limits_devices:
         scan.form = EndRows(count, newest, plan.calendar.per_second) if order or rows.remaining else AnyRows(count)
 

@@ -80,12 +80,25 @@ class AnyRows:
 
 
 @dataclass(frozen=True, slots=True)
+class LabelOrder:
+    """An order of devices by the tag or attribute with the name `label` in their table."""
+
+    label: str
+    descending: bool
+    nulls_first: bool
+
+
+@dataclass(frozen=True, slots=True)
 class EndRows:
-    """At least the `newest` or oldest few `rows` of each device."""
+    """At least the `newest` or oldest few `rows` of each device.
+
+    With an `order`, only the first devices in it are needed, as many as have that number of rows together.
+    """
 
     rows: int
     newest: bool
     per_second: int
+    order: LabelOrder | None = None
 
 
 @dataclass(slots=True)

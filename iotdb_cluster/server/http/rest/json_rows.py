@@ -11,7 +11,7 @@ from functools import cache
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, TextColumn
+from iotdb_cluster.common.columns import Array, BoolArray, Column, TextColumn, concat_columns
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.schema.java_columns import printed_floats
 from iotdb_cluster.server.http.rest.cells import write_cells
@@ -40,14 +40,35 @@ def encode_rows(columns: Sequence[Column], blobs: Collection[int] = ()) -> bytes
     """Encode each row as a JSON array preceded by a comma. `blobs` has the indexes of the BLOB columns."""
     pieces = []
     for start in range(0, len(columns[0]) if columns else 0, SLICE_ROWS):
-        parts = [(column[start : start + SLICE_ROWS], index in blobs) for index, column in enumerate(columns)]
+        sliced = (
+            columns if len(columns[0]) <= SLICE_ROWS else [column[start : start + SLICE_ROWS] for column in columns]
+        )
+        parts = [(column, index in blobs) for index, column in enumerate(sliced)]
         count = len(parts[0][0])
         if count >= ARRAY_ROWS_MIN and (fields := _row_fields(parts)):
             pieces.append(_interleave(fields, count))
         else:
-            cells = [write_cells(part, blob=blob, separator=_NUL).split(_NUL) for part, blob in parts]
+            cells = _cells(parts)
             pieces += [b",[", b"],[".join(map(b",".join, zip(*cells, strict=True))), b"]"]
     return b"".join(pieces)
+
+
+def _cells(columns: Sequence[tuple[Column, bool]]) -> list[list[bytes]]:
+    """Return the JSON of each cell, by column. Short columns of one type are encoded together."""
+    count = len(columns[0][0])
+    by_type: dict[tuple[DataType, bool], list[int]] = {}
+    for index, (column, blob) in enumerate(columns):
+        by_type.setdefault((column.type, blob), []).append(index)
+    cells: list[list[bytes]] = [[]] * len(columns)
+    step = SLICE_ROWS // count
+    for (_, blob), indexes in by_type.items():
+        for first in range(0, len(indexes), step):
+            chosen = indexes[first : first + step]
+            joined = concat_columns([columns[index][0] for index in chosen]) if chosen[1:] else columns[chosen[0]][0]
+            encoded = write_cells(joined, blob=blob, separator=_NUL).split(_NUL)
+            for index, begin in zip(chosen, range(0, len(encoded), count), strict=True):
+                cells[index] = encoded[begin : begin + count]
+    return cells
 
 
 def _row_fields(columns: Sequence[tuple[Column, bool]]) -> Fields | None:
