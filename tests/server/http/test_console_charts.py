@@ -364,7 +364,33 @@ def test_console_agrees_with_doctor_and_suggests_a_row_per_item(page: Any, mqtt_
     page.get_by_text("1 ignored").wait_for()
     page.get_by_role("link", name="Cluster").click()
     page.locator(".verdict li.warn", has_text="rejected on the topic 'iotgateway'").wait_for()
-    assert not page.locator(".verdict li.bad", has_text="MQTT").count()
+    assert not page.locator(".verdict li.bad", has_text="iotgateway").count()
+
+
+def test_increase_of_a_counter_is_charted_as_bars(page: Any, port: int, tmp_path: Path) -> None:
+    readings = [100, 103, 110, 4, 5, 25]  # every 12 hours, with a reset
+    lines = [f"meter,id=m1 kwh={kwh} {START_NS + 12 * TICK_NS * number}" for number, kwh in enumerate(readings)]
+    assert write_lines(port, "energy", lines) == 204
+    from_ms = (START_NS + 30 * TICK_NS) // 10**6
+    page.goto(f"{page.url.partition('#')[0]}#explore?database=energy&table=meter&from={from_ms}&to={from_ms + 10**8}")
+    press(page, "Increase")
+    expect_texts(page.locator(".legend tbody td").nth(4), ["21"])
+    assert charted_values(page) == [[7 + 4], [1 + 20]]
+    page.screenshot(path=tmp_path / "bars.png")
+    for period, values in ("month", [[35]]), ("hour", [[4], [1]]):
+        page.get_by_label("Period").select_option(f"per {period}")
+        expect_texts(page.locator(".legend tbody td").nth(4), [str(max(values)[0])])
+        assert charted_values(page) == values
+
+
+def test_only_fault_and_warning_states_have_warning_colors(page: Any) -> None:
+    severe = {"fault": "--bad", "MotorFault": "--bad", "E12_ALARM": "--bad", "low warning": "--warn"}
+    states = [*severe, "run", "default", "no alarm", "fault_cleared", "triple", *map(str, range(10))]
+    script = """async (states) => {
+        const { css, stateColorOf } = await import("./chart/colors.js");
+        return states.map((state, at) => ["--bad", "--warn"].find((name) => css(name) === stateColorOf(state, at)));
+    }"""
+    assert page.evaluate(script, states) == [severe.get(state) for state in states]
 
 
 def check_both_widths(page: Any, screenshots: Path) -> None:
@@ -375,11 +401,12 @@ def check_both_widths(page: Any, screenshots: Path) -> None:
         assert page.evaluate("document.documentElement.scrollWidth") == width
 
 
-def painted(page: Any, line: int, alpha_min: int = 150) -> list[list[int]]:
+def painted(page: Any, line: int | str, alpha_min: int = 150) -> list[list[int]]:
     """Return the x and y of the chart's pixels that have the color of a line, which is counted from 1."""
     script = """async (canvas, [line, alphaMin]) => {
         await new Promise(requestAnimationFrame);
-        const hex = getComputedStyle(canvas).getPropertyValue(`--line-${line}`).trim();
+        const name = typeof line === "number" ? `--line-${line}` : `--${line}`;
+        const hex = getComputedStyle(canvas).getPropertyValue(name).trim();
         const color = [1, 3, 5].map((at) => parseInt(hex.slice(at, at + 2), 16));
         const { data, width } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
         const pixels = [];
@@ -449,7 +476,7 @@ def test_brief_values_of_booleans_and_strings_are_visible(page: Any, port: int, 
     page.reload()  # strings get their colors in the order in which the page has seen them
     expect_lines(page, labels)
     page.screenshot(path=tmp_path / "lanes.png")
-    stripes = [count_runs(x for x, _ in painted(page, line, alpha_min=250)) for line in (1, 2)]
+    stripes = [count_runs(x for x, _ in painted(page, color, alpha_min=250)) for color in ("bad", 3)]
     assert stripes == [3, 2]
 
 

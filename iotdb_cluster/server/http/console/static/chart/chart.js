@@ -2,6 +2,7 @@
 
 import { fill, make } from "../dom.js";
 import { formatTime, hasValue, number, ticks } from "../formats.js";
+import { drawBars } from "./bars.js";
 import { axisStyle, axisWidth, placeTooltip, pngOf, sizeOf } from "./canvas.js";
 import { colorOf, css } from "./colors.js";
 import { gapsOf, runsOf } from "./gaps.js";
@@ -90,7 +91,8 @@ export class Chart {
     for (const line of drawn) line.gaps = gapsOf(picture.times, line, picture.step);
     this.panels = panelsOf(drawn);
     const groups = [...this.panels.map((panel) => panel.lines), this.lanes];
-    const signature = JSON.stringify(groups.map((group) => group.map((line) => [line.series.id, line.at])));
+    const members = groups.map((group) => group.map((line) => [line.series.id, line.at]));
+    const signature = JSON.stringify([members, Boolean(picture.bars)]);
     const theme = document.documentElement.dataset.theme;
     this.drawn = drawn;
     this.parent.style.setProperty("--lanes", `${heightOfLanes(this.lanes.length)}px`);
@@ -140,7 +142,10 @@ export class Chart {
       axes: this.axes(),
       series: [{}, ...this.drawn.map((line, index) => this.line(line, index, scaleOf(line)))],
       hooks: {
-        drawAxes: [(plot) => drawPanels(plot, this.panels), (plot) => this.drawBands(plot)],
+        drawAxes: [
+          (plot) => drawPanels(plot, this.panels),
+          (plot) => (this.picture.bars ? drawBars(plot, this.picture, this.panels, scaleOf) : this.drawBands(plot)),
+        ],
         draw: [(plot) => drawLanes(plot, this.picture, this.lanes)],
         setSelect: [(plot) => this.selected(plot)],
         setCursor: [(plot) => this.point(plot)],
@@ -203,10 +208,11 @@ export class Chart {
       scale,
       stroke: colorOf(colorIndex),
       width: 1.6,
+      ...(this.picture.bars && { paths: () => null }),
       value: (_, value) => number(value),
       points: {
         show: false,
-        filter: (plot) => this.dots(plot, this.drawn[index]),
+        filter: (plot) => (this.picture.bars ? null : this.dots(plot, this.drawn[index])),
         fill: colorOf(colorIndex),
         size: 5,
       },

@@ -1,7 +1,7 @@
 // Draws each string or boolean series as a lane below the chart, with one block per run of equal values. A stripe marks
 // a value that came and went within a window.
 
-import { colorOf, css } from "./colors.js";
+import { css, stateColorOf, trueColorOf } from "./colors.js";
 import { gapsOf } from "./gaps.js";
 import { labelOf } from "./picture.js";
 
@@ -18,10 +18,10 @@ export const heightOfLanes = (count) => Math.max(count * LANE_PX_MIN, Math.min(c
 const colorIndexes = new Map(); // keeps a string's color while the user zooms
 
 function shade(value, line) {
-  if (typeof value === "boolean") return value ? colorOf(line.at) : css("--soft");
+  if (typeof value === "boolean") return value ? trueColorOf(line.series, line.at) : css("--soft");
   if (colorIndexes.size >= COLORED_VALUES_MAX) colorIndexes.clear();
   if (!colorIndexes.has(value)) colorIndexes.set(value, colorIndexes.size);
-  return colorOf(colorIndexes.get(value));
+  return stateColorOf(String(value), colorIndexes.get(value));
 }
 
 /** Returns the label of a series, shortened to fit a width in the canvas's current font. */

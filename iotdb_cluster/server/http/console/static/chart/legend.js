@@ -83,11 +83,12 @@ export class Legend {
   /** Shows the values at a time index, or the final ones for null. */
   point(index) {
     if (!this.picture) return;
-    const { times, step, lines, newest } = this.picture;
+    const { times, step, lines, newest, bars } = this.picture;
+    const lookback = bars ? 0 : LOOKBACK_MAX;
     const isPointing = hasValue(times[index]);
     this.when.textContent = isPointing ? formatTime(times[index] - step / 2) : newest ? "newest" : "last";
     lines.forEach(({ series, values }, row) => {
-      const candidates = isPointing ? values.slice(Math.max(0, index - LOOKBACK_MAX), index + 1) : values;
+      const candidates = isPointing ? values.slice(Math.max(0, index - lookback), index + 1) : values;
       const value = newest && !isPointing ? newest.get(series.id) : candidates.findLast(hasValue);
       this.cells[row].textContent = hasValue(value) ? number(value) : "–";
     });

@@ -74,7 +74,8 @@ const hasTitles = (panels) => panels.length > 1 || Boolean(panels[0]?.unit);
 /** Sets each panel's `range` of values, and the positions of its `bottom` and `top`, in a plot `height` px high. */
 export function layOut(panels, picture, height) {
   panels.forEach((panel, index) => {
-    panel.range = withMargin(union(panel.lines.map((line) => visibleRange(line, picture))));
+    const ranges = panel.lines.map((line) => visibleRange(line, picture));
+    panel.range = withMargin(union(picture.bars ? [...ranges, [0, 0]] : ranges));
     panel.bottom = 1 - (index + 1) / panels.length;
     panel.top = 1 - index / panels.length - (hasTitles(panels) ? Math.min(TITLE_PX / height, 0.3 / panels.length) : 0);
   });

@@ -1,6 +1,7 @@
 // The data of a chart.
 //
 // A picture is { from, to, step, times, lines }, with times in ms. `step` is the width of its windows, or 0 for points.
+// If it has `bars`, the [start, end] of each time's period, it is drawn as bars instead of lines.
 // A line is { series, values, counts, lows, highs }. These arrays are as long as `times`, with undefined for no value.
 // A series is { id, prefix, name, axis, unit, type, isNumber }. Its label is the prefix followed by the name.
 

@@ -2,10 +2,13 @@
 
 import { button, dropDown, icon, make, pager, refill } from "../dom.js";
 import { countOf, span, tagText } from "../formats.js";
+import { PERIODS } from "./increases.js";
 import { LINES_PER_PAGE } from "./points.js";
 import { MODES, NOTHING, RANKINGS, SILENCES, TOP_COUNTS, toggled } from "./selection.js";
 
-const isAvailable = (mode, source) => source.averaged.length > 0 || (mode !== "mean" && mode !== "top");
+const isOffered = (mode, source) => mode !== "increase" || Boolean(source.increases);
+const isAvailable = (mode, source) =>
+  isOffered(mode, source) && (source.averaged.length > 0 || mode === "devices" || mode === "silent");
 
 /** Returns the selected mode, or else the one that suits the number of devices. */
 export function modeOf(selection, source) {
@@ -43,10 +46,13 @@ function subjects({ paths, table, fields, filters }, change) {
 function modeOptions(mode, selection, source, change) {
   const choice = (label, name, choices) =>
     dropDown(label, choices, selection[name], (value) => change({ mode, [name]: value }));
-  if (mode === "mean" && source.labels.length)
-    return [
-      choice("Group by", "by", [[null, "of all devices"], ...source.labels.map((label) => [label, `by ${label}`])]),
-    ];
+  const groups = [[null, "of all devices"], ...source.labels.map((label) => [label, `by ${label}`])];
+  const grouping = source.labels.length > 0 && choice("Group by", "by", groups);
+  if (mode === "mean") return [grouping];
+  if (mode === "increase") {
+    const periods = Object.keys(PERIODS).map((period) => [period, `per ${period}`]);
+    return [choice("Period", "period", periods), grouping];
+  }
   if (mode === "top")
     return [
       choice(
@@ -86,10 +92,12 @@ export function showBuilder(parent, { selection, source, paging }, change) {
     make("span", { class: "gap" }),
     make("span", { class: "soft total" }, total),
   );
-  if (!source || (source.deviceCount < 2 && !selection.mode && !(paging?.total > paging?.size)))
-    return refill(parent, heading);
+  if (!source) return refill(parent, heading);
   const current = modeOf(selection, source);
-  const modes = MODES.map(([mode, text]) =>
+  const suitsFleets = (mode) => mode !== "devices" && mode !== "increase" && mode !== current;
+  const offered = MODES.filter(([mode]) => isOffered(mode, source) && (source.deviceCount > 1 || !suitsFleets(mode)));
+  if (offered.length < 2 && !(paging?.total > paging?.size)) return refill(parent, heading);
+  const modes = offered.map(([mode, text]) =>
     button(text, () => change({ mode }), {
       "aria-pressed": String(mode === current),
       disabled: !isAvailable(mode, source),

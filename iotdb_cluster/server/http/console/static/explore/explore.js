@@ -10,6 +10,7 @@ import { Sidebar } from "../schema/sidebar.js";
 import { databaseRowId, tableRowId } from "../schema/table_nodes.js";
 import { repeat } from "../ticking.js";
 import { modeOf, showBuilder } from "./builder.js";
+import { loadIncreases } from "./increases.js";
 import { load, loadNew, loadOutline } from "./points.js";
 import { firstRange, mainExtent, rangeOf, recentBounds, writeRange } from "./ranges.js";
 import { NOTHING, RANKINGS, paramsOf, selectionOf, toggled } from "./selection.js";
@@ -253,11 +254,14 @@ class Explorer {
         : range;
     const plan = await this.plan(bounds, signal);
     const isCovered = this.picture && this.picture.from <= bounds.from && bounds.to <= this.picture.to;
-    const outline = mayOutline && !isCovered && plan.isMean && (await loadOutline(source, plan, bounds, signal));
+    const needsOutline = mayOutline && !isCovered && plan.isMean && !plan.period;
+    const outline = needsOutline && (await loadOutline(source, plan, bounds, signal));
     signal.throwIfAborted();
     if (outline) this.show(outline);
     const [picture, newest] = await Promise.all([
-      load(source, plan, bounds, this.stage.clientWidth, signal),
+      plan.period
+        ? loadIncreases(source, plan, bounds, signal)
+        : load(source, plan, bounds, this.stage.clientWidth, signal),
       this.newest(plan, signal),
     ]);
     const hint = !picture.times.length && !picture.hasNonFinite && (await this.suggestLatest(bounds, signal));
@@ -280,9 +284,10 @@ class Explorer {
 
   plan(bounds, signal) {
     signal.throwIfAborted();
-    const { page, by, count, ranking } = this.selection;
+    const { page, by, count, ranking, period } = this.selection;
     const mode = modeOf(this.selection, this.source);
     if (mode === "top") return this.source.planTop(bounds, count, RANKINGS[ranking], signal);
+    if (mode === "increase") return this.source.planIncrease(page, by, period, signal);
     return mode === "mean" ? this.source.planMean(page, by, signal) : this.source.planDevices(page);
   }
 
@@ -310,6 +315,7 @@ class Explorer {
 
   async refresh(signal) {
     const { picture } = this;
+    if (picture.bars) return this.reload(signal, false);
     if (Date.now() - picture.to < LIVE_MS_MIN / 2) return;
     if (!picture.times.length || Date.now() > this.reloadAt) return this.reload(signal, false);
     const [next, newest] = await Promise.all([

@@ -5,6 +5,7 @@
 //   extent(signal, bounds)              some times, among them the first and the last; `bounds` is optional
 //   planDevices(), planMean(), planTop() a plan, which is { series, isMean, paging }
 //   windows(plan), points(plan)         { samples, sql }; the SQL is for the user
+//   planIncrease(), increases(plan)     the same for the bars of counters; only tables have these two
 //   newest(plan)                        the id of each series -> its newest value
 //   lastSeen()                          { devices: [{ name, time, selection }], isComplete }
 

@@ -3,12 +3,14 @@
 // A selection has either `paths` of the tree, or a `table` with `fields` and `filters`, which are [column, value]
 // pairs. Its other properties are the OPTIONS.
 
+import { PERIODS } from "./increases.js";
 import { HOUR, MINUTE, DAY } from "./ranges.js";
 
 export const MODES = [
   ["devices", "Per device"],
   ["mean", "Fleet mean"],
   ["top", "Top N"],
+  ["increase", "Increase"],
   ["silent", "Silent devices"],
 ];
 export const TOP_COUNTS = [3, 5, 10, 20, 50];
@@ -27,7 +29,8 @@ const integerIn = (min, max) => (text) => (/^\d+$/.test(text) && text >= min && 
 const OPTIONS = {
   mode: [null, oneOf(MODES.map(([mode]) => mode))], // null: chosen by the number of devices
   page: [0, integerIn(0, 1e9)],
-  by: [null, (text) => text], // the tag whose values each get a mean
+  by: [null, (text) => text], // the tag whose values each get a mean or an increase
+  period: ["day", oneOf(Object.keys(PERIODS))],
   count: [5, oneOf(TOP_COUNTS)],
   ranking: ["mean", oneOf(Object.keys(RANKINGS))],
   silence: [15 * MINUTE, oneOf(SILENCES)],

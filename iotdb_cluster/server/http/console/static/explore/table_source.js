@@ -2,7 +2,7 @@
 
 import { isNumeric, tagText } from "../formats.js";
 import { fixedListing, listing } from "../schema/listing.js";
-import { hasAnyOf, isLabel, listColumns, listValues, quoteName, where } from "../schema/tables.js";
+import { hasAnyOf, isLabel, listColumns, listValues, quoteName, quoteString, where } from "../schema/tables.js";
 import { perMs, records, scalar, toMs, toTimestamp, tuples } from "../server.js";
 import { LINES_PER_PAGE, ROWS_MAX, canAverage, durationOf, pageOf, readableSample } from "./points.js";
 
@@ -112,6 +112,11 @@ export class TableSource {
     return this.pagedPlan([by], await listValues(this.table, by, this.conditions, signal), true, page);
   }
 
+  async planIncrease(page, by, period, signal) {
+    const plan = await this.planMean(page, by, signal);
+    return { ...plan, period, series: plan.series.map((series) => ({ ...series, unit: "" })) };
+  }
+
   async planTop(bounds, count, { aggregate, order }, signal) {
     const [tags, score] = [this.tags.map(quoteName), `${aggregate}(${asNumber(this.averaged[0])})`];
     const scores = this.select([score, ...tags], [...this.conditions, this.during(bounds)], tags);
@@ -153,6 +158,15 @@ export class TableSource {
     const values = fields.map((field) => `${aggregatesOf(field).value} AS ${quoteName(field.name)}`);
     const sql = `${select(values)}\nORDER BY 1`;
     return { sql, samples: this.samples(rows, plan, (field) => parts.get(field)) };
+  }
+
+  async increases(plan, bounds, zone, signal) {
+    const { keys, fields, conditions, period } = plan;
+    const window = `date_trunc('${period}', ${this.time}, ${quoteString(zone)}) AS ${this.time}`;
+    const sums = fields.map((field) => `sum(counter_diff(${asNumber(field)})) AS ${quoteName(field.name)}`);
+    const select = this.select([window, ...keys, ...sums], [this.during(bounds), ...conditions], [1, ...keys]);
+    const sql = `${select}\nORDER BY 1`;
+    return { sql, samples: this.samples(await this.query(sql, signal), plan, () => ["value"]) };
   }
 
   async points(plan, bounds, signal) {

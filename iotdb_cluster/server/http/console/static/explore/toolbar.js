@@ -10,11 +10,11 @@ import { RECENT_RANGES } from "./ranges.js";
 
 const local = (ms) => formatTime(Math.floor(ms / 1000) * 1000).replace(" ", "T");
 
-function saveCsv({ times, step, lines }) {
+function saveCsv({ times, step, lines, bars }) {
   const names = ["time"];
   const columns = [times.map((time) => isoTimestamp(Math.round((time - step / 2) * 1000), 1000))];
   for (const { series, values, lows, highs } of lines) {
-    const [label, hasBand] = [labelOf(series), step > 0 && series.isNumber];
+    const [label, hasBand] = [labelOf(series), step > 0 && series.isNumber && !bars];
     names.push(label, ...(hasBand ? [`lowest ${label}`, `highest ${label}`] : []));
     columns.push(values, ...(hasBand ? [lows, highs] : []));
   }
@@ -103,7 +103,8 @@ export function makeToolbar(parent, chart, { chosen, back }) {
     },
     showPicture(picture, database) {
       extent = picture;
-      resolution.textContent = picture.step ? `${span(picture.step / 1000)} windows` : "every point";
+      const windows = picture.step ? `${span(picture.step / 1000)} windows` : "every point";
+      resolution.textContent = picture.bars ? "" : windows;
       sqlLink.href = linkTo("query", { sql: picture.sql, database });
       if (!customRange.contains(document.activeElement)) fillIn();
     },
