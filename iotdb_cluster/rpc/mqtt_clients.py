@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
@@ -53,6 +53,6 @@ class MqttClientStore(Protocol):
         """Record messages as the latest of their topics. Other nodes learn of them about a second later."""
         ...
 
-    async def commit(self) -> None:
-        """Wait until all nodes can learn of the changes so far. Raises CallerError."""
+    async def prepare_stop(self, draining: Awaitable[None]) -> None:
+        """Await the port's last writes, commit the records, and wait for the other nodes that are doing the same."""
         ...

@@ -3,25 +3,38 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import logging
+from collections.abc import Awaitable, Sequence
 
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline, messages
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.mqtt.records import RecordStore
 from iotdb_cluster.coordinator.mqtt.retained import RetainedMessages
 from iotdb_cluster.coordinator.mqtt.sessions import SessionKeeper
 from iotdb_cluster.rpc.mqtt_clients import Login, Resumption, RetainedMessage
+from iotdb_cluster.runtime.tasks import completes_within
+
+logger = logging.getLogger(__name__)
 
 SWEEP_INTERVAL_S = 10
+COMMIT_MS_MAX = 2_000  # for the last changes of records when the node stops
+STOP_MS_MAX = 22_000  # as long as another node may take for its port's last writes and that commit
+POLL_MS = 100
+RESPONSE_MS_MAX = 1_000
 
 
 class MqttClients:
     """The node's `rpc.mqtt_clients.MqttClientStore`. Its `loops` also run without an MQTT port, to remove records."""
 
     def __init__(self, node: NodeContext) -> None:
+        self._node = node
         self._store = RecordStore(node)
         self._sessions = SessionKeeper(node, self._store)
         self._retained = RetainedMessages(node, self._store)
         self.loops = [self._store.run, self._sweep_forever]
+        self._is_draining = False
+        node.calls.serve(messages.MQTT_DRAINING, self._serve_draining)
 
     async def open_session(self, login: Login, client_id: str, expiry_s: int) -> Resumption:
         login.require_open()
@@ -37,8 +50,36 @@ class MqttClients:
         if not login.has_ended:
             self._retained.remember(login.user, messages)
 
-    async def commit(self) -> None:
-        await self._store.commit()
+    async def prepare_stop(self, draining: Awaitable[None]) -> None:
+        deadline = self._node.deadline(STOP_MS_MAX)
+        self._is_draining = True
+        try:
+            await draining
+            await self._commit()
+        finally:
+            self._is_draining = False
+        await self._wait_for_draining_nodes(deadline)
+
+    async def _commit(self) -> None:
+        try:
+            is_committed = await completes_within(self._store.commit(), COMMIT_MS_MAX)
+        except CallerError:
+            is_committed = False
+        if not is_committed:
+            logger.warning("the latest retained MQTT messages are not recorded, so a bridge's replay may add rows")
+
+    async def _wait_for_draining_nodes(self, deadline: Deadline) -> None:
+        """Keep this node's replicas available to the nodes that were told to stop together with it."""
+        node = self._node
+        others = [member.id for member in node.meta.state.nodes if member.registered and member.id != node.id]
+        while others and self._store.is_replicated and deadline.left_ms > 0:
+            await asyncio.sleep(POLL_MS / 1000)  # also before the first call: their signals may come a little later
+            limit = deadline.within(node.calls.patience_ms(RESPONSE_MS_MAX))
+            responses = await node.calls.call_each(others, messages.MQTT_DRAINING, None, limit)
+            others = [other for other, response in zip(others, responses, strict=True) if response is True]
+
+    async def _serve_draining(self, _: None, __: Deadline) -> bool:
+        return self._is_draining
 
     def forget_user(self, user: str) -> None:
         """Remove what only this node knows about the clients of a dropped user."""

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.common.budget_accounts import BudgetAccount
-from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.runtime.world import ListeningServer, Network
 from iotdb_cluster.server.mqtt.cluster_records import ClusterRecords
@@ -18,10 +15,6 @@ from iotdb_cluster.server.mqtt.ingest import Ingest, MqttNode
 from iotdb_cluster.server.mqtt.server import MqttServer
 from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.port_threads import PortThread
-
-logger = logging.getLogger(__name__)
-
-COMMIT_MS_MAX = 2_000  # for the last changes of sessions and retained messages when the node stops
 
 
 class MqttPort(PortThread):
@@ -74,15 +67,8 @@ class MqttPort(PortThread):
 
     async def drain(self) -> None:
         """Stop listening and store the messages that have arrived. Call this on the node's loop while it serves."""
-        await self.run_on_port(self._end_connections())
-        if (clients := self._node.clients) is None:
-            return
-        try:
-            is_committed = await completes_within(clients.handler.mqtt_clients.commit(), COMMIT_MS_MAX)
-        except CallerError:
-            is_committed = False
-        if not is_committed:
-            logger.warning("the latest retained MQTT messages are not recorded, so a bridge's replay may add rows")
+        if (clients := self._node.clients) is not None:
+            await clients.handler.mqtt_clients.prepare_stop(self.run_on_port(self._end_connections()))
 
 
 def start_mqtt(

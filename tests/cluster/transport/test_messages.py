@@ -243,6 +243,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("move loads", '{"group":3}', m.GroupRequest(3)),
     ("reload", "null", None),
     ("certificate warnings", "null", None),
+    ("mqtt draining", "null", None),
     ("mqtt rejections", "null", None),
     ("mqtt rule counts", "null", None),
     ("configured", '{"group":0,"index":13,"replica":1}', m.AwaitConfiguration(0, 1, 13)),
@@ -470,6 +471,7 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
     ("move loads", '{"4631":[2,1,5275]}', {4631: (2, 1, 5275)}),
     ("reload", '"changed: nothing"', "changed: nothing"),
     ("certificate warnings", '["it expires: replace it"]', ["it expires: replace it"]),
+    ("mqtt draining", "true", True),
     ("mqtt rejections", '[["a/b",2,17,"ann","why","MS41"]]', [RejectedTopic("a/b", 2, 17, "ann", "why", b"1.5")]),
     (
         "mqtt rule counts",

@@ -231,6 +231,18 @@ def test_a_persistent_client_loses_no_reading(tmp_path: Path) -> None:
         assert_session_was_kept(device)
 
 
+def test_stopping_all_nodes_stores_the_qos_0_messages_that_one_has_received(tmp_path: Path) -> None:
+    burst = b"".join(mqtt.publish(0, b'{"n": %d}' % number, 0, "untimed/burst") for number in range(3_000))
+    with plant_with(3, tmp_path) as plant:
+        with closing(mqtt.Link(plant.ports[0], mqtt.connect())) as link:
+            link.socket.sendall(burst)
+            plant.cluster.stop()
+        plant.cluster.launch(1, 2, 3)
+        plant.cluster.wait()
+        assert plant.query("SELECT n FROM plant.untimed ORDER BY time") == [(number,) for number in range(3_000)]
+    assert plant.cluster.complaints() == []
+
+
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_each_of_5000_readings_is_stored_directly_and_through_mosquitto(tmp_path: Path, nodes: int) -> None:
     with (
