@@ -11,6 +11,7 @@ import pytest
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.data.entries import EnsureSets
 from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.meta.levels import LEVEL, PREVIOUS_LEVEL
 from iotdb_cluster.storage.memory.memtable import Memtable
@@ -198,6 +199,18 @@ def test_the_log_has_sparse_columns_only_if_all_nodes_can_read_them(level: int) 
         model.check()
     columns = [column for call in writes.call_args_list for block in call.args[2] for column in block.columns]
     assert (SparseColumn in map(type, columns)) is (level == LEVEL)
+
+
+def test_devices_with_thousands_of_new_columns_share_the_entries_that_create_them() -> None:
+    fields = ",".join(f"s{number}={number}" for number in range(2_100))
+    with (
+        Trial(1, nodes=1, replication=1, **CLUSTER) as trial,
+        patch.object(EnsureSets, "of", side_effect=EnsureSets.of) as entries,
+    ):
+        assert not send(trial, 1, "\n".join(f"bus,truck=t{truck} {fields} {10**6}" for truck in range(6)))
+        assert SqlSession(trial)("SELECT count(s0), sum(s2099) FROM plant.bus") == [(6, 6 * 2_099)]
+    declared = [name for call in entries.call_args_list for names, _ in call.args[1] for name in names]
+    assert 2_100 <= len(declared) == len(set(declared))
 
 
 def test_neighbor_columns_decode_each_page_of_small_shards_once() -> None:

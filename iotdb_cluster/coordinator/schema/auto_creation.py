@@ -55,6 +55,7 @@ from iotdb_cluster.schema import (
 )
 
 BATCH_WEIGHT_MAX = 2_000  # devices plus columns of distinct column lists that are handled without yielding the loop
+WIDE_BATCH_SERIES_MAX = 250_000  # up to this many series, a full batch takes further devices with the same columns
 UNION_LISTS_MIN, UNION_NAMES_MAX = 16, 128  # rows with missing cells have many column lists of a few names
 QUEUED_DEVICES_MIN = 200  # a database's batches with this many devices are resolved one at a time
 QUEUED_MS_MAX = 1_000  # longest wait of such a batch for its turn
@@ -442,8 +443,9 @@ def _batches(devices: Mapping[str, RequestedColumns]) -> Iterator[dict[str, Requ
     by_id: dict[int, RequestedColumns] = {}
     by_content: dict[tuple[object, ...], RequestedColumns] = {}
     weight = 0
+    previous = None
     for device, columns in devices.items():
-        if weight >= BATCH_WEIGHT_MAX:
+        if weight >= BATCH_WEIGHT_MAX and (columns is not previous or len(batch) * weight >= WIDE_BATCH_SERIES_MAX):
             yield batch
             batch, by_id, by_content, weight = {}, {}, {}, 0
         shared = by_id.get(id(columns))
@@ -452,6 +454,7 @@ def _batches(devices: Mapping[str, RequestedColumns]) -> Iterator[dict[str, Requ
             weight += len(columns) if shared is columns else 0
         batch[device] = shared
         weight += 1
+        previous = columns
     yield batch
 
 
