@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.cache import Memo, cached
 from iotdb_cluster.common.columns import (
     Array,
     Column,
@@ -35,6 +35,7 @@ NULL = 254  # the type byte of a cell without a value, in clients' records and i
 FEW_ROWS = 8
 SHAPES_MAX = 65_536
 _TIME = struct.Struct(">q")  # the timestamp at the start of a packed row
+_CELL_BYTES = np.array([1 + (data_type.width or 4) for data_type in DataType])  # in a packed row, by type
 
 
 @dataclass(frozen=True)
@@ -60,7 +61,7 @@ class Shape:
 
     @cached_property
     def client_types(self) -> tuple[ClientType, ...]:
-        return self.declared or tuple(map(ClientType, self.types))
+        return self.declared or tuple(map(Memo(ClientType).__getitem__, self.types))
 
     @cached_property
     def column_indexes(self) -> dict[tuple[str, DataType], int]:
@@ -94,7 +95,7 @@ class Shape:
     @cached_property
     def type_offsets(self) -> Int64Array:
         """The offset of each type byte in a packed row."""
-        return 8 + offsets_of(np.array([1 + (data_type.width or 4) for data_type in self.types]))[:-1]
+        return 8 + offsets_of(_CELL_BYTES[np.frombuffer(bytes(self.types), np.uint8)])[:-1]
 
     @cached_property
     def text_fields(self) -> list[str]:
@@ -112,7 +113,7 @@ def shape_of(
 def client_shape(measurements: tuple[str, ...], declared: tuple[ClientType, ...]) -> Shape:
     """Return the `Shape` of columns whose types are given as client types."""
     types = tuple([data_type.stored_type for data_type in declared])
-    return shape_of(measurements, types, declared if any(data_type > DataType.TEXT for data_type in declared) else ())
+    return shape_of(measurements, types, declared if max(declared, default=0) > DataType.TEXT else ())
 
 
 @dataclass(slots=True)

@@ -30,6 +30,7 @@ ROWS_PER_VALUE_MIN = 8  # a fuller column is handled faster with a cell for ever
 SPARSE_ROWS_MIN = 32  # a shorter one is, too
 SPARSE_VALUE_CELLS = 2  # the memory of a value with its row number, in cells of eight bytes
 STACK_VALUES_MAX = 1 << 15  # a larger stack would save no more calls, and not fit in the CPU's cache
+SLICED_VALUES_MIN = 256  # passing over fewer values costs less than cutting a column to the wanted rows
 SEARCHED_SHARE_MAX = 1 / 32  # fewer rows of a column are looked up by binary search
 
 
@@ -175,7 +176,8 @@ def take_rows_of(columns: Sequence[Column | None], index: slice | Array) -> list
     rows = np.flatnonzero(index) if index.dtype == np.bool_ else index
     count = len(rows)
     low, high = (int(rows.min()), int(rows.max()) + 1) if count else (0, 0)
-    if 2 * (high - low) < sparse[0][1].count:
+    values = sum([len(column.rows) for _, column in sparse])
+    if 2 * (high - low) < sparse[0][1].count and values > SLICED_VALUES_MIN * len(sparse):
         sparse = [(number, column[low:high]) for number, column in sparse]
         rows = rows - low
     targets = np.full(sparse[0][1].count, -1)  # of each row in the result

@@ -37,7 +37,7 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.common.blocks import NULL, SHAPES_MAX, Block, Devices, RowBlock, Shape, Tablet, shape_of
-from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.cache import Memo, cached
 from iotdb_cluster.common.columns import Array, BoolArray, Column, TextColumn, Values, offsets_of
 from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.common.sparse_columns import SparseColumn
@@ -68,6 +68,9 @@ _BIG_ENDIAN_DTYPES: dict[DataType, np.dtype[Any]] = {
 _LITTLE_ENDIAN_DTYPES: dict[DataType, np.dtype[Any]] = {
     kind: np.dtype(dtype.str.replace(">", "<")) for kind, dtype in _BIG_ENDIAN_DTYPES.items()
 }
+_COLUMN_FORMATS = {
+    kind: (kind, _BIG_ENDIAN_DTYPES.get(kind), _LITTLE_ENDIAN_DTYPES.get(kind), kind.width) for kind in DataType
+}
 
 
 class _DecodedShape:
@@ -77,10 +80,8 @@ class _DecodedShape:
 
     def __init__(self, shape: Shape) -> None:
         self.shape = shape
-        self.columns = [
-            (kind, _BIG_ENDIAN_DTYPES.get(kind), _LITTLE_ENDIAN_DTYPES.get(kind), kind.width) for kind in shape.types
-        ]
-        self.types = np.array(shape.types, np.uint8)
+        self.columns = list(map(_COLUMN_FORMATS.__getitem__, shape.types))
+        self.types = np.frombuffer(bytes(shape.types), np.uint8)
         self.boolean_offsets = shape.type_offsets[self.types == DataType.BOOLEAN] + 1  # offsets in a packed row
         self.get_codes = itemgetter(*shape.type_offsets.tolist())  # extracts the type bytes of a packed row
         self.codes = itemgetter(*range(len(shape)))(bytes(shape.types))  # the type bytes of a row without nulls
@@ -100,7 +101,7 @@ def _decode_shape(encoded: bytes) -> _DecodedShape:
     try:
         (columns,) = _COLUMNS.unpack_from(encoded)
         offset = 2 + columns
-        types = tuple(DataType(code) for code in encoded[2:offset])
+        types = tuple(map(Memo(DataType).__getitem__, encoded[2:offset]))
         names = []
         for _ in range(columns):
             (length,) = _COLUMNS.unpack_from(encoded, offset)

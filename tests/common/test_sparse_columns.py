@@ -52,6 +52,16 @@ def test_concatenated_columns_equal_concatenated_lists(kind: DataType, seed: int
     assert ([None] * len(expected) if joined is None else joined.tolist()) == expected
 
 
+@pytest.mark.parametrize("values", [30, 3_000, 20_000])
+def test_shuffled_rows_of_long_columns_equal_those_of_full_ones(values: int) -> None:
+    rng, count = np.random.default_rng(values), 200_000
+    rows = [np.sort(rng.choice(count, values, replace=False)) for _ in range(14)]
+    columns = [SparseColumn(DataType.DOUBLE, count, present, rng.random(values)) for present in rows]
+    index = rng.permutation(9_000) + 50_000
+    for column, taken in zip(columns, take_rows_of(columns, index), strict=True):
+        assert taken.tolist() == column.dense()[index].tolist()
+
+
 def test_memory_of_concatenated_columns_follows_their_values() -> None:
     short = Column(DataType.DOUBLE, np.ones(10))
     joined = concat_optional([(10**9, None), (10, short), (10**9, None)])

@@ -73,6 +73,7 @@ TINY_LIMITS = {
 SPARSE_LIMITS = {
     "common.sparse_columns.ROWS_PER_VALUE_MIN": 1.25,
     "common.sparse_columns.SPARSE_ROWS_MIN": 2,
+    "common.sparse_columns.SLICED_VALUES_MIN": 2,
     "common.sparse_columns.STACK_VALUES_MAX": 16,
     "storage.rows.grouping.SPARSE_FACTOR": 1.2,
     "storage.rows.grouping.NARROW_SERIES_MAX": 2,

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
+from itertools import repeat
 
 import numpy as np
 
@@ -16,6 +17,7 @@ from iotdb_cluster.common.columns import Array, Column, Int64Array, spread
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.tables.line_protocol.values import BOOLEANS, read_booleans, read_floats, read_integers
 
+SAMPLED_LINES = 4
 SPARSENESS_MAX = 2  # cells, including nulls, per value
 _COMMA, _PLUS, _SPACE, _NEWLINE, _INTEGER_SUFFIX, _NINE = b",+ \ni9"
 _TO_COMMAS = bytes.maketrans(b"= \n", b",,,")
@@ -61,9 +63,9 @@ def read_arrays(
     tails: Sequence[bytes], types: Mapping[bytes, DataType]
 ) -> tuple[dict[bytes, Column], Int64Array] | None:
     """Return the columns by field and the timestamps of many lines, which may lack some fields of the widest line."""
-    if b'"' in tails[0] or b" " not in tails[0] or not (text := b"\n".join([*tails, b""])).isascii():
+    if b'"' in tails[0] or b" " not in tails[0] or _has_more_fields_than_any_line(tails):
         return None
-    if (tokens := _split_tokens(text, len(tails))) is None:
+    if not (text := b"\n".join([*tails, b""])).isascii() or (tokens := _split_tokens(text, len(tails))) is None:
         return None
     starts, ends, stamps = tokens
     cursors = np.append(0, stamps[:-1] + 1)  # the next token of each line
@@ -90,6 +92,13 @@ def read_arrays(
             column.values, column.valid = spread(values, rows, len(tails)), rows
     times, valid = read_integers(text, starts.take(stamps), ends.take(stamps))
     return (columns, times) if valid.all() else None
+
+
+def _has_more_fields_than_any_line(tails: Sequence[bytes]) -> bool:
+    """Return True if a few of the lines show that none has all fields, as with the messages of a vehicle."""
+    sample = [tail.split(b",") for tail in tails[:: len(tails) // SAMPLED_LINES + 1]]
+    names = {pair.partition(b"=")[0] for pairs in sample for pair in pairs}
+    return len(names) > max(map(len, sample)) and len(names) > 1 + max(map(bytes.count, tails, repeat(b",")))
 
 
 def _split_tokens(text: bytes, line_count: int) -> tuple[Int64Array, Int64Array, Int64Array] | None:

@@ -347,8 +347,14 @@ def _sparse_columns(lines: Lines, types: Sequence[ClientType], cells: _Cells) ->
     rows = cells.rows.take(order)
     values = cells.values.take(order)
     bounds = offsets_of(np.bincount(cells.columns.take(order))).tolist()
+    views = {ClientType.INT64: values, ClientType.DOUBLE: values.view(np.float64)}  # these need no conversion
     return [
-        column_of_values(kind.stored_type, cells.row_count, rows[first:end], _typed(lines, kind, values[first:end]))
+        column_of_values(
+            kind.stored_type,
+            cells.row_count,
+            rows[first:end],
+            views[kind][first:end] if kind in views else _typed(lines, kind, values[first:end]),
+        )
         for kind, (first, end) in zip(types, pairwise(bounds), strict=True)
     ]
 
