@@ -34,7 +34,19 @@ class RowPacker:
         self._fields: list[Iterable[Any]] = [
             field for data_type in shape.types for field in (repeat(int(data_type)), ())
         ]
+        self._row_fields: list[object] = [field for data_type in shape.types for field in (int(data_type), None)]
         self._string_columns = [column for column, data_type in enumerate(shape.types) if data_type is DataType.TEXT]
+
+    def row(self, device: str, time: int, cells: Sequence[Any]) -> RowBlock:
+        """Pack a single row, faster than `rows`."""
+        fields = self._row_fields.copy()
+        fields[1::2] = cells
+        strings = b""
+        if self._string_columns:
+            strings = b"".join([cells[column] for column in self._string_columns])
+            for column in self._string_columns:
+                fields[2 * column + 1] = len(cells[column])
+        return RowBlock(device, self.shape, self._pack(time, *fields), strings)
 
     def rows(self, devices: Sequence[str], times: Sequence[int], columns: Sequence[Sequence[Any]]) -> RowBlock:
         """Pack columns, each with one value per timestamp, into a block of rows.

@@ -105,6 +105,14 @@ def device_of_tags(storage_path: str, tags: Sequence[bytes | None]) -> str:
     return path
 
 
+def device_of_plain_tags(storage_path: str, tags: Sequence[str]) -> str | None:
+    """Return the device of a row whose tags need no escapes, faster than `device_of_tags`, and otherwise None."""
+    if "".join(tags).encode().strip(_PLAIN_BYTES):
+        return None
+    path = ".v".join((storage_path, *tags))
+    return path if len(path) < DEVICE_CHARS_MAX else None
+
+
 def _check_length(length: int) -> None:
     if length > DEVICE_CHARS_MAX:
         raise semantic_error(

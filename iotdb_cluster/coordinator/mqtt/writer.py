@@ -66,9 +66,12 @@ class RuleWriter:
 
     async def write(self, session: Session, messages: Sequence[RuleMessage]) -> Errors:
         """Write the messages. Return for each None if all its values are durable, and otherwise its worst error."""
+        wanted = []
         for message in messages:
-            message.is_ignored = message.rule.ignores(message.topic)
-        wanted = [message for message in messages if not message.is_ignored]
+            if message.rule.ignored and message.rule.ignores(message.topic):
+                message.is_ignored = True
+            else:
+                wanted.append(message)
         errors = await self._write_tables(TableAccess(self._node, session), wanted)
         if len(wanted) == len(messages):
             return errors

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from math import hypot
-from operator import itemgetter
+from operator import call, itemgetter
 from typing import Any, TypeAlias
 
 from iotdb_cluster.common.errors import CallerError
@@ -13,6 +13,7 @@ from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_
 from iotdb_cluster.common.packed_cells import RowPacker
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.layout import device_of_plain_tags, device_of_tags
 from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, add_suffix, first_name, numbered_names
 from iotdb_cluster.tables.mqtt.payloads import BARE_KEY, invalid_payload
 from iotdb_cluster.tables.mqtt.values import (
@@ -23,6 +24,7 @@ from iotdb_cluster.tables.mqtt.values import (
     ValueKind,
     converter,
     is_quoted_number,
+    to_text,
 )
 from iotdb_cluster.tables.rows import compared_shape, stored_shape
 
@@ -31,6 +33,7 @@ _KeptValue: TypeAlias = tuple[str, int, ValueKind]  # the name of its field, its
 ORIGIN_PREFIX = "added by MQTT"  # starts the comment of a field that a rule has added
 TEXT_ONLY_SUFFIX = " (text only)"  # ends it for a text field; those of 0.5.0 also take booleans and quoted numbers
 _ABSENT = -1
+_TEXT_OR_LEVEL = frozenset((ValueKind.TEXT, ValueKind.QUOTED_NUMBER, None))
 _NO_VALUE = "the payload has no value: it is empty, null or NaN"
 
 
@@ -69,12 +72,18 @@ class RowLayout:
         tags = self._match_tags(positions, keys)
         self.identity = list(tags.items())
         self.tag_positions = [tags.get(tag.name, _ABSENT) for tag in (table.tags if table else ())]
+        tag_kinds = [kinds[position] if position in range(len(keys)) else None for position in self.tag_positions]
+        are_texts = _ABSENT not in self.tag_positions and _TEXT_OR_LEVEL.issuperset(tag_kinds)
+        self._text_tags = _getter(self.tag_positions) if are_texts else None
+        self._storage_path = "" if table is None else table.storage_path
         has_tags = not self.missing
 
         fields = sorted(self._match_fields(kept), key=lambda field: field[0].id)
         self.fields = [column for column, _, _ in fields]
         self.field_positions = [position for _, position, _ in fields]
         self.converters = [convert for _, _, convert in fields]
+        self._field_values = _getter(self.field_positions)
+        self._has_only_doubles = all(convert is float for convert in self.converters)
         self.is_storable = has_tags and bool(fields or self.attributes)
 
     def suits(self, values: list[Any]) -> bool:
@@ -85,6 +94,19 @@ class RowLayout:
             return self._numbers is None or hypot(*self._numbers(values)) < EXACT_INTEGER_MAX
         except OverflowError:
             return False
+
+    def cells(self, values: list[Any]) -> list[Any]:
+        """Return the converted value of each field. Raises ValueError or OverflowError if one does not fit."""
+        if self._field_values is None:
+            return []
+        fields = self._field_values(values)
+        return list(map(float, fields) if self._has_only_doubles else map(call, self.converters, fields))
+
+    def device(self, values: list[Any]) -> str:
+        """Return the device of a row. Raises CallerError if its tags are too long."""
+        if self._text_tags is not None and (path := device_of_plain_tags(self._storage_path, self._text_tags(values))):
+            return path
+        return device_of_tags(self._storage_path, list(map(to_text, map(values.__getitem__, self.tag_positions))))
 
     def packer(self, is_compared: bool) -> RowPacker:
         """Return the packer for the fields, the row marker and, if `is_compared`, the remainder of the time."""

@@ -39,11 +39,12 @@ class RecentRows:
             return
         keys = added.keys()
         with self._lock:
-            overlaps = [{key: rows[key] for key in keys & rows.keys()} for rows in (self._older, self._newer)]
-            if len(added) == len(converted.rows) and not any(overlaps):
+            is_new = keys.isdisjoint(self._newer.keys()) and keys.isdisjoint(self._older.keys())
+            if is_new and len(added) == len(converted.rows):
                 if self._make_room(converted.size_bytes):
                     self._newer |= added
                 return
+            overlaps = [{key: rows[key] for key in keys & rows.keys()} for rows in (self._older, self._newer)]
         # The comparison runs without the lock, because the event loop must not wait for a worker.
         written: dict[_RowKey, _Cells] = {}
         converted.rows = [row for row in converted.rows if _admit_row(converted, row, written, overlaps)]

@@ -65,7 +65,17 @@ def _decode(payload: bytes) -> Any:
     if type(document) not in _CONTAINERS:
         return document
     # Of keys that an object repeats, the fast decoder keeps only the last, which leaves fewer colons.
-    return document if _encode_json(document).count(b":") == payload.count(b":") else _decode_leniently(payload)
+    colons = payload.count(b":")
+    if _outer_key_count(document) == colons or _encode_json(document).count(b":") == colons:
+        return document
+    return _decode_leniently(payload)
+
+
+def _outer_key_count(document: Record | list[Any]) -> int:
+    """Return the number of keys of an object, or of the objects in a list, without those of nested objects."""
+    if isinstance(document, dict):
+        return len(document)
+    return sum([len(item) for item in document if type(item) is dict])
 
 
 def _with_distinct_keys(members: list[tuple[str, Any]]) -> Record:

@@ -7,7 +7,6 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from datetime import UTC, tzinfo
 from functools import cached_property
 from itertools import groupby
-from operator import call
 from typing import Any, NamedTuple
 
 import msgspec
@@ -23,7 +22,7 @@ from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.layout import attribute_key, device_of_tags
+from iotdb_cluster.tables.layout import attribute_key
 from iotdb_cluster.tables.mqtt.layouts import ORIGIN_PREFIX, TEXT_ONLY_SUFFIX, NoValues, RowLayout, ValueKinds
 from iotdb_cluster.tables.mqtt.payloads import Record, invalid_payload, read_records
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes, read_time_ns
@@ -84,7 +83,6 @@ class MessageRows:
         self.lacks_columns = False
         self._context = context
         self._cannot_add = cannot_add
-        self._storage_path = "" if table is None else table.storage_path
         self._latest_layout: tuple[Hashable, RowLayout] | None = None
         self._latest_time = _NO_TIME
         for number, message in enumerate(messages):
@@ -141,7 +139,7 @@ class MessageRows:
             layout = self._layout(rule, field_level, layout.keys, tuple(map(exact_kind, record.values())))
         time_ns = None if layout.time_position is None else self._time_ns(values[layout.time_position], rule, zone)
         try:
-            cells = list(map(call, layout.converters, map(values.__getitem__, layout.field_positions)))
+            cells = layout.cells(values)
         except (ValueError, OverflowError):
             self._add_record(number, message, self._without_misfits(number, layout, record), levels, field_level, zone)
             return
@@ -150,8 +148,7 @@ class MessageRows:
         if layout.missing:
             self._request_columns(number, layout, values)
         if layout.is_storable:
-            tags = list(map(to_text, map(values.__getitem__, layout.tag_positions)))
-            device = device_of_tags(self._storage_path, tags)
+            device = layout.device(values)
             self.rows.append(MessageRow(number, message, layout, device, time_ns, values, cells))
             self.size_bytes += _ROW_BYTES + _VALUE_BYTES * len(values) + len(device)
 
@@ -262,6 +259,10 @@ def assign_times(converted: MessageRows, unit_ns: int, arrivals: ArrivalTimes) -
 
 def pack_rows(timed: TimedRows, is_compared: bool) -> PackedRows:
     """Pack rows into blocks. If `is_compared`, these have the timestamp remainders for collision checks."""
+    if len(timed.rows) == 1:
+        ((row, time, remainder),) = timed.rows
+        cells = [*row.cells, True, remainder] if is_compared else [*row.cells, True]
+        return PackedRows([row.layout.packer(is_compared).row(row.device, time, cells)], [(row,)])
     packed = PackedRows([], [])
     for layout, run in groupby(timed.rows, lambda item: item[0].layout):
         rows, times, run_remainders = zip(*run, strict=True)
