@@ -183,6 +183,9 @@ bench-history: env ## years of data and analytic queries, compared with DuckDB: 
 bench-postgres: env ## ROWS=10000000 into pandas through ADBC, compared with a real PostgreSQL; DATA=dir keeps the data
 	$(PY) -m bench.requests.postgres_export $(if $(ROWS),--rows $(ROWS)) $(if $(DATA),--data $(DATA))
 
+bench-copy: env ## ROWS=10000000 through COPY in three formats, compared with line protocol, on a node of 1 GiB
+	$(PY) -m bench.requests.postgres_copy $(if $(ROWS),--rows $(ROWS))
+
 bench-join: env  ## a join over POINTS=100000000 of two tables: the result is right, and the node stays within 1 GiB
 	$(PY) -m bench.fleet.join --seed $(SEED) $(if $(POINTS),--points $(POINTS))
 

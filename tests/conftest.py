@@ -91,8 +91,9 @@ def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 @pytest.fixture(scope="module")
 def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
     """One node with all write interfaces, shared by the tests of a module."""
-    with reserved_port() as port:
+    with reserved_port() as port, reserved_port() as postgres_port:
         keys = {"enable_mqtt_service": "true", "mqtt_port": port}
+        keys |= {"enable_postgres_port": "true", "postgres_port": postgres_port}
         with Processes(tmp_path_factory.mktemp("writes"), nodes=1, **keys) as cluster:
             node = Target(cluster, port)
             with closing(node.admin):

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import importlib
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING
 
 from iotdb_cluster.cluster.config import LoadedSettings
 from iotdb_cluster.cluster.maintenance import Maintenance
@@ -51,6 +53,12 @@ from iotdb_cluster.coordinator.views.source_changes import SourceChangeGuard, vi
 from iotdb_cluster.coordinator.views.source_deletes import tree_delete_warning
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.coordinator.write.writer import BlockWriter
+from iotdb_cluster.runtime.world import Pool
+
+if TYPE_CHECKING:
+    from iotdb_cluster.coordinator.table_queries.postgres_writer import PostgresWriter
+
+_POSTGRES_WRITER = "iotdb_cluster.coordinator.table_queries.postgres_writer"
 
 
 class Coordinator:
@@ -140,7 +148,8 @@ class Coordinator:
         """Create the components of the table model."""
         node = self._node
         attributes = AttributeWriter(services.catalog, self.changes)
-        writer = TableWriter(services, self.privileges, writes, attributes)
+        self._table_writer = writer = TableWriter(services, self.privileges, writes, attributes)
+        self._postgres_writer: PostgresWriter | None = None
         self.table_queries = queries = TableQueries(services, self.queries)
         self._dropped_columns = DroppedColumnPurger(node, services.catalog, self.changes, attributes)
         refreshing = RefreshServices(
@@ -167,6 +176,15 @@ class Coordinator:
             mqtt=MqttStatements(node, self.privileges, lambda: self.port.service.published),
             influx=InfluxStatements(node, self.privileges, self.audit),
         )
+
+    async def postgres_writer(self) -> PostgresWriter:
+        """Return the writer of the PostgreSQL port. The first call imports it on a worker."""
+        if self._postgres_writer is None:
+            await self.table_queries.load()
+            module = await self._node.world.workers.run(importlib.import_module, _POSTGRES_WRITER, pool=Pool.ENGINE)
+            writer: PostgresWriter = module.PostgresWriter(self._node, self.privileges, self._table_writer)
+            self._postgres_writer = writer
+        return self._postgres_writer
 
     def _next_query_id(self) -> int:
         return self.port.service.next_query_id()

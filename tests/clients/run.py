@@ -1,14 +1,15 @@
 """Runs the stock clients, both 0.12 and the newest, against a cluster of real processes.
 
     python -m tests.clients.run [java] [go] [python] [newest-java] [java-tables] [newest-go] [newest-python] [documents]
-                                [pgjdbc] [pgx] [node-postgres] [superset] [pgadmin]
+                                [pgjdbc] [pgx] [node-postgres] [pgjdbc-writes] [node-postgres-writes]
+                                [superset] [pgadmin]
 
 Starts three nodes on free ports, builds this directory's programs outside the repository, and runs each against all
 nodes. Java needs a JDK and Maven, Go its module proxy, and the newest Python client `make env`. Prints one JSON object
 per target, with "skipped" if a tool is missing, which is a failure if CI=true. Exits with 0 only if no target failed.
 
-The PostgreSQL clients read the sample database from a separate node; node-postgres needs npm. Superset and pgAdmin
-take minutes to install, and run only if they are named.
+The PostgreSQL clients read the sample database from a separate node; node-postgres needs npm. Those that write are
+compared with PostgreSQL 15. Superset and pgAdmin take minutes to install, and run only if they are named.
 """
 
 import argparse
@@ -25,11 +26,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import psycopg
+
 from tests.clients.documented_programs import Program, programs
 from tests.support.newest_client import newest_python
 from tests.support.postgres_port import postgres_node
 from tests.support.processes import ROOT, Processes
 from tests.support.sample_plant import TABLE_STATEMENTS
+from tests.support.written_tables import COLUMNS, POSTGRES_COLUMNS, reference_database, stored_rows
 
 HERE = Path(__file__).parent
 
@@ -75,11 +79,11 @@ def go_command(sources: str, scratch: Path) -> list[str]:
     return [str(scratch / "clients")]
 
 
-def node_command(scratch: Path) -> list[str]:
+def node_command(script: str, scratch: Path) -> list[str]:
     require_tools("node", "npm")
     shutil.copytree(HERE / "postgres_node", scratch / "node")
     build(["npm", "install", "--ignore-scripts", "--no-audit", "--no-fund"], scratch / "node")
-    return ["node", str(scratch / "node" / "main.mjs")]
+    return ["node", str(scratch / "node" / script)]
 
 
 def application_command(name: str, script: str, scratch: Path) -> list[str]:
@@ -106,6 +110,23 @@ def run_postgres_client(prepare: Callable[[Path], list[str]], _cluster: Processe
         outcome = run([*command, HOST, str(node.port)], node.cluster)
         complaints = node.cluster.complaints()
     return {"ok": False, "said": complaints[:LINES_SHOWN]} if complaints else outcome
+
+
+def run_postgres_writer(prepare: Callable[[Path], list[str]], _cluster: Processes, scratch: Path) -> dict[str, Any]:
+    """Let a client write the table `written` here and on PostgreSQL, and compare the stored rows."""
+    command = prepare(scratch)
+    with postgres_node(scratch / "server") as node, reference_database() as (port, url):
+        node.execute(f"CREATE TABLE written ({COLUMNS})")
+        with psycopg.connect(url) as connection:
+            connection.execute(f"CREATE TABLE written ({POSTGRES_COLUMNS}, UNIQUE (time, unit))")
+        for server_port in (port, node.port):
+            if not (outcome := run([*command, HOST, str(server_port)], node.cluster))["ok"]:
+                return outcome
+        rows, expected = stored_rows(node.url(), "written"), stored_rows(url, "written")
+        problems = [*map(repr, sorted(set(rows) ^ set(expected))), *node.cluster.complaints()]
+    if problems or not rows:
+        return {"ok": False, "said": problems[:LINES_SHOWN]}
+    return {"ok": True, "said": f"{len(rows)} rows equal those of PostgreSQL"}
 
 
 def run_python(cluster: Processes, scratch: Path) -> dict[str, Any]:
@@ -201,7 +222,9 @@ TARGETS: dict[str, Callable[[Processes, Path], dict[str, Any]]] = {
     "documents": run_documents,
     "pgjdbc": partial(run_postgres_client, partial(java_command, "postgres_java", "Postgres")),
     "pgx": partial(run_postgres_client, partial(go_command, "postgres_go")),
-    "node-postgres": partial(run_postgres_client, node_command),
+    "node-postgres": partial(run_postgres_client, partial(node_command, "main.mjs")),
+    "pgjdbc-writes": partial(run_postgres_writer, partial(java_command, "postgres_java", "Writes")),
+    "node-postgres-writes": partial(run_postgres_writer, partial(node_command, "writes.mjs")),
     "superset": partial(run_postgres_client, partial(application_command, "superset", "superset_chart.py")),
     "pgadmin": partial(run_postgres_client, partial(application_command, "pgadmin", "pgadmin_browse.py")),
 }

@@ -43,9 +43,7 @@ def _start_command(default_nodes: int, directory: str) -> click.Command:
     @click.option(
         "--precision", type=click.Choice(list(PER_SECOND)), help="Unit of a new cluster's timestamps (default: ms)."
     )
-    @click.option(
-        "--postgres", is_flag=True, help="Enable the read-only PostgreSQL port (5432), also for later starts."
-    )
+    @click.option("--postgres", is_flag=True, help="Enable the PostgreSQL port (5432), also for later starts.")
     @click.option("--add", is_flag=True, help="Add a node, and wait until it has joined and received its data.")
     def start(
         nodes: int | None,

@@ -488,11 +488,13 @@ _ENGINE: list[ConfigKey] = [
        "finer than timestamp_precision is rejected instead of truncated"),
     _e("influx_legacy_backslashes", "true", "influx_legacy_backslashes", "bool", "if true, line protocol for tables "
        "created before release 0.4 reads two backslashes in a name or tag as one, so that their devices continue"),
-    _e("enable_postgres_port", "false", "postgres_enabled", "bool", "PostgreSQL clients can read tables: "
+    _e("enable_postgres_port", "false", "postgres_enabled", "bool", "PostgreSQL clients can read and write tables: "
        "docs/postgres.md"),
     _e("postgres_host", "127.0.0.1", "postgres_listen_host", "listen", "listen address of postgres_port; 0.0.0.0 "
        "means all"),
     _e("postgres_port", "5432", "postgres_port", "port", "port for PostgreSQL clients"),
+    _e("postgres_read_only", "false", "postgres_read_only", "bool", "if true, postgres_port refuses INSERT and COPY "
+       "FROM"),
     _e("postgres_max_connections", "1000", "postgres_connections_max", "positive", "maximum number of PostgreSQL "
        "sessions of a node"),
     _e("enable_mqtt_service", "false", "mqtt_enabled", "bool", "devices can publish points by MQTT: docs/mqtt.md"),

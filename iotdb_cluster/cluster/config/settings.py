@@ -147,6 +147,7 @@ class Settings:
     postgres_enabled: bool = False
     postgres_listen_host: str = "127.0.0.1"
     postgres_port: int = 5432
+    postgres_read_only: bool = False
     postgres_connections_max: int = limits.POSTGRES_CONNECTIONS_MAX
     mqtt_enabled: bool = False
     mqtt_listen_host: str = "127.0.0.1"

@@ -16,7 +16,8 @@ ViewRow: TypeAlias = Mapping[str, str | int | None]  # by column; times are in m
 class PostgresSession(NamedTuple):
     """The session state that a query can read. `settings` are keyed by their lower-case names.
 
-    `views` has the rows of the `SESSION_VIEWS` that the query names.
+    `views` has the rows of the `SESSION_VIEWS` that the query names. The query must not read `waiting_tables`, the ids
+    of tables with uncommitted rows. `target_id` is set if its result is stored; see `TableQueryOptions`.
     """
 
     database: str
@@ -26,6 +27,8 @@ class PostgresSession(NamedTuple):
     transaction_start_ms: int | None = None
     views: Mapping[str, Sequence[ViewRow]] = {}
     server_start_ms: int = 0
+    waiting_tables: frozenset[int] = frozenset()
+    target_id: int | None = None
 
 
 class BackendActivity(Struct):

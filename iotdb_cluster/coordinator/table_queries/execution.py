@@ -187,9 +187,15 @@ class TableQueries:
 
         catalog = SessionCatalog(session, TableAccess(self._node, call.session), self._node.meta.state.auth)
         options = self._options(
-            call, start_ms, dialect=POSTGRES_DIALECT, session=session, catalog=catalog, parameters=tuple(parameters)
+            call,
+            start_ms,
+            dialect=POSTGRES_DIALECT,
+            session=session,
+            catalog=catalog,
+            parameters=tuple(parameters),
+            target_id=session.target_id,
         )
-        return PostgresReader(self._node, call.session, start_ms), options
+        return PostgresReader(self._node, call.session, start_ms, session.waiting_tables), options
 
     def _options(self, call: StatementCall, start_ms: int, **specific: Any) -> TableQueryOptions:
         from iotdb_cluster.table_sql.execute.options import TableQueryOptions

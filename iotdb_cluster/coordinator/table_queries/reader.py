@@ -17,7 +17,7 @@ from iotdb_cluster.query.requests import ListQueries, ListStatements, ReadCounte
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables.arrays import array_of
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.errors import no_database_selected, unknown_table
+from iotdb_cluster.tables.errors import no_database_selected, semantic_error, unknown_table
 from iotdb_cluster.tables.information_schema import Row, rows_about
 from iotdb_cluster.tables.scans.devices import table_devices, view_devices
 from iotdb_cluster.tables.scans.fragment_scans import FragmentCursor
@@ -95,11 +95,26 @@ class ClusterTableReader:
 
 
 class PostgresReader(ClusterTableReader):
-    """The reader of a PostgreSQL session, in which the tables of the session's database form the schema `public`."""
+    """The reader of a PostgreSQL session. It refuses the `waiting_tables`, whose uncommitted rows it would omit."""
+
+    def __init__(self, node: NodeContext, session: Session, now_ms: int, waiting_tables: frozenset[int]) -> None:
+        super().__init__(node, session, now_ms)
+        self._waiting_tables = waiting_tables
 
     def table(self, database: str | None, name: str) -> Table:
         """Return a table. `database` is the name of its schema, if the query has one. `name` may have capitals."""
-        if database not in (None, "public"):
-            raise unknown_table(database, name, "the tables of the connected database are in the schema public")
-        tables = self._access.tables(self._database) if self._database and name != name.lower() else ()
-        return super().table(None, stored_name(name, tables))
+        scope = postgres_scope(self._access, self._database, database, name)
+        table = self._access.table(scope, TablePrivilege.SELECT)
+        if table.id in self._waiting_tables:
+            text = f"cannot read {table.name}, because rows of this transaction wait to be written to it: COMMIT first"
+            raise semantic_error(text)
+        return table
+
+
+def postgres_scope(access: TableAccess, database: str | None, schema: str | None, name: str) -> GrantScope:
+    """Return the table that a name denotes in a PostgreSQL session. The tables of its database are in `public`."""
+    if schema not in (None, "public"):
+        raise unknown_table(schema, name, "the tables of the connected database are in the schema public")
+    if database is None:
+        raise no_database_selected()
+    return GrantScope(database, stored_name(name, access.tables(database) if name != name.lower() else ()))

@@ -1,5 +1,6 @@
-"""The read-only PostgreSQL port: protocol 3.0 and the statements that manage a session.
+"""The PostgreSQL port: protocol 3.0, the statements that manage a session, INSERT and COPY.
 
 From the socket inwards: `listener`, `channel`, `connection`, `protocol`, `executor`, `portals` and `queries`.
-`messages`, `parser`, `parameters`, `settings`, `transactions` and `formats` do no I/O.
+Rows go from `inserts` and `copy_in` to `writes`. The parsers, `messages`, `parameters`, `settings`, `transactions`,
+`pending_rows` and `formats` do no I/O.
 """

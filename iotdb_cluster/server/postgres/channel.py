@@ -13,12 +13,16 @@ from iotdb_cluster.common.limits import CLIENT_STALL_MS_MAX, KIB, MIB
 from iotdb_cluster.rpc.transfer_buffers import TransferBuffers
 from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.tls import is_encrypted
+from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.server.postgres.errors import FatalError, SqlState
 
 BUFFER_BYTES = 64 * KIB  # input that is read ahead, and output that is collected for one write
 WRITE_AHEAD_BYTES = 16 * MIB  # unsent rows that keep a fast client busy while its query reads more
 POLL_MS = 1_000  # interval at which a stalled transfer reports its progress
+COPY_MESSAGES_PER_TURN = 2_000  # a client may send a message for each row
 LINGER_MS = 1_000  # how long a half-closed connection stays open
+
+_COPY_DATA = ord("d")
 
 
 class ClientChannel(asyncio.Protocol):
@@ -32,6 +36,7 @@ class ClientChannel(asyncio.Protocol):
         self.received_bytes = 0
         self._input, self._output = bytearray(), bytearray()
         self._needed_bytes = 0
+        self._copy_bytes_left = 0  # of the CopyData message that is being read
         self._changed = asyncio.Event()
         self._is_paused = self._at_eof = self._is_lost = self._is_closing = False
 
@@ -137,12 +142,58 @@ class ClientChannel(asyncio.Protocol):
         return bool(self._input)
 
     async def read_message(self, kinds: bytes, bytes_max: int) -> tuple[bytes, bytes]:
-        """Return the type and the body of the next message, whose type must be one of `kinds`."""
+        """Return the type and the body of the next message, whose type must be one of `kinds`.
+
+        If those include CopyData, such messages are skipped: they are the rest of a COPY that has failed.
+        """
         await self._fill(1)
+        if _COPY_DATA in kinds and (self._copy_bytes_left or self._input[0] == _COPY_DATA):
+            while await self.read_copy_data(bytearray(), BUFFER_BYTES):
+                await next_turn()
         kind = await self._read(1)
         if kind not in kinds:
             raise FatalError(SqlState.PROTOCOL_VIOLATION, f"unexpected message type {kind[0]}")
         return kind, await self.read_body(bytes_max)
+
+    async def read_copy_data(self, piece: bytearray, size: int) -> bool:
+        """Append the bodies of CopyData messages to `piece` until it has `size` bytes, and return True.
+
+        Returns False earlier if another message comes next. CopyData may have any length, and is never held whole.
+        """
+        while len(piece) < size:
+            await self._fill(1)
+            if not self._copy_bytes_left:
+                if self._input[0] != _COPY_DATA:
+                    return False
+                await self._fill(5)
+            messages = self._take_copy_data(piece, size)
+            self._report_buffers()
+            self._buffers.end_upload(self)
+            self._set_paused(len(self._input) >= BUFFER_BYTES)
+            if messages == COPY_MESSAGES_PER_TURN:
+                await next_turn()
+        return True
+
+    def _take_copy_data(self, piece: bytearray, size: int) -> int:
+        """Move the bodies that have arrived to `piece`, and return the number of messages that were begun."""
+        data = self._input
+        position = messages = 0
+        while position < len(data) and len(piece) < size and messages < COPY_MESSAGES_PER_TURN:
+            if not self._copy_bytes_left:
+                if data[position] != _COPY_DATA or position + 5 > len(data):
+                    break
+                length = int.from_bytes(data[position + 1 : position + 5], signed=True)
+                if length < 4:
+                    raise FatalError(SqlState.PROTOCOL_VIOLATION, f"invalid message length {length}")
+                self._copy_bytes_left = length - 4
+                position += 5
+                messages += 1
+            count = min(self._copy_bytes_left, len(data) - position, size - len(piece))
+            piece += data[position : position + count]
+            position += count
+            self._copy_bytes_left -= count
+        del data[:position]
+        return messages
 
     def send(self, data: bytes | memoryview) -> None:
         """Queue whole messages. They are written at the latest when the task waits for input."""

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
 
+from iotdb_cluster.common.postgres.inserts import TargetName, TextValue
 from iotdb_cluster.server.postgres.copy_options import CopyOptions
 
 
@@ -54,8 +55,39 @@ class CopyOut(SessionCommand, frozen=True):
     options: CopyOptions
 
 
+class CopyIn(SessionCommand, frozen=True):
+    """COPY ... FROM STDIN."""
+
+    target: TargetName
+    options: CopyOptions
+
+
+class ParameterCell(NamedTuple):
+    """A parameter that is a whole value of VALUES. `cast` is a name in pg_type, or empty."""
+
+    number: int
+    cast: str = ""
+
+
+class ExpressionCell(NamedTuple):
+    """A value of VALUES that a query must compute: the numbers of its parameters, and the source text around them."""
+
+    texts: list[str]
+    numbers: list[int]
+
+
+InsertCell: TypeAlias = TextValue | ParameterCell | ExpressionCell
+
+
+class InsertRows(SessionCommand, frozen=True):
+    """INSERT, with the rows of VALUES or with a query."""
+
+    target: TargetName
+    source: list[list[InsertCell]] | RunQuery
+
+
 class RefusedWrite(SessionCommand, frozen=True):
-    """A statement that would change data or definitions."""
+    """A statement that would change definitions, or data other than by inserting."""
 
     verb: str
 
@@ -135,11 +167,12 @@ class CloseCursors(SessionCommand, frozen=True):
 
 
 class PrepareQuery(SessionCommand, frozen=True):
-    """PREPARE, with the parameters' types as written."""
+    """PREPARE, with the parameters' types and the statement as written."""
 
     name: str
     types: list[str]
-    query: RunQuery
+    statement: RunQuery | InsertRows
+    text: str
 
 
 class ExecutePrepared(SessionCommand, frozen=True):

@@ -156,6 +156,7 @@ class PostgresConnection:
         database = options.get("database") or session.user
         await clients.track_call("postgres connect", session, self._select_database(session, database))
         server_values = {
+            "default_transaction_read_only": "on" if self._node.settings.postgres_read_only else "off",
             "is_superuser": "on" if session.account.is_administrator else "off",
             "max_connections": str(limit),
             "session_authorization": session.user,
@@ -221,7 +222,13 @@ class PostgresConnection:
                 channel.send(messages.parameter_status(name, value))
             channel.send(messages.backend_key(pid, secret))
             queries = SessionQueries(
-                coordinator, session, activity, server.tasks, server.start_ms, PipelinedIndexes(channel)
+                coordinator,
+                session,
+                activity,
+                server.tasks,
+                server.start_ms,
+                PipelinedIndexes(channel),
+                self._node.settings.postgres_read_only,
             )
             resources = SessionResources(server.resources, self._client_name(session), world.workers)
             protocol = QueryProtocol(channel, self._interrupts, queries, settings, resources)

@@ -11,17 +11,20 @@ from iotdb_cluster.server.postgres.tokens import TokenStream
 
 NULL_CHARS_MAX = 64  # the string is repeated for every null of a batch
 ALL_COLUMNS = ""  # the asterisk of FORCE_QUOTE; no column has an empty name
-_TEXT_OPTIONS = {"format", "encoding", "header", "delimiter", "null"}
+_COMMON_OPTIONS = {"format", "encoding", "header", "freeze"}  # FREEZE is a hint that has no effect here
+_TEXT_OPTIONS = {*_COMMON_OPTIONS, "delimiter", "null"}
+_COLUMN_OPTIONS = ("force_quote", "force_not_null", "force_null")
 _OPTIONS = {
-    "binary": {"format", "encoding", "header"},
+    "binary": _COMMON_OPTIONS,
     "text": _TEXT_OPTIONS,
-    "csv": {*_TEXT_OPTIONS, "quote", "escape", "force_quote"},
+    "csv": {*_TEXT_OPTIONS, "quote", "escape", *_COLUMN_OPTIONS},
 }
+_NOT_IN_DIRECTION = {"TO": {"force_not_null", "force_null", "freeze"}, "FROM": {"force_quote"}}
 
 
 @dataclass(frozen=True, slots=True)
 class CopyOptions:
-    """The output format of a COPY statement."""
+    """The format of the data of a COPY statement."""
 
     format: str
     header: bool
@@ -30,23 +33,29 @@ class CopyOptions:
     quote: str
     escape: str
     force_quote: frozenset[str]
+    force_not_null: frozenset[str] = frozenset()
+    force_null: frozenset[str] = frozenset()
+    matches_header: bool = False
 
 
-def parse_copy_options(tokens: TokenStream) -> CopyOptions:
-    """Parse everything after TO STDOUT."""
+def parse_copy_options(tokens: TokenStream, direction: str) -> CopyOptions:
+    """Parse everything after TO STDOUT or FROM STDIN. `direction` is TO or FROM."""
     tokens.accept("with")
     pairs = tokens.parenthesized(lambda: _option(tokens)) or list(_unparenthesized_options(tokens))
+    if tokens.accept("where"):
+        raise not_supported("COPY with WHERE")
     values = {name: items[0] for name, items in pairs}
     if len(values) < len(pairs):
         raise PostgresError(SqlState.SYNTAX_ERROR, "an option of COPY is given twice")
     kind = values.get("format", "text")
     if kind not in _OPTIONS:
         raise _invalid(f'unknown COPY format "{kind}": use text, csv or binary')
-    for name in values.keys() - _OPTIONS[kind]:
-        raise PostgresError(SqlState.SYNTAX_ERROR, f'COPY TO has no option "{name}" in {kind} format')
+    for name in values.keys() - (_OPTIONS[kind] - _NOT_IN_DIRECTION[direction]):
+        raise PostgresError(SqlState.SYNTAX_ERROR, f'COPY {direction} has no option "{name}" in {kind} format')
+    matches_header = direction == "FROM" and values.get("header", "").lower() == "match"
     try:
         parse_encoding(values.get("encoding", "UTF8"))
-        header = parse_boolean(values.get("header", "off")) == "on"
+        header = matches_header or parse_boolean(values.get("header", "off")) == "on"
     except ValueError as error:
         raise _invalid(f"invalid option of COPY: {error}") from None
     quote = values.get("quote", '"')
@@ -57,7 +66,10 @@ def parse_copy_options(tokens: TokenStream) -> CopyOptions:
         values.get("null", "" if kind == "csv" else "\\N"),
         quote,
         values.get("escape", quote),
-        frozenset(dict(pairs).get("force_quote", ())),
+        force_quote=frozenset(dict(pairs).get("force_quote", ())),
+        force_not_null=frozenset(dict(pairs).get("force_not_null", ())),
+        force_null=frozenset(dict(pairs).get("force_null", ())),
+        matches_header=matches_header,
     )
     _validate(options)
     return options
@@ -69,22 +81,26 @@ def _invalid(reason: str) -> PostgresError:
 
 def _option(tokens: TokenStream) -> tuple[str, list[str]]:
     name = tokens.name()
-    if name == "force_quote":
+    if name in _COLUMN_OPTIONS:
         if columns := tokens.parenthesized(tokens.name):
             return name, columns
+        if name != "force_quote":
+            raise tokens.error()
         tokens.expect("*")
         return name, [ALL_COLUMNS]
-    if name == "header" and tokens.peek().text in (",", ")"):
+    if name in ("header", "freeze") and tokens.peek().text in (",", ")"):
         return name, ["on"]
     return name, [tokens.take("word", "quoted", "string", "number")]
 
 
 def _unparenthesized_options(tokens: TokenStream) -> Iterator[tuple[str, list[str]]]:
-    while not tokens.at_end:
+    while not tokens.at_end and tokens.peek().text != "where":
         if kind := tokens.accept("binary", "csv"):
             yield "format", [kind]
-        elif tokens.accept("header"):
-            yield "header", ["on"]
+        elif switch := tokens.accept("header", "freeze"):
+            yield switch, ["on"]
+        elif phrase := tokens.accept("force not null", "force null"):
+            yield phrase.replace(" ", "_"), tokens.separated(tokens.name)
         elif tokens.accept("force quote"):
             yield "force_quote", [ALL_COLUMNS] if tokens.accept("*") else tokens.separated(tokens.name)
         else:

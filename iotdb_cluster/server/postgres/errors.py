@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from iotdb_cluster.common.errors import CallerError, OverBudget, Status
+from iotdb_cluster.common.errors import READ_ONLY_MESSAGE, CallerError, OverBudget, Status
 from iotdb_cluster.coordinator.read.active_query import QueryKilled
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, exceeds_limit, outcome_of
 from iotdb_cluster.tables.errors import sqlstate_of
 
 
@@ -15,10 +16,12 @@ class SqlState(StrEnum):
     WARNING = "01000"
     PROTOCOL_VIOLATION = "08P01"
     NOT_SUPPORTED = "0A000"
+    DATA_EXCEPTION = "22000"
     DATETIME_OVERFLOW = "22008"
     INVALID_ENCODING = "22021"
     INVALID_VALUE = "22023"
     INVALID_BINARY = "22P03"
+    BAD_COPY_FORMAT = "22P04"
     ACTIVE_TRANSACTION = "25001"
     READ_ONLY = "25006"
     NO_TRANSACTION = "25P01"
@@ -30,6 +33,7 @@ class SqlState(StrEnum):
     UNKNOWN_CURSOR = "34000"
     UNKNOWN_SAVEPOINT = "3B001"
     UNKNOWN_DATABASE = "3D000"
+    COMPLETION_UNKNOWN = "40003"
     NO_PRIVILEGE = "42501"
     SYNTAX_ERROR = "42601"
     UNKNOWN_OBJECT = "42704"
@@ -37,6 +41,7 @@ class SqlState(StrEnum):
     DUPLICATE_CURSOR = "42P03"
     DUPLICATE_STATEMENT = "42P05"
     INVALID_COLUMN = "42P10"
+    UNKNOWN_PARAMETER_TYPE = "42P18"
     OUT_OF_MEMORY = "53200"
     TOO_MANY_CONNECTIONS = "53300"
     LIMIT_EXCEEDED = "54000"
@@ -78,6 +83,20 @@ class FatalError(PostgresError):
 
 def not_supported(construct: str) -> PostgresError:
     return PostgresError(SqlState.NOT_SUPPORTED, f"{construct} is not supported; see docs/postgres.md")
+
+
+def write_error(error: CallerError) -> CallerError:
+    """Return the error of a write with a SQLSTATE that tells the client whether to send the rows again."""
+    if error.message == READ_ONLY_MESSAGE:
+        return PostgresError(SqlState.READ_ONLY, "the node is in read-only mode: send the rows again later")
+    if exceeds_limit(error):
+        return PostgresError(SqlState.LIMIT_EXCEEDED, error.message)
+    outcome = outcome_of(error)
+    if outcome is WriteOutcome.UNKNOWN:
+        return PostgresError(SqlState.COMPLETION_UNKNOWN, f"{error.message}; sending the rows again is safe")
+    if outcome is WriteOutcome.REJECTED and state_of(error) == SqlState.SYSTEM_ERROR:
+        return PostgresError(SqlState.DATA_EXCEPTION, error.message)
+    return error
 
 
 def state_of(error: CallerError) -> str:

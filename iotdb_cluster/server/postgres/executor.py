@@ -19,7 +19,10 @@ from iotdb_cluster.server.postgres.commands import SessionCommand
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
 from iotdb_cluster.server.postgres.formats.buffers import STRING, string_array
 from iotdb_cluster.server.postgres.formats.text import text_values
-from iotdb_cluster.server.postgres.parser import read_only_error
+from iotdb_cluster.server.postgres.inserts import InsertStatements
+from iotdb_cluster.server.postgres.interrupts import Interrupts
+from iotdb_cluster.server.postgres.parser import refusal_of
+from iotdb_cluster.server.postgres.pending_rows import PendingRows
 from iotdb_cluster.server.postgres.portals import (
     CommandResult,
     Portal,
@@ -32,7 +35,8 @@ from iotdb_cluster.server.postgres.queries import QueryEnvironment, SessionQueri
 from iotdb_cluster.server.postgres.resources import SessionResources
 from iotdb_cluster.server.postgres.session_calls import SESSION_FUNCTIONS
 from iotdb_cluster.server.postgres.settings import TRANSACTION_MODES, SessionSettings, display_name, parse_boolean
-from iotdb_cluster.server.postgres.transactions import TransactionState
+from iotdb_cluster.server.postgres.transactions import IncompleteRollback, TransactionState
+from iotdb_cluster.server.postgres.writes import SessionWrites
 
 BATCH_ROWS_MIN, BATCH_ROWS_MAX = 1_000, 32_768
 CALL_ROWS_MAX = 10_000  # of a query that calls a function with an effect
@@ -50,17 +54,21 @@ class SessionExecutor:
         queries: SessionQueries,
         settings: SessionSettings,
         resources: SessionResources,
+        interrupts: Interrupts,
         warn: Callable[[SqlState, str], None],
     ) -> None:
         self._queries, self._settings, self._resources, self._warn = queries, settings, resources, warn
         self._workers, self._now_ms = queries.clients.world.workers, queries.clients.world.clock.wall_ms
         self.objects = SessionObjects(resources.objects)
-        self.transaction = TransactionState(settings, resources.objects, self._now_ms)
+        self.transaction = TransactionState(settings, resources.objects, PendingRows(resources.rows), self._now_ms)
+        self.writes = SessionWrites(queries, settings, self.transaction.rows, interrupts, warn)
+        self._inserts = InsertStatements(queries, self.writes, self._open)
         self.is_batch = False  # true during a Query message with several statements, which form a block
 
     def close(self) -> None:
         self.objects.close_portals()
         self._resources.objects.close()
+        self._resources.rows.close()
 
     def check_allowed(self, command: SessionCommand) -> None:
         if self.transaction.has_failed and not isinstance(command, _ALLOWED_AFTER_FAILURE):
@@ -101,8 +109,11 @@ class SessionExecutor:
             case commands.CallFunctions(calls, commands.RunQuery() as source):
                 parameters, columns = await self._queries.describe(source, self._environment(), oids)
                 columns = _call_columns(calls, columns)
+            case commands.InsertRows():
+                parameters = await self._inserts.describe(command, self._environment(), oids)
+                columns = None
             case commands.RefusedWrite(verb):
-                raise read_only_error(verb)
+                raise refusal_of(verb, self._queries.activity.database)
             case _:
                 parameters, columns = _parameter_types(command, oids), self._columns(command)
         return PreparedStatement(command, text, parameters, columns, self._now_ms())
@@ -145,6 +156,11 @@ class SessionExecutor:
                 )
             case commands.CopyOut(query):
                 return CommandResult("COPY", (await self._run(query, portal, BATCH_ROWS_MAX)).rows)
+            case commands.InsertRows():
+                self.transaction.has_queried = True
+                return CommandResult(f"INSERT 0 {await self._inserts.execute(command, portal)}")
+            case commands.EndTransaction():
+                return CommandResult(await self._end_block(command))
             case commands.FetchRows():
                 return await self._fetch(command)
             case commands.ExecutePrepared():
@@ -160,7 +176,7 @@ class SessionExecutor:
                 await self._declare(command, portal)
                 return CommandResult("DECLARE CURSOR")
             case commands.PrepareQuery():
-                await self._prepare_by_name(command, _kept_text(command.query, portal))
+                await self._prepare_by_name(command, _kept_text(command.text, portal))
                 return CommandResult("PREPARE")
             case commands.ChangeSettings(changes, is_local, tag):
                 if is_local and not (self.transaction.is_block or self.is_batch):
@@ -179,8 +195,6 @@ class SessionExecutor:
         """Execute a statement that never waits, and return its command tag."""
         objects, transaction = self.objects, self.transaction
         match command:
-            case commands.EndTransaction():
-                return self._end_block(command)
             case commands.CreateSavepoint(name):
                 transaction.save(name)
                 return "SAVEPOINT"
@@ -209,7 +223,7 @@ class SessionExecutor:
                 self._settings.reset_all()
                 return "RESET"
             case commands.DiscardSession():
-                if transaction.is_block or self.is_batch:
+                if transaction.is_block or self.is_batch or transaction.rows.size:
                     raise PostgresError(SqlState.ACTIVE_TRANSACTION, "DISCARD ALL cannot run in a transaction block")
                 objects.close_portals()
                 objects.close_named_statements()
@@ -219,17 +233,23 @@ class SessionExecutor:
             case commands.NoEffect(tag):
                 return tag
             case commands.RefusedWrite(verb):
-                raise read_only_error(verb)
+                raise refusal_of(verb, self._queries.activity.database)
         raise InvariantViolation(f"no handler for {type(command).__name__}")
 
-    def _end_block(self, command: commands.EndTransaction) -> str:
+    async def _end_block(self, command: commands.EndTransaction) -> str:
         if command.chains:
             self.transaction.require_block("AND CHAIN")
         elif not self.transaction.is_block:
             self._warn(SqlState.NO_TRANSACTION, "there is no transaction in progress")
         commits = command.commits and not self.transaction.has_failed
         modes = {name: self._settings.get(name) for name in TRANSACTION_MODES}
+        remaining = "" if commits else self.transaction.rows.remaining()
+        if commits:
+            self.transaction.is_block = False  # a COMMIT that fails also ends the block
+            await self.writes.flush()
         self.end_transaction(commits=commits)
+        if remaining:
+            raise IncompleteRollback(remaining)
         if command.chains:
             self.transaction.begin()
             for name, value in modes.items():
@@ -238,7 +258,11 @@ class SessionExecutor:
 
     async def _open(self, query: commands.RunQuery, portal: Portal, batch_rows: int) -> RowStream:
         views = {name: await self._view_rows(name) for name in query.views}
-        environment = portal.environment._replace(session=portal.environment.session._replace(views=views))
+        self.transaction.has_queried = True
+        if self.transaction.rows.is_streaming:
+            await self.writes.flush()
+        session = portal.environment.session._replace(views=views, waiting_tables=self.transaction.rows.table_ids)
+        environment = portal.environment._replace(session=session)
         with self._resources.messages.reserve(session_views.ROW_BYTES * sum(map(len, views.values()))):
             result = await self._queries.execute(query, environment, portal.parameters, batch_rows)
         views.clear()  # the query has copied them into its own budget
@@ -272,6 +296,7 @@ class SessionExecutor:
         for name, text in changes.items():
             cost = UNBOUNDED_COST if name == "timezone" else 0
             value = await run_by_cost(self._workers, cost, self._settings.validate, name, text)
+            self.transaction.check_change(name, value)
             self._settings.assign(name, value, is_local=is_local)
             if name.endswith("transaction_isolation") and not value.startswith("read "):
                 self._warn(SqlState.WARNING, "transactions have no snapshot here: each query sees the latest writes")
@@ -335,7 +360,7 @@ class SessionExecutor:
         if not (command.is_held or self.is_batch):
             self.transaction.require_block("DECLARE CURSOR")
         oids = [parameter.oid for parameter in portal.parameters]
-        statement = await self.prepare(command.query, _kept_text(command.query, portal), oids)
+        statement = await self.prepare(command.query, _kept_text(command.query.text, portal), oids)
         cursor = self.bind(statement, portal.parameters, [])
         cursor.is_held, cursor.is_binary_cursor = command.is_held, command.is_binary
         self.objects.add_portal(command.name, cursor)
@@ -364,15 +389,15 @@ class SessionExecutor:
         if command.types:  # the translator resolves the names of types
             casts = commands.RunQuery("SELECT " + ", ".join(f"CAST(NULL AS {name})" for name in command.types))
             oids = [column.type.oid for column in (await self._queries.describe(casts, self._environment())).columns]
-        statement = await self.prepare(command.query, text, oids)
+        statement = await self.prepare(command.statement, text, oids)
         self.objects.add_statement(command.name, replace(statement, is_from_sql=True))
 
     async def _bind_arguments(self, command: commands.ExecutePrepared, portal: Portal) -> Portal:
         """Evaluate the arguments of EXECUTE with a query, and bind the prepared statement to their values."""
         statement = self.objects.statement(command.name)
         types, values = statement.parameters, list[str | None]()
-        if not isinstance(statement.command, commands.RunQuery):
-            raise not_supported("EXECUTE of a statement that is not a query")
+        if not isinstance(statement.command, commands.RunQuery | commands.InsertRows):
+            raise not_supported("EXECUTE of a statement that is neither a query nor INSERT")
         if len(command.arguments) != len(types):
             reason = f'prepared statement "{command.name}" needs {len(types)} arguments, not {len(command.arguments)}'
             raise PostgresError(SqlState.SYNTAX_ERROR, reason)
@@ -392,10 +417,10 @@ class SessionExecutor:
         return self.bind(statement, parameters, [])
 
 
-def _kept_text(query: commands.RunQuery, portal: Portal) -> str:
-    """Return the text to show for PREPARE or DECLARE: the whole message, or only the query in a long script."""
+def _kept_text(statement: str, portal: Portal) -> str:
+    """Return the text to show for PREPARE or DECLARE: the whole message, or only the statement in a long script."""
     message = portal.statement.text
-    return message if len(message) <= len(query.text) + SURROUNDING_CHARS_MAX else query.text
+    return message if len(message) <= len(statement) + SURROUNDING_CHARS_MAX else statement
 
 
 def _call_columns(calls: Mapping[int, commands.SessionCall], source: Sequence[PostgresColumn]) -> list[PostgresColumn]:

@@ -47,6 +47,22 @@ class Interrupts:
             self._is_serving = False
             self._is_cancel_pending &= self._has_input()
 
+    @contextmanager
+    def postponed(self) -> Iterator[None]:
+        """Keep the current step from being interrupted during a block, which must end by itself."""
+        timeout = self._timeout
+        if timeout is None or timeout.expired():
+            yield
+            return
+        expiry = timeout.when()
+        timeout.reschedule(None)
+        self._timeout = None
+        try:
+            yield
+        finally:
+            self._timeout = timeout
+            timeout.reschedule(0 if self._ending or self._is_cancel_pending else expiry)
+
     def cancel(self) -> None:
         """Cancel the running statement, or else the next one of a pipeline. An idle session ignores this."""
         self._is_cancel_pending = self._is_serving or self._has_input()

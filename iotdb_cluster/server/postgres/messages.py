@@ -11,6 +11,7 @@ from iotdb_cluster.common.postgres.queries import PostgresColumn
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, state_of
 
 CANCEL_REQUEST, TLS_REQUEST, GSS_REQUEST = 80877102, 80877103, 80877104
+CLIENT_TYPES = b"BCDEFHPQSXcdf"  # the last three belong to COPY FROM, and are ignored after its failure
 COMMAND_BYTES, LIST_ITEM_BYTES = 256, 64  # estimates for a parsed statement, and for an item of a list in it
 ERROR_CHARS_MAX = 4_000  # messages may quote the client's input
 
@@ -197,12 +198,22 @@ def row_description(columns: Sequence[PostgresColumn], formats: Sequence[bool]) 
     return message(b"T", len(fields).to_bytes(2) + b"".join(fields))
 
 
+def _copy_formats(width: int, is_binary: bool) -> bytes:
+    return struct.pack("!BH", is_binary, width) + is_binary.to_bytes(2) * width
+
+
 def copy_out_response(width: int, is_binary: bool) -> bytes:
-    return message(b"H", struct.pack("!BH", is_binary, width) + is_binary.to_bytes(2) * width)
+    return message(b"H", _copy_formats(width, is_binary))
 
 
-def error_response(error: CallerError, severity: str = "ERROR") -> bytes:
-    fields = [f"S{severity}", f"V{severity}", f"C{state_of(error)}", f"M{error.message[:ERROR_CHARS_MAX]}"]
+def copy_in_response(width: int, is_binary: bool) -> bytes:
+    return message(b"G", _copy_formats(width, is_binary))
+
+
+def error_response(error: CallerError, severity: str = "ERROR", note: str = "") -> bytes:
+    """Encode an error. A `note` is added to its message, because many drivers show no other field."""
+    text = error.message[:ERROR_CHARS_MAX] + (f"; {note}" if note else "")
+    fields = [f"S{severity}", f"V{severity}", f"C{state_of(error)}", f"M{text}"]
     if error.offset is not None:
         fields.append(f"P{error.offset + 1}")
     if isinstance(error, PostgresError) and error.routine:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import partial
+from itertools import pairwise
 
 from iotdb_cluster.common.postgres.queries import SESSION_VIEWS
 from iotdb_cluster.common.postgres.quoting import quote_name
@@ -12,6 +13,7 @@ from iotdb_cluster.server.postgres import commands
 from iotdb_cluster.server.postgres.commands import SessionCommand
 from iotdb_cluster.server.postgres.copy_options import parse_copy_options
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
+from iotdb_cluster.server.postgres.insert_parser import parse_insert, parse_target
 from iotdb_cluster.server.postgres.session_calls import parse_session_calls
 from iotdb_cluster.server.postgres.settings import ISOLATION_LEVELS
 from iotdb_cluster.server.postgres.tokens import TokenStream, split_statements
@@ -19,8 +21,15 @@ from iotdb_cluster.server.postgres.tokens import TokenStream, split_statements
 _QUERY_STARTS = ("select", "with", "values", "table", "(")
 _WRITES = {
     *("alter", "analyse", "analyze", "checkpoint", "cluster", "comment", "create", "delete", "drop", "grant"),
-    *("import", "insert", "merge", "reassign", "refresh", "reindex", "revoke", "security", "truncate", "update"),
+    *("import", "merge", "reassign", "refresh", "reindex", "revoke", "security", "truncate", "update"),
     "vacuum",
+}
+_TABLE_STATEMENTS = {
+    **dict.fromkeys(("ANALYSE", "ANALYZE", "CLUSTER", "REINDEX", "VACUUM"), ""),
+    "CHECKPOINT": "FLUSH",
+    "CREATE": "CREATE TABLE name (device TAG, value DOUBLE)",
+    "MERGE": "INSERT INTO name SELECT ...",
+    "TRUNCATE": "DELETE FROM name",
 }
 _UNSUPPORTED = ("call", "do", "listen", "load", "lock", "notify")
 _SETTING_PHRASES = {
@@ -46,6 +55,8 @@ def parse_commands(text: str) -> list[SessionCommand]:
 
 def _command(tokens: TokenStream) -> SessionCommand:
     first = tokens.peek().text
+    if first in ("with", "explain") and tokens.names_among(("insert",)):
+        _refuse_nested_insert(tokens)
     if first in _QUERY_STARTS:
         return parse_session_calls(tokens) or _query(tokens)
     if first == "explain":
@@ -60,15 +71,25 @@ def _command(tokens: TokenStream) -> SessionCommand:
     return _RULES[tokens.name()](tokens)
 
 
-def read_only_error(verb: str) -> PostgresError:
-    text = f"cannot execute {verb}: the PostgreSQL port is read-only; use a table session, such as iotdb sql"
-    return PostgresError(SqlState.READ_ONLY, text)
+def refusal_of(verb: str, database: str = "DATABASE") -> PostgresError:
+    """Return the error for a statement that only a table session can execute, with the command to use."""
+    statement = _TABLE_STATEMENTS.get(verb, f"{verb} ...")
+    advice = f'run iotdb sql --database {database} -e "{statement}"' if statement else "it is never needed here"
+    return PostgresError(SqlState.READ_ONLY, f"cannot execute {verb}: the PostgreSQL port only inserts rows; {advice}")
+
+
+def _refuse_nested_insert(tokens: TokenStream) -> None:
+    if ("insert", "into") in pairwise(tokens.values()):
+        reason = "INSERT inside WITH or EXPLAIN is not supported: write INSERT INTO table WITH ... SELECT ..."
+        raise PostgresError(SqlState.NOT_SUPPORTED, reason)
 
 
 def _query(tokens: TokenStream) -> commands.RunQuery:
     first = tokens.peek().text
     if first not in _QUERY_STARTS:
-        raise read_only_error(first.upper()) if first in _WRITES else tokens.error()
+        if first == "insert":
+            raise not_supported("INSERT in place of a query")
+        raise refusal_of(first.upper()) if first in _WRITES else tokens.error()
     return _remaining_query(tokens)
 
 
@@ -86,16 +107,19 @@ def _copy(tokens: TokenStream) -> SessionCommand:
         query = parse_session_calls(inner) or _query(inner)
         tokens.expect(")")
     else:
-        table = ".".join(map(quote_name, tokens.separated(tokens.name, ".")))
-        columns = ", ".join(map(quote_name, tokens.parenthesized(tokens.name)))
-        query = commands.RunQuery(f"SELECT {columns or '*'} FROM {table}", tokens.names_among(SESSION_VIEWS))
+        target = parse_target(tokens, tokens.separated(tokens.name, "."))
         if tokens.accept("from"):
-            tokens.source_until()
-            return commands.RefusedWrite("COPY FROM")
+            if not tokens.accept("stdin"):
+                reason = "COPY can only read FROM STDIN: in psql, use \\copy for a file"
+                raise PostgresError(SqlState.NOT_SUPPORTED, reason)
+            return commands.CopyIn(target, parse_copy_options(tokens, "FROM"))
+        table = ".".join(map(quote_name, [*target.qualifiers, target.table]))
+        columns = ", ".join(map(quote_name, target.columns))
+        query = commands.RunQuery(f"SELECT {columns or '*'} FROM {table}", tokens.names_among(SESSION_VIEWS))
     tokens.expect("to")
     if not tokens.accept("stdout"):
         raise PostgresError(SqlState.NOT_SUPPORTED, "COPY can only write TO STDOUT: in psql, use \\copy for a file")
-    return commands.CopyOut(query, parse_copy_options(tokens))
+    return commands.CopyOut(query, parse_copy_options(tokens, "TO"))
 
 
 def _setting_name(tokens: TokenStream) -> str:
@@ -215,7 +239,11 @@ def _fetch(tokens: TokenStream, *, returns_rows: bool) -> SessionCommand:
 def _prepare(tokens: TokenStream) -> SessionCommand:
     name, types = tokens.name(), tokens.parenthesized(lambda: tokens.source_until(",", ")"))
     tokens.expect("as")
-    return commands.PrepareQuery(name, types, _query(tokens))
+    start = tokens.position
+    text = tokens.source_until()
+    tokens.position = start
+    statement = parse_insert(tokens, _query) if tokens.accept("insert") else _query(tokens)
+    return commands.PrepareQuery(name, types, statement, text)
 
 
 def _execute(tokens: TokenStream) -> SessionCommand:
@@ -247,6 +275,7 @@ _RULES: dict[str, Callable[[TokenStream], SessionCommand]] = {
     "end": partial(_end, commits=True),
     "execute": _execute,
     "fetch": partial(_fetch, returns_rows=True),
+    "insert": lambda tokens: parse_insert(tokens, _query),
     "move": partial(_fetch, returns_rows=False),
     "prepare": _prepare,
     "release": lambda tokens: commands.ReleaseSavepoint(_skip_keyword(tokens, "savepoint").name()),

@@ -13,7 +13,14 @@ import pyarrow as pa
 from iotdb_cluster.common.limits import KIB, SESSION_QUERIES_MAX
 from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresColumn
 from iotdb_cluster.common.postgres.types import PostgresType
-from iotdb_cluster.server.postgres.commands import CopyOut, ExecutePrepared, PrepareQuery, SessionCommand
+from iotdb_cluster.server.postgres.commands import (
+    CopyIn,
+    CopyOut,
+    ExecutePrepared,
+    InsertRows,
+    PrepareQuery,
+    SessionCommand,
+)
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
 from iotdb_cluster.server.postgres.queries import QueryEnvironment
 from iotdb_cluster.server.postgres.resources import SessionMemory
@@ -43,7 +50,7 @@ class PreparedStatement:
     @property
     def size(self) -> int:
         text_bytes = 2 * getsizeof(self.text)  # the command has a copy
-        if isinstance(self.command, ExecutePrepared | PrepareQuery | CopyOut):  # these have lists of strings
+        if isinstance(self.command, ExecutePrepared | PrepareQuery | CopyIn | CopyOut | InsertRows):  # they have lists
             text_bytes += ITEM_BYTES * self.text.count(",")
         return STATEMENT_BYTES + text_bytes + ITEM_BYTES * (len(self.parameters) + len(self.columns or ()))
 

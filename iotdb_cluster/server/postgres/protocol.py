@@ -14,23 +14,25 @@ from iotdb_cluster.common.postgres.queries import PostgresColumn
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.server.postgres import commands, messages
 from iotdb_cluster.server.postgres.channel import ClientChannel
+from iotdb_cluster.server.postgres.copy_in import CopyStatements
 from iotdb_cluster.server.postgres.errors import FatalError, PostgresError, SqlState, not_supported
 from iotdb_cluster.server.postgres.executor import SessionExecutor
 from iotdb_cluster.server.postgres.formats.rows import CopyEncoder, data_rows
 from iotdb_cluster.server.postgres.interrupts import Interrupts
 from iotdb_cluster.server.postgres.parameters import bind_parameters
 from iotdb_cluster.server.postgres.parser import parse_commands
-from iotdb_cluster.server.postgres.portals import Portal, PreparedStatement, RowStream
+from iotdb_cluster.server.postgres.portals import CommandResult, Portal, PreparedStatement, RowStream
 from iotdb_cluster.server.postgres.queries import SessionQueries
 from iotdb_cluster.server.postgres.resources import SessionResources
 from iotdb_cluster.server.postgres.settings import SessionSettings
+from iotdb_cluster.server.postgres.transactions import IncompleteRollback
 
 ACTIVITY_CHARS_MAX = 1_023  # of a statement in pg_stat_activity
 INLINE_COLUMNS, INLINE_BATCH_BYTES = 8, 8 * KIB  # larger batches are encoded on a worker thread
 ENCODING_FACTOR = 3  # estimated memory for encoding a batch, relative to its size
-_MESSAGE_TYPES = b"BCDEFHPQSXcdf"  # the last three belong to COPY FROM, and are ignored after its refusal
 _IDLE_STATES = {b"I": "idle", b"T": "idle in transaction", b"E": "idle in transaction (aborted)"}
 _QUERY_METHOD, _PARSE_METHOD = "postgres query", "postgres parse"  # in the metrics and the audit log
+_COMMIT_METHOD = "postgres commit"
 
 
 class QueryProtocol:
@@ -46,7 +48,8 @@ class QueryProtocol:
     ) -> None:
         self._channel, self._interrupts, self._queries, self._settings = channel, interrupts, queries, settings
         self._resources, self._workers = resources, queries.clients.world.workers
-        self._executor = SessionExecutor(queries, settings, resources, self._warn)
+        self._executor = SessionExecutor(queries, settings, resources, interrupts, self._warn)
+        self._copies = CopyStatements(channel, resources, self._executor.writes)
         self._objects, self._transaction = self._executor.objects, self._executor.transaction
         self._awaits_sync = False  # after an error, all messages up to the next Sync are skipped
 
@@ -57,6 +60,10 @@ class QueryProtocol:
             while await self._handle(*await self._next_message()):
                 on_message()
                 await self._resources.end_step()
+        except FatalError as error:
+            if remaining := self._transaction.rows.remaining():
+                raise FatalError(error.state, f"{error.message}; {remaining}") from None
+            raise
         finally:
             self._executor.close()
 
@@ -68,7 +75,7 @@ class QueryProtocol:
             await self._channel.drain()
         timeout_ms = 0 if self._queries.activity.state == "active" else self._settings.duration_ms(setting)
         async with self._interrupts.step(timeout_ms, state, f"{setting} has expired"):
-            return await self._channel.read_message(_MESSAGE_TYPES, POSTGRES_MESSAGE_BYTES_MAX)
+            return await self._channel.read_message(messages.CLIENT_TYPES, POSTGRES_MESSAGE_BYTES_MAX)
 
     async def _handle(self, kind: bytes, body: bytes) -> bool:
         """Respond to a message, and return whether the session continues."""
@@ -83,6 +90,8 @@ class QueryProtocol:
         try:
             with self._resources.messages.reserve(messages.decoded_bytes(body)):
                 await self._dispatch(kind, body)
+            if kind in b"QS" and self._must_write():
+                await self._run_statement(_COMMIT_METHOD, self._executor.writes.flush)
         except (FatalError, ConnectionError):
             raise
         except CallerError as error:
@@ -120,8 +129,15 @@ class QueryProtocol:
             case b"F":
                 raise not_supported("the FunctionCall message")
 
+    def _must_write(self) -> bool:
+        """Return whether the waiting rows must be written before the next ReadyForQuery."""
+        transaction = self._transaction
+        is_due = transaction.rows.is_streaming or not transaction.is_block
+        return is_due and bool(transaction.rows.size) and not transaction.has_failed
+
     def _fail(self, error: CallerError) -> None:
-        self._channel.send(messages.error_response(error))
+        remaining = "" if isinstance(error, IncompleteRollback) else self._transaction.rows.remaining()
+        self._channel.send(messages.error_response(error, note=remaining))
         self._awaits_sync = True
         if self._transaction.is_block:
             self._transaction.fail()
@@ -173,32 +189,33 @@ class QueryProtocol:
         self._objects.close_statement("")
         self._objects.close_portal("")
         async with self._statement_step():
-            text = await self._resources.decode(body, lambda: messages.read_string(body))
+            text = await self._resources.decode(len(body), lambda: messages.read_string(body))
             self._report_activity(text)
-            batch = await self._resources.decode(body, lambda: parse_commands(text))
+            batch = await self._resources.decode(len(body), lambda: parse_commands(text))
         self._executor.is_batch = len(batch) > 1
         for command in batch:
             portal = self._executor.bind(PreparedStatement(command, text), (), [])
             try:
-                await self._run_statement(_QUERY_METHOD, partial(self._execute, portal, None, is_simple=True))
+                execute = partial(self._execute, portal, None, is_simple=True, is_last=command is batch[-1])
+                await self._run_statement(_QUERY_METHOD, execute)
             finally:
                 portal.close()
 
     async def _parse(self, body: bytes) -> None:
-        name, text, oids = await self._resources.decode(body, lambda: messages.read_parse(body))
+        name, text, oids = await self._resources.decode(len(body), lambda: messages.read_parse(body))
         if not name:
             self._objects.close_statement(name)
         self._report_activity(text)
-        command, *others = await self._resources.decode(body, lambda: parse_commands(text))
+        command, *others = await self._resources.decode(len(body), lambda: parse_commands(text))
         if others:
             raise PostgresError(SqlState.SYNTAX_ERROR, "a prepared statement cannot contain several statements")
         self._objects.add_statement(name, await self._executor.prepare(command, text, oids))
         self._channel.send(messages.PARSE_COMPLETE)
 
     async def _bind(self, body: bytes) -> None:
-        bind = await self._resources.decode(body, lambda: messages.read_bind(body))
+        bind = await self._resources.decode(len(body), lambda: messages.read_bind(body))
         statement = self._objects.statement(bind.statement)
-        parameters = await self._resources.decode(body, lambda: bind_parameters(bind, statement.parameters))
+        parameters = await self._resources.decode(len(body), lambda: bind_parameters(bind, statement.parameters))
         columns = statement.columns
         formats = [] if columns is None else messages.expand_formats(bind.result_formats, len(columns), "columns")
         self._objects.add_portal(bind.portal, self._executor.bind(statement, parameters, formats))
@@ -216,14 +233,22 @@ class QueryProtocol:
         else:
             self._channel.send(messages.row_description(statement.columns, _formats(portal, statement.columns)))
 
-    async def _execute(self, portal: Portal, limit: int | None, *, is_simple: bool = False) -> None:
+    async def _execute(
+        self, portal: Portal, limit: int | None, *, is_simple: bool = False, is_last: bool = False
+    ) -> None:
+        """Run a portal. The last statement of a Query message completes only after its transaction is written."""
         command, send = portal.statement.command, self._channel.send
         if isinstance(command, commands.EmptyCommand):
             send(messages.EMPTY_QUERY)
             return
         if self._executor.is_batch:
             await self._resources.end_step()
-        result = await self._executor.start(portal, limit)
+        if isinstance(command, commands.CopyIn) and portal.result is None:
+            self._executor.check_allowed(command)
+            self._transaction.has_queried = True
+            result = portal.result = CommandResult(f"COPY {await self._copies.execute(command, portal.environment)}")
+        else:
+            result = await self._executor.start(portal, limit)
         rows, count = result.rows, 0
         if rows is not None and isinstance(command, commands.CopyOut):
             encoder = CopyEncoder(rows.columns, command.options, self._settings.zone)
@@ -243,6 +268,8 @@ class QueryProtocol:
             if count == limit:
                 send(messages.PORTAL_SUSPENDED)
                 return
+        if is_last and self._must_write():
+            await self._executor.writes.flush()
         has_count = result.tag in ("SELECT", "FETCH", "COPY")
         send(messages.command_complete(f"{result.tag} {count}" if has_count else result.tag))
 

@@ -64,6 +64,7 @@ class SessionQueries:
     closing_tasks: Tasks
     server_start_ms: int
     pipelined: PipelinedIndexes
+    is_port_read_only: bool
 
     @property
     def clients(self) -> ClientService:

@@ -91,6 +91,8 @@ class PortResources:
     def __init__(self, memory: BudgetAccount, buffer_bytes: int) -> None:
         objects = memory.add_port("postgres_objects", buffer_bytes)
         messages = memory.add_port("postgres_statements", buffer_bytes)
+        rows = memory.add_port("postgres_rows", 2 * buffer_bytes)
+        self.rows = PortMemory(rows, "the uncommitted rows", "commit sooner, use fewer connections")
         self.objects = PortMemory(objects, "prepared statements, cursors and savepoints", "close some")
         self.messages = PortMemory(messages, "the statements in progress", "send fewer large ones at a time")
         self.decoders = FairPool(DECODERS_MAX, 1)
@@ -105,14 +107,15 @@ class SessionResources:
         self._port, self._client, self._workers = port, client, workers
         self.objects = SessionMemory(port.objects, client)
         self.messages = SessionMemory(port.messages, client)
+        self.rows = SessionMemory(port.rows, client)
 
     def listing_permit(self) -> AbstractAsyncContextManager[None]:
         """Return a context for collecting the rows of a session view, whose size is not known in advance."""
         return self._port.listings.permit(self._client)
 
-    async def decode(self, body: bytes, decode: Callable[[], T]) -> T:
-        """Return the result of a function that decodes `body`. For a long message, it runs on a worker."""
-        if fits_inline(len(body) / INLINE_BODY_BYTES):
+    async def decode(self, size: int, decode: Callable[[], T]) -> T:
+        """Return the result of a function that decodes `size` bytes. For many, it runs on a worker."""
+        if fits_inline(size / INLINE_BODY_BYTES):
             return decode()
         async with self._port.decoders.permit(self._client):
             return await self._workers.run(decode, pool=Pool.LONG)

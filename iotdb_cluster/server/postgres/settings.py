@@ -87,7 +87,7 @@ _SETTINGS = {
         _Setting("default_table_access_method", "heap", _one_of("heap")),
         _Setting("default_transaction_deferrable", "off", parse_boolean),
         _Setting("default_transaction_isolation", "read committed", _one_of(*ISOLATION_LEVELS)),
-        _Setting("default_transaction_read_only", "on", parse_boolean, is_reported=True),
+        _Setting("default_transaction_read_only", "off", parse_boolean, is_reported=True),
         _Setting("extra_float_digits", "1", _one_of("1", "2", "3")),
         _Setting("in_hot_standby", "off", is_reported=True),
         _Setting("integer_datetimes", "on", is_reported=True),
@@ -115,7 +115,7 @@ _SETTINGS = {
         _Setting("TimeZone", "UTC", lambda text: session_zone(text)[0], is_reported=True),
         _Setting("transaction_deferrable", "off", parse_boolean),
         _Setting("transaction_isolation", "read committed", _one_of(*ISOLATION_LEVELS)),
-        _Setting("transaction_read_only", "on", parse_boolean),
+        _Setting("transaction_read_only", "off", parse_boolean),
         # Clients set these to tune PostgreSQL. They cannot change a result, and have no effect here.
         *(_Setting(f"enable_{method}", "on", parse_boolean) for method in _PLANNER_SWITCHES),
         *(_Setting(f"tcp_keepalives_{subject}", "0", str) for subject in ("count", "idle", "interval")),

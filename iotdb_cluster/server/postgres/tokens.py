@@ -102,11 +102,34 @@ class TokenStream:
         self.expect(")")
         return items
 
-    def split_until(self, stop: str) -> TokenStream:
-        """Consume tokens up to `stop` outside brackets, and return them as a statement of their own."""
+    def split_until(self, *stops: str) -> TokenStream:
+        """Consume tokens up to one of `stops` outside brackets, and return them as a statement of their own."""
         first = self.position
-        self.source_until(stop)
+        self.source_until(*stops)
         return TokenStream(self._text, self._tokens[first : self.position], self.hint)
+
+    def split_before(self, *phrases: str) -> TokenStream:
+        """Consume tokens up to one of several phrases; otherwise like `split_until`."""
+        first = self.position
+        while True:
+            self.source_until(*(phrase.split()[0] for phrase in phrases))
+            end = self.position
+            if self.at_end or self.accept(*phrases):
+                self.position = end
+                return TokenStream(self._text, self._tokens[first:end], self.hint)
+            self.position += 1
+
+    def values(self) -> list[str]:
+        """Return the names and symbols of all tokens. Only names lose their quotes."""
+        return [token.value if token.kind == "quoted" else token.text for token in self._tokens]
+
+    def split_at_parameters(self) -> tuple[list[str], list[int]]:
+        """Return the source text before, between and after the parameters, and their numbers."""
+        parameters = [token for token in self._tokens if token.kind == "parameter"]
+        starts = [self._tokens[0].start, *(token.end for token in parameters)]
+        ends = [*(token.start for token in parameters), self._tokens[-1].end]
+        texts = [self._text[start:end] for start, end in zip(starts, ends, strict=True)]
+        return texts, [int(token.text[1:]) for token in parameters]
 
     def source_until(self, *stops: str) -> str:
         """Consume tokens up to the end, or up to one of `stops` outside brackets, and return their source text."""

@@ -1,4 +1,4 @@
-"""The transaction state of a session. Nothing can be written, so a transaction only scopes settings and portals."""
+"""The transaction state of a session. A transaction scopes settings, portals and the rows that wait to be written."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ from collections.abc import Callable
 from sys import getsizeof
 from typing import NamedTuple
 
+from iotdb_cluster.common.errors import check
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
+from iotdb_cluster.server.postgres.pending_rows import PendingRows
 from iotdb_cluster.server.postgres.resources import SessionMemory
 from iotdb_cluster.server.postgres.settings import SessionSettings, SettingValues, settings_bytes
 
@@ -17,6 +19,14 @@ class _Savepoint(NamedTuple):
     settings: SettingValues
 
 
+class IncompleteRollback(PostgresError):
+    """The error for a rollback of rows that are stored. `remaining` says how many they are."""
+
+    def __init__(self, remaining: str) -> None:
+        reason = f"cannot roll back: {remaining}; delete them with iotdb sql, or send all rows again"
+        super().__init__(SqlState.NOT_SUPPORTED, reason)
+
+
 class TransactionState:
     """The current transaction. Outside a BEGIN block it is implicit, and ends with a Query or Sync message.
 
@@ -24,10 +34,14 @@ class TransactionState:
     that it must close.
     """
 
-    def __init__(self, settings: SessionSettings, memory: SessionMemory, now_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, settings: SessionSettings, memory: SessionMemory, rows: PendingRows, now_ms: Callable[[], int]
+    ) -> None:
         self._settings, self._memory, self._now_ms = settings, memory, now_ms
+        self.rows = rows
         self.is_block = False
         self.has_failed = False
+        self.has_queried = False
         self.scope = 0
         self._start_ms: int | None = None
         self._savepoints = [_Savepoint("", 0, settings.state)]  # the first is the start of the transaction
@@ -53,7 +67,10 @@ class TransactionState:
         self._settings.state = self._savepoints[-1].settings
 
     def end(self, *, commits: bool) -> int:
-        """End the transaction, and return the first scope that was rolled back."""
+        """End the transaction, and return the first scope that was rolled back. A commit must have written its rows."""
+        check(not (commits and self.rows.size), "a transaction was committed before its rows were written")
+        self.rows.clear()
+        self.has_queried = False
         start = self._savepoints[0]
         if not commits:
             self._settings.state = start.settings
@@ -68,6 +85,13 @@ class TransactionState:
         if not self.is_block:
             raise PostgresError(SqlState.NO_TRANSACTION, f"{statement} needs a transaction block: run BEGIN first")
 
+    def check_change(self, name: str, value: str) -> None:
+        """Raise if a new value of a setting would make a read-only transaction writable after it has begun its work."""
+        is_lifted = (name, value) == ("transaction_read_only", "off") and self._settings.get(name) == "on"
+        if is_lifted and (self.has_queried or len(self._savepoints) > 1):
+            reason = "transaction read-write mode must be set before any query or savepoint"
+            raise PostgresError(SqlState.ACTIVE_TRANSACTION, reason)
+
     def save(self, name: str) -> None:
         self.require_block("SAVEPOINT")
         state = self._settings.state
@@ -75,15 +99,22 @@ class TransactionState:
         self._memory.resize(("savepoint", self.scope + 1), size)
         self.scope += 1
         self._savepoints.append(_Savepoint(name, self.scope, state))
+        self.rows.save()
 
     def release(self, name: str) -> None:
         self.require_block("RELEASE SAVEPOINT")
-        self._truncate(self._index(name))
+        index = self._index(name)
+        self.rows.release(index)
+        self._truncate(index)
 
     def roll_back_to(self, name: str) -> int:
         """Return to a savepoint, which stays defined, and return its scope."""
         self.require_block("ROLLBACK TO SAVEPOINT")
-        self._truncate(self._index(name) + 1)
+        index = self._index(name)
+        if remaining := self.rows.remaining(index):
+            raise IncompleteRollback(f'since savepoint "{name}", {remaining}')
+        self.rows.discard(index)
+        self._truncate(index + 1)
         self.has_failed = False
         _, scope, self._settings.state = self._savepoints[-1]
         return scope

@@ -64,8 +64,11 @@ class PostgresExecution(Execution):
 
     def _row_batch(self, table: pa.Table) -> ArrowRows:
         precision = self._options.times.precision
+        unit = (
+            "ns" if precision == "ns" and self._options.target_id is not None else "us"
+        )  # a stored result stays exact
         arrays = [
-            _result_array(column.chunk(0) if column.num_chunks == 1 else column.combine_chunks(), kind, precision)
+            _result_array(column.chunk(0) if column.num_chunks == 1 else column.combine_chunks(), kind, precision, unit)
             for column, kind in zip(table.columns, self.types, strict=True)
         ]
         batch = pa.RecordBatch.from_arrays(arrays, names=[decode_names(name) for name, _ in self.columns])
@@ -104,13 +107,15 @@ def _arrow_type(kind: Type) -> pa.DataType:
     return _ARROW_TYPES[NUMERIC if isinstance(kind, DecimalType) else kind]
 
 
-def _result_array(array: pa.Array, kind: Type, precision: str) -> pa.Array:
+def _result_array(array: pa.Array, kind: Type, precision: str, unit: str) -> pa.Array:
     if kind is not TIMESTAMP:
         target = _arrow_type(kind)
         return array if array.type == target or pa.types.is_dictionary(array.type) else array.cast(target)
     times = (
         array.view(pa.timestamp(precision)) if isinstance(array, pa.Int64Array) else array.cast(pa.timestamp(precision))
     )
+    if unit == "ns":
+        return times.cast(pa.timestamp(unit, "UTC"))
     try:
         return (pc.floor_temporal(times, unit="microsecond") if precision == "ns" else times).cast(_ARROW_TYPES[kind])
     except pa.ArrowInvalid:

@@ -64,11 +64,11 @@ ALL_ARRAYS_CHARS_MAX = 8 * MIB  # long arrays in one statement; each use of a pa
 def parse_input(text: Late[str], kind: Type, zone: tzinfo, date_order: str = "MDY") -> SqlValue:
     """Return the constant that a text denotes in a type other than an interval or array. Raises CallerError."""
     if kind in (DATE, MICRO_TIMESTAMP, LOCAL_TIMESTAMP, TIME_OF_DAY):
-        return constant(derive(_time_input, text, kind, zone, date_order), kind)
+        return constant(derive(parse_time, text, kind, zone, date_order), kind)
     return late_constant(_other_input, text, kind)
 
 
-def _time_input(text: str, kind: Type, zone: tzinfo, date_order: str) -> int | date:
+def parse_time(text: str, kind: Type, zone: tzinfo, date_order: str) -> int | date:
     bare = text.strip(BLANKS)
     try:
         return _time("1970-01-01 00:00Z" if bare.lower() == "epoch" else _with_iso_date(bare, date_order), kind, zone)
@@ -78,7 +78,7 @@ def _time_input(text: str, kind: Type, zone: tzinfo, date_order: str) -> int | d
 
 def _other_input(text: str, kind: Type) -> SqlValue:
     if kind is BLOB:
-        return constant(_bytes(text), BLOB)
+        return constant(parse_bytea(text), BLOB)
     word = text.strip(BLANKS).lower()
     if kind is BOOLEAN and word in (*TRUE_WORDS, *FALSE_WORDS):
         return constant(word in TRUE_WORDS, BOOLEAN)
@@ -86,7 +86,7 @@ def _other_input(text: str, kind: Type) -> SqlValue:
         return integer_constant(int(word), kind)
     if kind in (*FLOATS, NUMERIC) and re.fullmatch(NUMERIC_TEXT, word):
         return numeric_constant(Decimal(word)) if kind is NUMERIC else float_constant(Decimal(word), kind)
-    raise _invalid(text, kind)
+    raise invalid_input(text, kind)
 
 
 def out_of_range(kind: Type) -> CallerError:
@@ -117,7 +117,7 @@ def wall_clock_of(instant: int, zone: tzinfo) -> int:
     return ((_EPOCH + instant * _MICROSECOND).astimezone(zone).replace(tzinfo=UTC) - _EPOCH) // _MICROSECOND
 
 
-def _invalid(text: str, kind: Type, sqlstate: str = "22P02") -> CallerError:
+def invalid_input(text: str, kind: Type, sqlstate: str = "22P02") -> CallerError:
     return semantic_error(f'invalid input syntax for type {postgres_type(kind).sql_name}: "{shorten(text)}"', sqlstate)
 
 
@@ -139,7 +139,7 @@ def _with_iso_date(text: str, order: str) -> str:
 def _time(text: str, kind: Type, zone: tzinfo) -> int | date:
     parts = _DATE_TIME.fullmatch(text)
     if parts is None or not (parts["hour"] if kind is TIME_OF_DAY else parts["year"] or parts["compact"]):
-        raise _unsupported_format(text) if _OTHER_TIME_FORMATS.search(text) else _invalid(text, kind, "22007")
+        raise _unsupported_format(text) if _OTHER_TIME_FORMATS.search(text) else invalid_input(text, kind, "22007")
     hour, minute, second = (int(parts[name] or 0) for name in ("hour", "minute", "second"))
     if parts["half"]:
         if hour > 12:
@@ -176,16 +176,16 @@ def _zone(parts: re.Match[str]) -> tzinfo | None:
     return timezone(-offset if parts["sign"] == "-" else offset)
 
 
-def _bytes(text: str) -> bytes:
+def parse_bytea(text: str) -> bytes:
     def unescape(escape: re.Match[bytes]) -> bytes:
         if escape[1] is None:
-            raise _invalid(text, BLOB)
+            raise invalid_input(text, BLOB)
         return b"\\" if escape[1] == b"\\" else bytes([int(escape[1], 8)])
 
     try:
         return bytes.fromhex(text[2:]) if text.startswith("\\x") else _BYTE_ESCAPE.sub(unescape, text.encode())
     except ValueError:
-        raise _invalid(text, BLOB, "22023") from None
+        raise invalid_input(text, BLOB, "22023") from None
 
 
 class LongLiterals:

@@ -1,4 +1,4 @@
-"""The has_*_privilege functions. Like a PostgreSQL standby, they report grants to write although the port is read-only.
+"""The has_*_privilege functions. They report all grants, also those for statements that the port refuses.
 
 Roles and objects are given by name or by OID. An unknown name is an error, and an unknown OID gives null.
 """

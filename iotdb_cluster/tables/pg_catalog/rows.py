@@ -289,7 +289,7 @@ def _information_tables(catalog: SessionCatalog) -> _Content:
         "table_schema": _SCHEMA,
         "table_name": _NAME,
         "table_type": lambda relation: "BASE TABLE" if relation.kind == "r" else "VIEW",
-        "is_insertable_into": "NO",
+        "is_insertable_into": lambda relation: "YES" if relation.kind == "r" else "NO",
         "is_typed": "NO",
     }
 

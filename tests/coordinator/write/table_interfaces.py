@@ -6,7 +6,10 @@ import http.client
 import struct
 from collections.abc import Sequence
 from contextlib import closing
+from datetime import UTC, datetime, timedelta
 from typing import Any
+
+import psycopg
 
 from iotdb_cluster.cli.client.connection import RequestRefused
 from iotdb_cluster.common.value_types import ClientType
@@ -51,6 +54,19 @@ def stored(target: Target, points: Sequence[Point]) -> list[Point]:
     return [point for point in points if values.get((point.path, point.time)) == point.value]
 
 
+def define_columns(target: Target, points: Sequence[Point]) -> None:
+    """Create what is missing for an interface that only writes to existing columns."""
+    database, table = scope_of(points[0])
+    columns = {point.name: point.type for point in reversed(points)}
+    prefix = f"ALTER TABLE {database}.{table} ADD COLUMN IF NOT EXISTS"
+    run(
+        target,
+        f"CREATE DATABASE IF NOT EXISTS {database}",
+        f"CREATE TABLE IF NOT EXISTS {database}.{table} (device TAG)",
+        *(f"{prefix} {name} {kind} FIELD" for name, kind in columns.items()),
+    )
+
+
 class LineProtocol(Interface):
     modules = ("server/http/influx_routes.py",)
 
@@ -73,15 +89,7 @@ class TableInsert(Thrift):
     tables = True
 
     def __init__(self, target: Target, points: Sequence[Point], user: str = "root") -> None:
-        database, table = scope_of(points[0])
-        columns = {point.name: point.type for point in reversed(points)}
-        prefix = f"ALTER TABLE {database}.{table} ADD COLUMN IF NOT EXISTS"
-        run(
-            target,
-            f"CREATE DATABASE IF NOT EXISTS {database}",
-            f"CREATE TABLE IF NOT EXISTS {database}.{table} (device TAG)",
-            *(f"{prefix} {name} {kind} FIELD" for name, kind in columns.items()),
-        )
+        define_columns(target, points)
         super().__init__(target, points, user)
 
     def request(self) -> tuple[str, Any]:
@@ -134,4 +142,51 @@ class MqttRule(Mqtt):
         return point.device, {"ts": point.time, point.name: point.value}
 
 
-TABLE_INTERFACES: list[type[Interface]] = [LineProtocol, TableInsert, TableTablets, MqttRule]
+class PostgresInsert(Interface):
+    """A transaction for each point, because an invalid value fails all of one. The SQLSTATE's class is the reply."""
+
+    modules = ("coordinator/table_queries/postgres_writer.py",)
+
+    def __init__(self, target: Target, points: Sequence[Point], user: str = "root") -> None:
+        define_columns(target, points)
+        super().__init__(target, points, user)
+        address = f"127.0.0.1:{target.cluster.member(1).postgres_port}/{scope_of(points[0])[0]}"
+        try:
+            self.connection = psycopg.connect(f"postgresql://{user}:{password_of(user)}@{address}", autocommit=True)
+        except psycopg.OperationalError as error:
+            raise ConnectionError(error) from error
+
+    def write(self, table: str, point: Point, time: datetime) -> None:
+        self.connection.execute(f"INSERT INTO {table} (time, {point.name}) VALUES (%s, %s)", (time, point.value))
+
+    def _reply(self, point: Point) -> Reply:
+        try:
+            self.write(scope_of(point)[1], point, datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=point.time))
+        except psycopg.Error as error:
+            return Reply.REJECTED if (error.sqlstate or "")[:2] in ("0A", "22", "23", "42", "54") else Reply.SEND_AGAIN
+        return Reply.STORED
+
+    def send(self) -> Reply:
+        return max(map(self._reply, self.points), key=list(Reply).index)
+
+    def close(self) -> None:
+        self.connection.close()
+
+
+class PostgresCopy(PostgresInsert):
+    """COPY inside a transaction block, so that COMMIT gives the reply."""
+
+    def write(self, table: str, point: Point, time: datetime) -> None:
+        statement = f"COPY {table} (time, {point.name}) FROM STDIN"
+        with self.connection.transaction(), self.connection.cursor().copy(statement) as copy:
+            copy.write_row((time, point.value))
+
+
+TABLE_INTERFACES: list[type[Interface]] = [
+    LineProtocol,
+    TableInsert,
+    TableTablets,
+    MqttRule,
+    PostgresInsert,
+    PostgresCopy,
+]

@@ -38,13 +38,16 @@ every_interface = pytest.mark.parametrize("interface", ALL, ids=lambda interface
 
 @pytest.fixture(scope="module")
 def three_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
-    with reserved_port() as port:
+    with reserved_port() as port, reserved_port() as postgres_port:
+        ports = (
+            f"enable_mqtt_service=true\nmqtt_port={port}\nenable_postgres_port=true\npostgres_port={postgres_port}\n"
+        )
         cluster = Processes(tmp_path_factory.mktemp("faults"))
         with cluster:
             node = Target(cluster, port)
             for member in cluster.members:
                 with (member.conf / "iotdb-engine.properties").open("a") as file:
-                    file.write(f"enable_mqtt_service=true\nmqtt_port={port}\n" if member.number == 1 else "")
+                    file.write(ports if member.number == 1 else "")
             restart(node, 1)
             yield node
             node.admin.close()

@@ -17,6 +17,14 @@ GRAFANA_MACROS = {
 }
 
 
+def test_example_inserts_store_rows(postgres: PostgresNode) -> None:
+    page = (ROOT / "docs" / "postgres-writes.md").read_text()
+    postgres.execute("CREATE DATABASE examples", "USE examples", *re.findall(r'-e "(CREATE TABLE .*)"', page))
+    with postgres.connect(dbname="examples") as connection:
+        counts = [connection.execute(text).rowcount for text in re.findall(r"^INSERT [^;]*", page, re.MULTILINE)]
+    assert counts == [2, 2, 1, 1]
+
+
 def test_example_queries_return_rows(postgres: PostgresNode) -> None:
     for table in ("meters", "readings"):
         postgres.execute(

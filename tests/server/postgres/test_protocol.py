@@ -46,7 +46,7 @@ def test_responses_equal_those_of_postgres(node: PostgresNode, name: str) -> Non
 @pytest.mark.parametrize(
     ("state", "statements"),
     [
-        ("25006", ["DELETE FROM t", "DROP TABLE t", "COPY t FROM STDIN", "PREPARE p AS UPDATE t SET n = 1"]),
+        ("25006", ["DELETE FROM t", "DROP TABLE t", "VACUUM t", "PREPARE p AS UPDATE t SET n = 1"]),
         ("25006", ["SET TRANSACTION READ WRITE; TRUNCATE t", "COPY (DELETE FROM t) TO STDOUT"]),
         ("0A000", ["COPY t TO 'out.csv'", "LISTEN x", "DECLARE c SCROLL CURSOR FOR SELECT 1", "SET ROLE other"]),
         ("0A000", ["SELECT pg_sleep(0) FROM t OFFSET 1", "SELECT *, pg_sleep(0) FROM t", "SELECT pg_sleep(0) ISNULL"]),

@@ -1,0 +1,165 @@
+"""The columns that an INSERT or COPY of the PostgreSQL port writes. Importing this module loads the query engine."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+import numpy as np
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.postgres.inserts import ConflictUpdate, TargetName, TextValue
+from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.postgres.types import COLUMN_TYPES
+from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.table_sql.postgres.assignments import (
+    TEXT_TYPES,
+    InputSettings,
+    StoredValue,
+    check_assignable,
+    stored_value,
+)
+from iotdb_cluster.table_sql.postgres.column_input import InvalidRow, assigned_column, refuse_rows
+from iotdb_cluster.tables.catalog import Table, TableColumn
+from iotdb_cluster.tables.errors import semantic_error, sqlstate_of, unknown_column
+from iotdb_cluster.tables.spellings import stored_name
+from iotdb_cluster.tables.writes.batches import TableBatch
+
+ComputedValue = tuple[pa.Array, str]  # an array of one value, and the name of its type
+
+
+class WriteTarget:
+    """Converts values for some columns of a table. Raises CallerError if the statement does not fit the table.
+
+    `width` is the number of values in each row, if the statement determines it. `time_range` has the oldest and the
+    latest time that the table accepts.
+    """
+
+    def __init__(
+        self, table: Table, name: TargetName, width: int | None, settings: InputSettings, time_range: tuple[int, int]
+    ) -> None:
+        self.table = table
+        self._settings = settings
+        self._time_range = time_range
+        self.columns = self._named(name.columns) if name.columns else list(table.columns[:width])
+        if width is not None and width != len(self.columns):
+            more, fewer = ("expressions", "target columns")[:: 1 if width > len(self.columns) else -1]
+            raise semantic_error(f"INSERT has more {more} than {fewer}", "42601")
+        if table.time not in self.columns:
+            text = f'the column "{table.time.name}" has no default: give each row a time, such as now()'
+            raise semantic_error(text, "23502")
+        self.types = [COLUMN_TYPES[column.type] for column in self.columns]
+        self._never_null = set() if name.conflict is None else self._check_conflict(name.conflict)
+
+    def _named(self, names: Sequence[str]) -> list[TableColumn]:
+        columns: dict[TableColumn, None] = {}
+        for name in names:
+            column = self.table.by_name.get(stored_name(name, self.table.columns))
+            if column is None:
+                raise unknown_column(name, f"add it to {self.table.name} with ALTER TABLE in iotdb sql")
+            if column in columns:
+                raise semantic_error(f'column "{name}" specified more than once', "42701")
+            columns[column] = None
+        return list(columns)
+
+    def has_names(self, names: Sequence[str]) -> bool:
+        """Return whether these are the names of the columns, in order."""
+        return [stored_name(name, self.table.columns) for name in names] == [column.name for column in self.columns]
+
+    def marked(self, names: Collection[str]) -> list[bool]:
+        """Return whether each column is among those that an option of COPY names."""
+        named = self._named(list(names))
+        if omitted := [column.name for column in named if column not in self.columns]:
+            raise semantic_error(f'column "{omitted[0]}" is not referenced by COPY', "42P10")
+        return [column in named for column in self.columns]
+
+    def _check_conflict(self, conflict: ConflictUpdate) -> set[TableColumn]:
+        """Raise unless the clause describes how every write overwrites. Return the columns that it would clear."""
+        keys = (self.table.time, *self.table.tags)
+        if set(self._named(conflict.keys)) != set(keys):
+            listed = ", ".join(quote_name(column.name) for column in keys)
+            raise semantic_error(
+                f"the key of {self.table.name} is its time and tags: write ON CONFLICT ({listed})", "42P10"
+            )
+        assigned = self._named([*conflict.replaced, *conflict.coalesced])
+        replaced = set(assigned[: len(conflict.replaced)]).difference(keys)
+        if kept := sorted(column.name for column in set(self.columns).difference(keys, assigned)):
+            raise semantic_error(
+                f'DO UPDATE must set every inserted column, because all are overwritten: add "{kept[0]}"'
+            )
+        if cleared := sorted(column.name for column in replaced.difference(self.columns)):
+            raise semantic_error(f'DO UPDATE cannot clear "{cleared[0]}", which is not inserted: remove it from SET')
+        return replaced
+
+    def check_types(self, sources: Sequence[str]) -> None:
+        """Raise 42804 unless the columns can take the results of a query with these types."""
+        for column, kind, source in zip(self.columns, self.types, sources, strict=True):
+            try:
+                if source not in TEXT_TYPES:
+                    check_assignable(source, kind.name)
+            except CallerError as error:
+                raise semantic_error(f'column "{column.name}": {error.message}', sqlstate_of(error)) from None
+
+    def from_arrays(self, arrays: Sequence[pa.Array], sources: Sequence[str], first_row: int) -> TableBatch:
+        """Convert an array for each column. `first_row` is the number by which errors refer to the first row."""
+        values = {}
+        for column, array, source in zip(self.columns, arrays, sources, strict=True):
+            interruption_point()
+            try:
+                values[column] = assigned_column(array, source, column.type, self._settings)
+                self._check(column, values[column])
+            except InvalidRow as invalid:
+                raise _located(invalid.error, first_row + invalid.row, column) from None
+        return self._batch(values)
+
+    def from_values(self, rows: Sequence[Sequence[TextValue | ComputedValue]]) -> TableBatch:
+        """Convert the rows of a VALUES list."""
+        values = {}
+        for column, cells in zip(self.columns, zip(*rows, strict=True), strict=True):
+            stored: list[StoredValue | None] = []
+            try:
+                for cell in cells:
+                    interruption_point()
+                    stored.append(self._stored(cell, column))
+                values[column] = Column.of(column.type.stored_type, stored)
+                self._check(column, values[column])
+            except InvalidRow as invalid:
+                row = len(stored) if len(stored) < len(cells) else invalid.row
+                raise _located(invalid.error, row + 1, column) from None
+            except CallerError as error:
+                raise _located(error, len(stored) + 1, column) from None
+        return self._batch(values)
+
+    def _stored(self, cell: TextValue | ComputedValue, column: TableColumn) -> StoredValue | None:
+        if isinstance(cell, TextValue):
+            text, source, cast = cell
+            return None if text is None else stored_value(text, source, cast, column.type, self._settings)
+        value: StoredValue | None = assigned_column(*cell, column.type, self._settings).tolist()[0]
+        return value
+
+    def _check(self, column: TableColumn, values: Column) -> None:
+        if column is self.table.time:
+            times = np.asarray(values.values)
+            oldest, latest = self._time_range
+            if values.valid is not None:
+                refuse_rows(~values.valid, lambda _: semantic_error("the time of a row cannot be null", "23502"))
+            refuse_rows(times < oldest, lambda _: expired_row(self.table))
+            refuse_rows(times > latest, lambda _: semantic_error("the time of a row must be before 2286", "22008"))
+        elif values.valid is not None and column in self._never_null:
+            name = quote_name(column.name)
+            advice = f"write SET {name} = coalesce(excluded.{name}, {quote_name(self.table.name)}.{name})"
+            refuse_rows(~values.valid, lambda _: semantic_error(f"a null does not replace a stored value: {advice}"))
+
+    def _batch(self, values: dict[TableColumn, Column]) -> TableBatch:
+        times = np.asarray(values.pop(self.table.time).values)
+        return TableBatch(self.table, times, values)
+
+
+def expired_row(table: Table) -> CallerError:
+    text = f"the time is older than the TTL of {table.name} allows: leave out such rows, or raise the TTL"
+    return semantic_error(text, "23514")
+
+
+def _located(error: CallerError, row: int, column: TableColumn) -> CallerError:
+    return semantic_error(f'{error.message} (row {row}, column "{column.name}")', sqlstate_of(error))

@@ -1,0 +1,182 @@
+"""Parses INSERT. Constants and parameters are recognized here; queries and other expressions stay text."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from iotdb_cluster.common.postgres.inserts import ConflictUpdate, TargetName, TextValue
+from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.server.postgres import commands
+from iotdb_cluster.server.postgres.commands import InsertCell, ParameterCell
+from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
+from iotdb_cluster.server.postgres.tokens import TokenStream
+
+_NULL = TextValue(None, "unknown")
+_WORDS = {"null": _NULL, "default": _NULL, "true": TextValue("t", "bool"), "false": TextValue("f", "bool")}
+_CAST_TYPES = {
+    **{name: name for name in ("bool", "bytea", "date", "float4", "float8", "int2", "int4", "int8", "numeric")},
+    **{name: name for name in ("text", "timestamp", "timestamptz", "varchar")},
+    "bigint": "int8",
+    "boolean": "bool",
+    "character varying": "varchar",
+    "decimal": "numeric",
+    "double precision": "float8",
+    "float": "float8",
+    "int": "int4",
+    "integer": "int4",
+    "real": "float4",
+    "smallint": "int2",
+    "timestamp with time zone": "timestamptz",
+    "timestamp without time zone": "timestamp",
+}
+_CONSTANT_TOKENS_MAX = 12
+_CLAUSES = ("on conflict", "returning")
+_QUERY_CLAUSES = ("union", "intersect", "except", "order", "limit", "offset", "fetch")  # they make VALUES a query
+_OVERWRITE = "write ON CONFLICT (time, tags) DO UPDATE SET column = excluded.column, or leave out the clause"
+
+
+def parse_target(tokens: TokenStream, names: list[str]) -> TargetName:
+    """Parse the list of columns after the name of a table, if there is one."""
+    following = tokens.peek(1).text
+    is_query = following in ("select", "with", "table", "(") or (following == "values" and tokens.peek(2).text == "(")
+    return TargetName(names[:-1], names[-1], [] if is_query else tokens.parenthesized(tokens.name))
+
+
+def parse_insert(tokens: TokenStream, parse_query: Callable[[TokenStream], commands.RunQuery]) -> commands.InsertRows:
+    """Parse everything after the word INSERT."""
+    tokens.expect("into")
+    names = tokens.separated(tokens.name, ".")
+    alias = tokens.name() if tokens.accept("as") else names[-1]
+    target = parse_target(tokens, names)
+    if phrase := tokens.accept("overriding", "default values"):
+        raise not_supported(f"INSERT with {phrase.upper()}")
+    start = tokens.position
+    source: list[list[InsertCell]] | commands.RunQuery
+    source = tokens.separated(lambda: _row(tokens)) if tokens.accept("values") else []
+    if not source or tokens.peek().text in _QUERY_CLAUSES:
+        tokens.position = start
+        source = parse_query(tokens.split_before(*_CLAUSES))
+    elif any(len(row) != len(source[0]) for row in source):
+        raise PostgresError(SqlState.SYNTAX_ERROR, "VALUES lists must all be the same length")
+    if tokens.accept("on conflict"):
+        target = target._replace(conflict=_conflict(tokens, alias))
+    if tokens.accept("returning"):
+        raise not_supported("INSERT with RETURNING")
+    return commands.InsertRows(target, source)
+
+
+def _row(tokens: TokenStream) -> list[InsertCell]:
+    interruption_point()
+    tokens.expect("(")
+    cells = [_cell(tokens)]
+    while tokens.peek().text == ",":
+        tokens.position += 1
+        cells.append(_cell(tokens))
+    tokens.expect(")")
+    return cells
+
+
+def _cell(tokens: TokenStream) -> InsertCell:
+    start = tokens.position
+    cell = _constant(tokens, start + _CONSTANT_TOKENS_MAX)
+    if cell is not None and tokens.peek().text in (",", ")"):
+        return cell
+    tokens.position = start
+    return commands.ExpressionCell(*tokens.split_until(",", ")").split_at_parameters())
+
+
+def _constant(tokens: TokenStream, end: int) -> TextValue | ParameterCell | None:
+    """Consume a literal or parameter with at most one cast, as drivers write them. Return None for anything else."""
+    if tokens.position >= end:
+        return None
+    token = tokens.peek()
+    tokens.position += 1
+    cell: TextValue | ParameterCell | None
+    if token.kind == "string":
+        cell = TextValue(token.value, "unknown")
+    elif token.kind == "number":
+        cell = TextValue(token.text, "numeric")
+    elif token.kind == "parameter":
+        cell = ParameterCell(int(token.text[1:]))
+    elif token.text in ("-", "+") and tokens.peek().kind == "number":
+        cell = TextValue(token.text + tokens.take("number"), "numeric")
+    elif token.text == "(":
+        cell = _constant(tokens, end)
+        cell = cell if tokens.accept(")") else None
+    elif token.text == "cast" and tokens.accept("("):
+        cell = _constant(tokens, end)
+        cell = _with_cast(cell, _type_name(tokens)) if tokens.accept("as") else None
+        cell = cell if tokens.accept(")") else None
+    elif token.text in _WORDS:
+        cell = _WORDS[token.text]
+    else:
+        tokens.position -= 1
+        cast = _type_name(tokens)
+        return TextValue(tokens.take("string"), "unknown", cast) if cast and tokens.peek().kind == "string" else None
+    if tokens.peek().text != "::":
+        return cell
+    tokens.position += 1
+    return _with_cast(cell, _type_name(tokens))
+
+
+def _type_name(tokens: TokenStream) -> str:
+    """Consume words, and return the name in pg_type of the type that they spell, or an empty string."""
+    words = []
+    while (token := tokens.peek()).kind == "word" and token.text != "as":
+        words.append(token.text)
+        tokens.position += 1
+    return _CAST_TYPES.get(" ".join(words), "")
+
+
+def _with_cast(cell: TextValue | ParameterCell | None, cast: str) -> TextValue | ParameterCell | None:
+    if cell is None or cell.cast or not cast:
+        return None
+    if isinstance(cell, ParameterCell):
+        return ParameterCell(cell.number, cast)
+    # The translator handles casts that round or change the kind of a value, such as 1.5::int or 1::boolean.
+    is_plain = cell.source == "unknown" or (cell.source == "numeric" and cast in ("float4", "float8", "numeric"))
+    is_plain |= cast.startswith("int") and (cell.text or "").lstrip("-").isdigit()
+    return TextValue(cell.text, cell.source, cast) if is_plain else None
+
+
+def _not_an_overwrite(construct: str) -> PostgresError:
+    reason = f"{construct} is not supported, because a row always overwrites one with the same time and tags"
+    return PostgresError(SqlState.NOT_SUPPORTED, f"{reason}: {_OVERWRITE}")
+
+
+def _conflict(tokens: TokenStream, alias: str) -> ConflictUpdate:
+    if tokens.accept("on constraint"):
+        raise _not_an_overwrite("ON CONFLICT ON CONSTRAINT")
+    conflict = ConflictUpdate(tokens.parenthesized(tokens.name), [], [])
+    if tokens.accept("do nothing"):
+        raise _not_an_overwrite("ON CONFLICT DO NOTHING")
+    if tokens.accept("where"):
+        raise _not_an_overwrite("ON CONFLICT with WHERE")
+    if not conflict.keys:
+        raise tokens.error()
+    tokens.expect("do update set")
+    tokens.separated(lambda: _assignment(tokens, alias, conflict))
+    if tokens.accept("where"):
+        raise _not_an_overwrite("ON CONFLICT with WHERE")
+    return conflict
+
+
+def _assignment(tokens: TokenStream, alias: str, conflict: ConflictUpdate) -> None:
+    """Parse `a = value` or `(a, b) = (value, value)`, and add the columns to `conflict`."""
+    listed = tokens.parenthesized(tokens.name)
+    columns = listed or [tokens.name()]
+    tokens.expect("=")
+    if listed:
+        tokens.expect("(", "row (")
+    for index, column in enumerate(columns):
+        if index:
+            tokens.expect(",")
+        value = tokens.split_until(",", ")", "where", "returning").values()
+        if value == ["excluded", ".", column]:
+            conflict.replaced.append(column)
+        elif value == ["coalesce", "(", "excluded", ".", column, ",", alias, ".", column, ")"]:
+            conflict.coalesced.append(column)
+        else:
+            raise _not_an_overwrite(f'this value for "{column}" in DO UPDATE')
+    if listed:
+        tokens.expect(")")

@@ -1,0 +1,248 @@
+"""Converts Arrow arrays of PostgreSQL types for the columns of a table, by the rules of `assignments`.
+
+Arrow and numpy convert the usual notations. Any other text is converted by `assignments`, once per distinct value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import tzinfo
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, encode_blobs
+from iotdb_cluster.common.errors import CallerError, InvariantViolation
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.postgres.types import COLUMN_TYPES
+from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.table_sql.postgres import assignments
+from iotdb_cluster.table_sql.postgres.assignments import (
+    FLOAT_TYPES,
+    INTEGER_BITS,
+    NUMBER_TYPES,
+    TEXT_TYPES,
+    TIME_TYPES,
+    UNKNOWN,
+    InputSettings,
+    StoredValue,
+    check_assignable,
+    stored_value,
+)
+from iotdb_cluster.table_sql.postgres.text_input import BLANKS, instant_of, wall_clock_of
+from iotdb_cluster.tables.arrays import ARROW_TYPES, dates_of_days, from_arrow, integer_array
+
+DAY_S = 86_400
+FIRST_DAY, LAST_DAY = -719_160, 2_932_894  # since 1970: the years 1 to 9999, less what a time zone may add
+FIRST_DATE, LAST_DATE = -354_285, 2_932_896  # since 1970: the years of a DATE column
+_TIME_NOTATIONS = (pa.timestamp("us", "UTC"), pa.timestamp("us"), pa.timestamp("ns", "UTC"), pa.timestamp("ns"))
+
+
+class InvalidRow(Exception):
+    """The error for a value, with the index of its row."""
+
+    def __init__(self, row: int, error: CallerError) -> None:
+        super().__init__(error.message)
+        self.row = row
+        self.error = error
+
+
+def refuse_rows(is_invalid: BoolArray, error_at: Callable[[int], CallerError]) -> None:
+    """Raise `InvalidRow` for the first of the marked rows, if there is one."""
+    if is_invalid.any():
+        row = int(is_invalid.argmax())
+        raise InvalidRow(row, error_at(row))
+
+
+def assigned_column(array: pa.Array, source: str, kind: ClientType, settings: InputSettings) -> Column:
+    """Convert an array of the PostgreSQL type `source` to a stored column. Raises InvalidRow or CallerError.
+
+    Text is parsed like a quoted literal, because the result of a query does not distinguish the two.
+    """
+    target = COLUMN_TYPES[kind].name
+    if pa.types.is_dictionary(array.type):
+        array = array.dictionary_decode()
+    if source in (UNKNOWN, *TEXT_TYPES):
+        return from_arrow(array, kind) if target == "text" else _parsed(array, kind, settings)
+    check_assignable(source, target)
+    if array.null_count == len(array):
+        return Column.nulls(kind.stored_type, len(array))
+    if target in TIME_TYPES:
+        return _times(array, kind, settings)
+    if source == "numeric" and target != "text":
+        return (_parsed if target in FLOAT_TYPES else _whole_numerics)(array, kind, settings)
+    if source != target and target in NUMBER_TYPES:
+        return _numbers(array, kind)
+    return from_arrow(array, kind)
+
+
+def _parsed(texts: pa.Array, kind: ClientType, settings: InputSettings) -> Column:
+    if texts.null_count == len(texts):
+        return Column.nulls(kind.stored_type, len(texts))
+    if (parse := _PARSERS.get(kind)) is not None:
+        with suppress(ValueError):  # an unusual notation, or an invalid value
+            return parse(texts, kind, settings)
+    return _by_distinct_value(texts, UNKNOWN, kind, settings)
+
+
+def _by_distinct_value(texts: pa.Array, source: str, kind: ClientType, settings: InputSettings) -> Column:
+    encoded = texts.dictionary_encode()
+    codes = from_arrow(encoded.indices, ClientType.INT32)
+    numbers = np.where(codes.mask(), np.asarray(codes.values), 0)
+    values: list[StoredValue] = []
+    for text in interruptible(_strings(encoded.dictionary).tolist()):
+        try:
+            values.append(stored_value(text.decode(), source, "", kind, settings))
+        except CallerError as error:
+            raise InvalidRow(int(((numbers == len(values)) & codes.mask()).argmax()), error) from None
+    return Column(kind.stored_type, Column.of(kind.stored_type, values).values[numbers], codes.valid)
+
+
+def _whole_numerics(texts: pa.Array, kind: ClientType, settings: InputSettings) -> Column:
+    with suppress(ValueError):
+        return _parse_numbers(pc.replace_substring_regex(texts, r"\.0*$", ""), kind, settings)
+    return _by_distinct_value(texts, "numeric", kind, settings)
+
+
+def _strings(texts: pa.Array) -> TextColumn:
+    values = from_arrow(texts, ClientType.TEXT).values
+    if not isinstance(values, TextColumn):
+        raise InvariantViolation("an array of strings has no TextColumn")
+    return values
+
+
+def _cast(texts: pa.Array, kinds: Sequence[pa.DataType]) -> pa.Array:
+    """Parse texts as the first type that fits all of them, if necessary without blanks. Raises ValueError."""
+    present = texts.drop_null() if texts.null_count else texts
+    for is_trimmed in (False, True):
+        for kind in kinds:
+            with suppress(ValueError):
+                # Arrow takes long to fail for many values, so one is tried first.
+                (pc.ascii_trim(present[:1], BLANKS) if is_trimmed else present[:1]).cast(kind)
+                return (pc.ascii_trim(texts, BLANKS) if is_trimmed else texts).cast(kind)
+    raise ValueError("Arrow cannot parse the texts")
+
+
+def _parse_numbers(texts: pa.Array, kind: ClientType, settings: InputSettings) -> Column:
+    data = _strings(texts).packed()
+    if b"x" in data or b"X" in data or b"(" in data:
+        raise ValueError("only Arrow accepts 0x1f and nan(1)")
+    column = from_arrow(_cast(texts, [ARROW_TYPES[kind]]), kind)
+    if COLUMN_TYPES[kind].name in FLOAT_TYPES:  # Arrow does not report overflow and underflow
+        values = np.asarray(column.values)
+        rows = np.flatnonzero(((values == 0) | np.isinf(values)) & column.mask())
+        try:
+            if len(rows):
+                _by_distinct_value(texts.take(integer_array(rows)), UNKNOWN, kind, settings)
+        except InvalidRow as invalid:
+            raise InvalidRow(int(rows[invalid.row]), invalid.error) from None
+    return column
+
+
+def _parse_times(texts: pa.Array, kind: ClientType, settings: InputSettings) -> Column:
+    if kind is ClientType.DATE:
+        return _times(_cast(texts, [pa.date32(), pa.timestamp("us")]), kind, settings)
+    return _times(_cast(texts, _TIME_NOTATIONS), kind, settings)
+
+
+def _parse_hex(texts: pa.Array, kind: ClientType, _: InputSettings) -> Column:
+    if not pc.all(pc.starts_with(texts, "\\x")).as_py():
+        raise ValueError("bytea in the escape format")
+    digits = _strings(pc.utf8_slice_codeunits(texts, 2))
+    offsets = digits.offsets - digits.offsets[0]
+    data = bytes.fromhex(digits.packed().decode())
+    if 2 * len(data) != offsets[-1] or (offsets % 2).any():
+        raise ValueError("blanks, or an odd number of digits")
+    return Column(
+        kind.stored_type, encode_blobs(TextColumn(offsets // 2, data)), from_arrow(texts, ClientType.TEXT).valid
+    )
+
+
+_PARSERS: dict[ClientType, Callable[[pa.Array, ClientType, InputSettings], Column]] = {
+    **dict.fromkeys((ClientType.INT32, ClientType.INT64, ClientType.FLOAT, ClientType.DOUBLE), _parse_numbers),
+    **dict.fromkeys((ClientType.TIMESTAMP, ClientType.DATE), _parse_times),
+    ClientType.BLOB: _parse_hex,
+}
+
+
+def _values(array: pa.Array, kind: ClientType) -> tuple[Array, BoolArray | None]:
+    """Return an array's values in a type that holds all of them, with zero for null, and the rows that are not null."""
+    column = from_arrow(array, kind)
+    values = np.asarray(column.values)
+    return values if column.valid is None else np.where(column.valid, values, 0), column.valid
+
+
+def _numbers(array: pa.Array, kind: ClientType) -> Column:
+    target = COLUMN_TYPES[kind].name
+    values, valid = _values(array, ClientType.DOUBLE if pa.types.is_floating(array.type) else ClientType.INT64)
+    with np.errstate(all="ignore"):
+        converted = values.astype(kind.stored_type.dtype)
+    if target in INTEGER_BITS:
+        limit = 1 << INTEGER_BITS[target] - 1
+        refuse_rows(~((values >= -limit) & (values < limit)), lambda _: assignments.number_out_of_range(target))
+        refuse_rows(converted != values, lambda row: assignments.has_fraction(values[row], target))
+    else:
+        is_lost = ((converted == 0) | np.isinf(converted)) & (converted != values)
+        refuse_rows(is_lost, lambda _: assignments.number_out_of_range(target))
+    return Column(kind.stored_type, converted, valid)
+
+
+def _times(array: pa.Array, kind: ClientType, settings: InputSettings) -> Column:
+    """Convert dates, or timestamps with or without a zone."""
+    is_instant = pa.types.is_timestamp(array.type) and array.type.tz is not None
+    if pa.types.is_date(array.type):
+        days, valid = _values(array.view(pa.int32()), ClientType.INT64)
+        seconds = days * DAY_S
+        nanos = np.zeros(len(array), np.int64)
+    else:
+        ticks, valid = _values(array.view(pa.int64()), ClientType.INT64)
+        per_second = PER_SECOND[array.type.unit]
+        seconds = ticks // per_second
+        nanos = (ticks - seconds * per_second) * (PER_SECOND["ns"] // per_second)
+    if is_instant == (kind is ClientType.DATE):
+        refuse_rows(
+            (seconds < FIRST_DAY * DAY_S) | (seconds > LAST_DAY * DAY_S), lambda _: assignments.time_out_of_range()
+        )
+        seconds = _in_zone(seconds, wall_clock_of if is_instant else instant_of, settings.zone)
+        seconds = seconds if valid is None else np.where(valid, seconds, 0)
+    if kind is ClientType.DATE:
+        days = seconds // DAY_S
+        refuse_rows((days < FIRST_DATE) | (days > LAST_DATE), lambda _: assignments.date_out_of_range())
+        refuse_rows((seconds != days * DAY_S) | (nanos != 0), lambda _: assignments.has_time_of_day())
+        return Column(kind.stored_type, dates_of_days(days), valid)
+    per_second = PER_SECOND[settings.precision]
+    earliest = max((FIRST_DAY - 3) * DAY_S, -(INT64_MAX // per_second))
+    latest = min((LAST_DAY + 4) * DAY_S, INT64_MAX // per_second - 1)
+    refuse_rows((seconds < earliest) | (seconds > latest), lambda _: assignments.time_out_of_range())
+    unit_ns = PER_SECOND["ns"] // per_second
+    fractions = nanos // unit_ns
+
+    def too_fine(row: int) -> CallerError:
+        text = f"{np.datetime64(int(seconds[row]), 's')}.{nanos[row]:09}".rstrip("0")
+        return assignments.too_fine(f"{text}Z", settings.precision)
+
+    refuse_rows(fractions * unit_ns != nanos, too_fine)
+    return Column(kind.stored_type, seconds * per_second + fractions, valid)
+
+
+def _in_zone(seconds: Int64Array, convert: Callable[[int, tzinfo], int], zone: tzinfo) -> Int64Array:
+    """Apply `instant_of` or `wall_clock_of` to seconds. The zone's rules are read per day, except at a clock change."""
+
+    def shifts_at(moments: Int64Array) -> Int64Array:
+        converted = [convert(moment * 10**6, zone) // 10**6 for moment in interruptible(moments.tolist())]
+        return np.array(converted, np.int64) - moments
+
+    if zone.utcoffset(None) is not None:
+        return seconds + convert(0, zone) // 10**6
+    days, day_of_row = np.unique(seconds // DAY_S, return_inverse=True)
+    at_start = shifts_at(days * DAY_S)
+    shifts = at_start[day_of_row]
+    is_near_change = (at_start != shifts_at((days + 1) * DAY_S - 1))[day_of_row]
+    moments, moment_of_row = np.unique(seconds[is_near_change], return_inverse=True)
+    shifts[is_near_change] = shifts_at(moments)[moment_of_row]
+    result: Int64Array = seconds + shifts
+    return result

@@ -1,0 +1,86 @@
+"""Rows that have been converted for a table and wait to be written."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Column, Int64Array, concat_columns
+from iotdb_cluster.tables.catalog import Table, TableColumn
+from iotdb_cluster.tables.errors import unknown_column
+from iotdb_cluster.tables.rows import TableRows
+from iotdb_cluster.tables.writes.assignments import assigned_values
+from iotdb_cluster.tables.writes.inserts import rows_of
+
+COLUMN_BYTES = 400  # estimated memory of the objects that hold one column
+NULL_BYTES = 9  # a value or an offset, and its mask
+
+
+@dataclass(frozen=True, slots=True)
+class TableBatch:
+    """Rows for one version of a table. `values` has the columns other than the time."""
+
+    table: Table
+    times: Int64Array
+    values: dict[TableColumn, Column]
+
+    def __len__(self) -> int:
+        return len(self.times)
+
+    @property
+    def size(self) -> int:
+        """The estimated memory in bytes."""
+        columns = self.values.values()
+        return self.times.nbytes + COLUMN_BYTES + sum([COLUMN_BYTES + column.nbytes + len(self) for column in columns])
+
+    def rows_for(self, current: Table) -> TableRows:
+        """Return the rows with the names and types of a later version of the table. Raises CallerError."""
+        if current is self.table:
+            return rows_of(current, list(self.values), self.times, list(self.values.values()))
+        by_id = {column.id: column for column in current.columns}
+        values = {}
+        for column, cells in self.values.items():
+            if column.id not in by_id:
+                raise unknown_column(column.name, "it was dropped during the transaction")
+            values[by_id[column.id]] = assigned_values(cells, column.type, by_id[column.id], "the statement")
+        return rows_of(current, list(values), self.times, list(values.values()))
+
+
+def group_batches(batches: Iterable[TableBatch], bytes_max: int) -> list[list[TableBatch]]:
+    """Divide batches into groups for `join_batches` of about `bytes_max` at most. Each table's rows stay in order."""
+    by_table: dict[int, list[TableBatch]] = {}
+    for batch in batches:
+        by_table.setdefault(batch.table.id, []).append(batch)
+    groups: list[list[TableBatch]] = []
+    for members in by_table.values():
+        columns = set[TableColumn]()
+        size = rows = cells = 0
+        for index, batch in enumerate(members):
+            columns.update(batch.values)
+            size += batch.size
+            rows += len(batch)
+            cells += len(batch) * len(batch.values)
+            joined_size = size + NULL_BYTES * (rows * len(columns) - cells)
+            if not index or batch.table is not members[index - 1].table or joined_size > bytes_max:
+                groups.append([])
+                columns = set(batch.values)
+                size = batch.size
+                rows = len(batch)
+                cells = len(batch) * len(batch.values)
+            groups[-1].append(batch)
+    return groups
+
+
+def join_batches(batches: Sequence[TableBatch]) -> TableBatch:
+    """Concatenate batches of one version of a table. Writing a null has the same effect as omitting the column."""
+    if len(batches) == 1:
+        return batches[0]
+    values = {
+        column: concat_columns(
+            [batch.values.get(column) or Column.nulls(column.type.stored_type, len(batch)) for batch in batches]
+        )
+        for column in dict.fromkeys(column for batch in batches for column in batch.values)
+    }
+    return TableBatch(batches[0].table, np.concatenate([batch.times for batch in batches]), values)

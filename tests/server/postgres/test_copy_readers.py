@@ -1,0 +1,89 @@
+"""The readers of COPY FROM return the rows that were encoded, wherever the data is cut into pieces."""
+
+import csv
+import io
+import random
+import struct
+
+import pytest
+
+from iotdb_cluster.common.postgres.types import TYPES_BY_NAME
+from iotdb_cluster.server.postgres.errors import PostgresError
+from iotdb_cluster.server.postgres.formats.copy_binary import BinaryReader
+from iotdb_cluster.server.postgres.formats.copy_input import CopyReader
+from iotdb_cluster.server.postgres.formats.copy_text import TextReader
+from iotdb_cluster.server.postgres.parser import parse_commands
+
+NAMES = ["a", "b"]
+FORMATS = ["", "CSV", "CSV HEADER ESCAPE '\\'", "BINARY"]
+Row = list[str | None]
+
+
+def new_reader(options: str) -> CopyReader:
+    if options == "BINARY":
+        return BinaryReader(NAMES, [TYPES_BY_NAME["bytea"]] * 2)
+    return TextReader(NAMES, parse_commands(f"COPY t FROM STDIN {options}")[0].options, [False] * 2, [False] * 2)
+
+
+def encode(rows: list[Row], options: str, line_end: str) -> bytes:
+    def text_cell(cell: str | None) -> str:
+        escapes = {"\\": "\\\\", "\n": "\\n", "\r": "\\015", "\t": "\\\t", "N": "\\x4e"}
+        return "\\N" if cell is None else cell.translate(str.maketrans(escapes))
+
+    def csv_cell(cell: str | None) -> str:
+        output = io.StringIO()
+        escaping = {"doublequote": False, "escapechar": "\\"} if "ESCAPE" in options else {}
+        csv.writer(output, quoting=csv.QUOTE_ALL, lineterminator="", **escaping).writerow([cell])
+        return "" if cell is None else output.getvalue()
+
+    def binary_cell(cell: str | None) -> bytes:
+        return b"\xff" * 4 if cell is None else struct.pack("!i", len(cell.encode())) + cell.encode()
+
+    if options == "BINARY":
+        body = b"".join(b"\0\2" + b"".join(map(binary_cell, row)) for row in rows)
+        return b"PGCOPY\n\xff\r\n\0" + bytes(8) + body + b"\xff\xff"
+    lines = [",".join(map(csv_cell, row)) if options else "\t".join(map(text_cell, row)) for row in rows]
+    return "".join(line + line_end for line in ["a,b"] * ("HEADER" in options) + lines).encode()
+
+
+def read(reader: CopyReader, data: bytes, rng: random.Random) -> list[Row]:
+    cuts = sorted(rng.choices(range(len(data) + 1), k=rng.randrange(6)))
+    rows = []
+    for number, (start, end) in enumerate(zip([0, *cuts], [*cuts, len(data)], strict=True)):
+        arrays = reader.read(data[start:end], number == len(cuts)).arrays
+        rows += zip(*(array.to_pylist() for array in arrays), strict=True)
+    return [[cell.decode() if isinstance(cell, bytes) else cell for cell in row] for row in rows]
+
+
+def random_rows(rng: random.Random, options: str) -> list[Row]:
+    parts = (
+        ["\0\2", "\0\0\0\0", "\0\2" + "\0" * 8, "\0\0\0\2"] if options == "BINARY" else [*'\\\n\r\t",.Nü1', "\n\\.\n"]
+    )
+    return [
+        [None if rng.random() < 0.2 else "".join(rng.choices(parts, k=rng.randrange(5))) for _ in NAMES]
+        for _ in range(rng.randrange(12))
+    ]
+
+
+@pytest.mark.parametrize("options", FORMATS)
+def test_rows_do_not_depend_on_the_pieces(options: str) -> None:
+    rng = random.Random(options)
+    for _ in range(200):
+        rows = random_rows(rng, options)
+        assert read(new_reader(options), encode(rows, options, rng.choice(["\n", "\r\n"])), rng) == rows
+
+
+@pytest.mark.parametrize("options", FORMATS)
+def test_corrupt_data_has_one_outcome_and_no_internal_error(options: str) -> None:
+    rng = random.Random(options)
+
+    def outcome(data: bytes) -> list[Row] | None:
+        try:
+            return read(new_reader(options), data, rng)
+        except (PostgresError, UnicodeDecodeError):
+            return None
+
+    for _ in range(200):
+        data = bytearray(encode(random_rows(rng, options), options, "\n") or b" ")
+        data[rng.randrange(len(data))] = rng.choice(b'\\\n\r\t",.\0\2\xff')
+        assert outcome(bytes(data)) == outcome(bytes(data))
