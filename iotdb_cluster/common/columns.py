@@ -212,8 +212,12 @@ class DictionaryText(TextColumn):
 def text_words(strings: TextColumn, width: int) -> Iterator[Array]:
     """Yield the first `width` bytes of each string, eight at a time, as little-endian uint64 padded with zeros."""
     lengths = strings.lengths
-    starts = strings.offsets[:-1] - strings.offsets[0]
     data = strings.packed() + bytes(width + 8)
+    if len(lengths) and (length := lengths.item(0)) and (lengths == length).all():  # as codes and identifiers often are
+        for start in range(0, width, 8):
+            yield np.ndarray(len(lengths), "<u8", data, start, length) & _LOW_BYTES.take(length - start, mode="clip")
+        return
+    starts = strings.offsets[:-1] - strings.offsets[0]
     at_each_byte = np.ndarray(len(data) - 7, "<u8", data, strides=1)
     for start in range(0, width, 8):
         yield at_each_byte[start:][starts] & _LOW_BYTES.take(lengths - start, mode="clip")

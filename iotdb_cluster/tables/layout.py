@@ -142,7 +142,9 @@ def _recurring_tags(tags: Sequence[Column], count: int) -> tuple[Int64Array, Int
     words = [word for tag in tags for word in _words(tag)]
     hashes = np.zeros(count, np.uint64)
     for word in words:
-        hashes = (hashes ^ (hashes >> np.uint64(32)) ^ word) * HASH_FACTOR
+        hashes ^= hashes >> np.uint64(32)
+        hashes ^= word
+        hashes *= HASH_FACTOR
     bits = count.bit_length() + 1
     slots = (hashes >> np.uint64(64 - bits)).view(np.int64)
     rows = np.arange(count)
@@ -151,18 +153,22 @@ def _recurring_tags(tags: Sequence[Column], count: int) -> tuple[Int64Array, Int
     examples = first_rows.take(slots)
     if 2 * np.count_nonzero(examples == rows) > count:
         return None
-    is_same = np.logical_and.reduce([word.take(examples) == word for word in words])
-    examples = np.where(is_same, examples, rows)
-    is_example = examples == rows
-    return np.flatnonzero(is_example), (is_example.cumsum() - 1).take(examples)
+    for word in words:
+        (collisions,) = (word.take(examples) != word).nonzero()
+        examples[collisions] = collisions
+    (example_rows,) = (examples == rows).nonzero()
+    rows[example_rows] = np.arange(len(example_rows))  # the other entries are not read
+    return example_rows, rows.take(examples)
 
 
 def _words(tag: Column) -> Iterator[Array]:
     """Yield arrays of 64-bit words that are all equal for two rows only if their values are."""
     strings = _strings(tag)
     lengths = strings.lengths
-    yield (lengths if tag.valid is None else np.where(tag.valid, lengths, -1)).view(np.uint64)
-    yield from text_words(strings, int(lengths.max()))
+    longest = int(lengths.max())
+    if tag.valid is not None or lengths.min() < longest:
+        yield (lengths if tag.valid is None else np.where(tag.valid, lengths, -1)).view(np.uint64)
+    yield from text_words(strings, longest)
 
 
 def _strings(column: Column) -> TextColumn:

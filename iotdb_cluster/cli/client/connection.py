@@ -153,9 +153,9 @@ class ServerConnection:
         """Send a call without waiting. `receive` returns the responses in the order of the calls."""
         self._seqid += 1
         body = encode(self._wire, getattr(client().TSIService, f"{method}_args")(*arguments))
-        frame = self._wire.head(MessageKind.CALL, method, self._seqid) + body
+        head = self._wire.head(MessageKind.CALL, method, self._seqid)
         try:
-            self.socket.sendall(struct.pack(">i", len(frame)) + frame)
+            self.socket.sendall(b"".join((struct.pack(">i", len(head) + len(body)), head, body)))
         except OSError as error:
             raise Disconnected(str(error)) from None
 

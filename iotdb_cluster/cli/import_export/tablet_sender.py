@@ -24,7 +24,7 @@ from iotdb_cluster.cli.import_export.files.batch import (
 )
 from iotdb_cluster.cli.import_export.import_session import CONNECTION_ERRORS, ImportSession
 from iotdb_cluster.common.blocks import Tablet
-from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch, TextColumn
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, TABLET_COLUMNS_MAX
 from iotdb_cluster.common.value_types import ClientType
@@ -89,9 +89,16 @@ def _quote_measurement(node: str) -> str:
     return f"`{name}`" if needs_backquotes(name) and not name.startswith("`") else name
 
 
+def _wire_cells(column: Column) -> bytes | memoryview:
+    """Encode all cells of a column, including those that are null."""
+    if isinstance(column.values, TextColumn):
+        return pack_cells(Column(column.type, column.values))
+    return np.ascontiguousarray(column.values, column.type.wire_dtype).data
+
+
 def insert_request(session: int, tablet: Tablet, *, aligned: bool = False) -> Any:
     """Return the insertTablet request, with names as the current dialect writes them. A BLOB holds raw bytes."""
-    values = [pack_cells(Column(column.type, column.values)) for column in tablet.columns]
+    values = [_wire_cells(column) for column in tablet.columns]
     is_table = isinstance(tablet, TableTablet)
     request = client().TSInsertTabletReq(
         session,

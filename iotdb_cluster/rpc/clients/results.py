@@ -12,7 +12,7 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.common.columns import Column, DictionaryText, Int64Array, RowBatch, TextColumn
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.rpc.ingest.lists import unaligned
 from iotdb_cluster.runtime.offload import INLINE_CONVERTED_MAX, INLINE_ITEMS_MAX, UNBOUNDED_COST
@@ -59,6 +59,10 @@ def pack_cells(column: Column) -> bytes:
 
 
 def _pack_strings(values: TextColumn) -> bytes:
+    if isinstance(values, DictionaryText) and len(values):
+        widths = values.dictionary.lengths
+        if (widths == widths[0]).all():
+            return np.frombuffer(_pack_strings(values.dictionary), f"V{4 + widths[0]}").take(values.codes).tobytes()
     count, start, stop = len(values), values.offsets.item(0), values.offsets.item(-1)
     # joining them costs less than a mask over all bytes
     if count <= _FEW_STRINGS or stop - start > _LONG_STRING * count:

@@ -157,9 +157,10 @@ class SortedRows(NamedTuple):
 
 def sort_rows(owners: Int64Array | None, times: Int64Array, sequences: Callable[[], Int64Array]) -> SortedRows:
     """Sort rows stably by device, time and sequence number. `owners` has each row's device, or is None for one."""
-    order = None if owners is None else _order_by_owner(owners)
-    if owners is not None and order is not None:
-        owners, times = owners[order], times[order]
+    order = None
+    if owners is not None and (by_owner := _sort_by_owner(owners)) is not None:
+        order, owners = by_owner
+        times = times[order]
     boundary = np.False_ if owners is None else owners[1:] != owners[:-1]
     changes = (times[1:] > times[:-1]) | boundary
     if changes.all():
@@ -178,15 +179,21 @@ def sort_rows(owners: Int64Array | None, times: Int64Array, sequences: Callable[
     return SortedRows(order, owners, times, changes)
 
 
-def _order_by_owner(owners: Int64Array) -> Int64Array | None:
+def _sort_by_owner(owners: Int64Array) -> tuple[Int64Array, Int64Array] | None:
+    """Return the permutation that sorts rows stably by device, and the sorted devices; None if they are sorted."""
     descents = np.count_nonzero(owners[1:] < owners[:-1])
     if not descents:
         return None
     if descents <= SORTED_RUNS_MAX:
-        return np.argsort(owners, kind="stable")
-    keys = (owners << 32) | np.arange(len(owners))  # sorting values is several times faster than a stable argsort
+        order = np.argsort(owners, kind="stable")
+        return order, owners[order]
+    # Sorting values is several times faster than a stable argsort, and twice as fast again in 32 bits.
+    row_bits = len(owners).bit_length()
+    keys: Array = owners.astype(np.uint32 if int(owners.max()).bit_length() + row_bits <= 32 else np.int64)
+    keys <<= row_bits
+    keys |= np.arange(len(owners), dtype=keys.dtype)
     keys.sort()
-    return keys & 0xFFFFFFFF
+    return (keys & ((1 << row_bits) - 1)).astype(np.int64, copy=False), (keys >> row_bits).astype(np.int64, copy=False)
 
 
 def _order_by_time(owners: Int64Array | None, times: Int64Array) -> Int64Array:

@@ -18,6 +18,7 @@ from iotdb_cluster.cli.import_export.files.other_devices import (
     find_changed_label,
     possible_label_targets,
 )
+from iotdb_cluster.cli.import_export.files.parsed_parts import PartFile
 from iotdb_cluster.cli.import_export.files.plan import (
     ImportPlan,
     SeriesLookup,
@@ -29,6 +30,7 @@ from iotdb_cluster.cli.import_export.files.plan import (
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputCell, InputScan, PlannedInput
 from iotdb_cluster.cli.import_export.files.planning import plan_file
 from iotdb_cluster.cli.import_export.files.prefetch import prefetch_map
+from iotdb_cluster.cli.import_export.files.records import PartCells
 from iotdb_cluster.cli.import_export.files.sources import InputSource
 from iotdb_cluster.cli.import_export.files.table_plan import (
     ColumnNames,
@@ -105,10 +107,11 @@ def _plan_files(
     names: ColumnNames,
 ) -> list[ImportPlan]:
     plans = []
+    part_file = PartFile()
     for source in sources:
         try:
             with screen.track_progress(source, "analysing") as progress:
-                plans.append(plan_file(source, options, progress, existing, names))
+                plans.append(plan_file(source, options, progress, existing, names, part_file))
         except DataFileError as error:
             if len(sources) == 1:
                 raise
@@ -149,9 +152,12 @@ class _ColumnInput(PlannedInput):
         return (batch for _, batch in prefetch_map(parts, self._convert))
 
     def _convert(self, numbered: tuple[int, InputPart]) -> ImportBatch:
-        batch = convert_part(self._plan, numbered[1], self._series_lookup)
+        batch = convert_part(self._plan, numbered[1], self._series_lookup, may_reuse=True)
         batch.position, batch.convert_again = numbered[0], lambda: self._convert(numbered)
         return batch
+
+    def _text_cells(self, cell: InputCell) -> PartCells:
+        return cast(PartBatch, cell.batch).part.cells(self._plan.layout.width)
 
     @cached_property
     def _overlap(self) -> int | None:
@@ -188,10 +194,12 @@ class _ColumnInput(PlannedInput):
 
     def time_problem(self, cell: InputCell) -> str:
         reader = self._plan.time_reader
-        cells = cast(PartBatch, cell.batch).cells
+        cells = self._text_cells(cell)
         return reader.skipped_time(
             replace(cells, columns=[column[cell.row : cell.row + 1] for column in cells.columns])
         )
 
     def conflict_cause(self, first: InputCell, second: InputCell) -> str:
-        return likely_cause(self._plan, *((cast(PartBatch, cell.batch).cells, cell.row) for cell in (first, second)))
+        cells = self._text_cells(first)
+        other_cells = cells if second.batch is first.batch else self._text_cells(second)
+        return likely_cause(self._plan, (cells, first.row), (other_cells, second.row))

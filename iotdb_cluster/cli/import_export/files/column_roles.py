@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Sequence
 from enum import IntEnum
 
@@ -55,17 +56,17 @@ class CellShape(IntEnum):
 
 def classify_cells(cells: Sequence[str]) -> CellShape:
     """Classify a column by the shape that most of its non-empty cells have."""
-    filled = [cell.strip() for cell in cells if cell.strip()]
+    filled = Counter(cell.strip() for cell in cells if cell.strip())
     for shape, pattern in (
         (CellShape.DATETIME, _IS_DATETIME),
         (CellShape.DATE, _IS_DATE),
         (CellShape.TIME_OF_DAY, _IS_CLOCK),
         (CellShape.NUMBER, _IS_NUMBER),
     ):
-        if filled and sum(pattern.fullmatch(cell) is not None for cell in filled) * 2 > len(filled):
+        if filled and sum(count for cell, count in filled.items() if pattern.fullmatch(cell)) * 2 > filled.total():
             return shape
     times = _IS_DATETIME, _IS_DATE, _IS_NUMBER
-    if sum(any(time_pattern.fullmatch(cell) for time_pattern in times) for cell in filled) * 2 > len(filled):
+    if sum(count for cell, count in filled.items() if any(form.fullmatch(cell) for form in times)) * 2 > filled.total():
         return CellShape.NUMBER  # dates and numbers mixed
     return CellShape.OTHER
 

@@ -26,10 +26,8 @@ from iotdb_cluster.cli.import_export.files.values import (
     trim_cells,
 )
 from iotdb_cluster.common.blocks import Tablet, client_shape
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, Values, coded_text
 from iotdb_cluster.common.errors import check
-from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX
-from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.value_types import ClientType, DataType
 
 _HEXADECIMAL = r"^(?:0[xX](?P<a>(?:[0-9a-fA-F]{2})*)|[xX]'(?P<b>(?:[0-9a-fA-F]{2})*)')$"
@@ -38,6 +36,7 @@ _DATE = r"^[1-9]\d{3}(?:-\d\d-\d\d|\d{4})$"
 TABLET_ROWS = 250_000
 TABLET_COLUMNS = 1_000
 REASON_CELL_CHARS_MAX = 200
+_EXACT_TYPES = {pa.float64(): {ClientType.DOUBLE}, pa.int64(): {ClientType.DOUBLE, ClientType.INT64, ClientType.INT32}}
 
 
 def typed_cells(cells: Any, data_type: ClientType, cell_format: CellFormat, rule: TimeRule) -> tuple[Column, BoolArray]:
@@ -96,9 +95,15 @@ class PartBatch(ImportBatch):
         return RefusedRecord(line, f"Line '{line}'{reason}", text)
 
 
-def convert_part(plan: ImportPlan, part: InputPart, series_lookup: SeriesLookup) -> PartBatch:
-    """Convert one part of a file to tablets. A row with an invalid time, tag or value is refused as a whole."""
-    cells = part.cells(plan.layout.width)
+def convert_part(
+    plan: ImportPlan, part: InputPart, series_lookup: SeriesLookup, *, may_reuse: bool = False
+) -> PartBatch:
+    """Convert one part of a file to tablets. A row with an invalid time, tag or value is refused as a whole.
+
+    With `may_reuse`, it uses what the survey has parsed of the whole part. `cells` of the batch may then lack text.
+    """
+    parsed = plan.parsed.cells(part.line) if may_reuse and plan.parsed is not None else None
+    cells = parsed or part.cells(plan.layout.width)
     batch = PartBatch(part=part, cells=cells, is_refused=np.zeros(len(cells.columns[0]), np.bool_))
     groups = group_rows(cells, plan.tags.indexes, formulas=plan.formulas)
     times, has_time, _ = plan.time_reader.read(cells, groups, plan.positions.get(part.line, {}))
@@ -109,7 +114,11 @@ def convert_part(plan: ImportPlan, part: InputPart, series_lookup: SeriesLookup)
         tags = _table_tags(plan, plan.target_table, cells, groups)
         groups = _group_by_columns(plan, groups)
     routes = [plan.destinations(key, series_lookup) for key in groups.keys]
-    untagged = np.array([route is None for route in routes], np.bool_)[groups.codes]
+    if parsed is not None and not _numbers_suffice(plan, parsed, routes):
+        return convert_part(plan, part, series_lookup)
+    untagged = np.zeros(len(times), np.bool_)
+    if None in routes:
+        untagged = np.array([route is None for route in routes], np.bool_)[groups.codes]
     names = ", ".join(plan.layout.names[column_index] for column_index in plan.tags.indexes)
     batch.refuse_rows(
         np.flatnonzero(untagged & present),
@@ -142,6 +151,15 @@ def convert_part(plan: ImportPlan, part: InputPart, series_lookup: SeriesLookup)
     return batch
 
 
+def _numbers_suffice(plan: ImportPlan, cells: PartCells, routes: Sequence[list[SeriesDestination] | None]) -> bool:
+    """Return whether the columns that the survey has parsed as numbers convert exactly as their text would."""
+    if None in routes:  # cells without a series are counted as text
+        return False
+    wanted = {(item.target, item.data_type) for route in routes for item in route or ()}
+    kinds = ((cells.columns[plan.targets[target].column_index].type, data_type) for target, data_type in wanted)
+    return all(kind == pa.string() or data_type in _EXACT_TYPES[kind] for kind, data_type in kinds)
+
+
 def _blank_rows(cells: PartCells) -> BoolArray:
     """Find rows in which every cell is empty, as spreadsheets leave them below a table."""
     blank = np.ones(len(cells.columns[0]), np.bool_)
@@ -160,9 +178,7 @@ def _refuse_times(
     plan: ImportPlan, batch: PartBatch, times: Int64Array, has_time: BoolArray, present: BoolArray
 ) -> None:
     # The server would reject a whole tablet for one time beyond its limit.
-    is_late = has_time & (
-        times > min(INSERTED_TIME_MS_MAX * PER_MS[plan.time_reader.rule.precision], np.iinfo(np.int64).max)
-    )
+    is_late = has_time & (times > plan.time_reader.latest_time)
     rows = np.flatnonzero((~has_time & present) | is_late)
     if len(rows):
         text, title = (
@@ -242,6 +258,8 @@ def _count_values(plan: ImportPlan, batch: PartBatch, present: BoolArray, filled
 
 def _group_by_columns(plan: ImportPlan, groups: RowsByTags) -> RowsByTags:
     """Merge the groups whose rows go to the same columns of a table. Each keeps the key of one member."""
+    if plan.tags.indexes == plan.tags.devices and not (plan.target_table and plan.target_table.split_columns):
+        return RowsByTags(groups.keys[:1], np.zeros(len(groups.codes), np.int64))
     layouts = [plan.layout_key(key) for key in groups.keys]
     members = dict(zip(layouts, groups.keys, strict=True))
     codes = {layout: code for code, layout in enumerate(members)}
@@ -255,7 +273,9 @@ def _table_tags(plan: ImportPlan, target_table: TargetTable, cells: PartCells, g
     }
     for index, (name, column_index) in enumerate(zip(target_table.tags, plan.tags.devices, strict=True)):
         values = pa.array([key[index] or None for key in groups.keys], pa.large_string())
-        column = tags[name] = text_column(values.take(groups.codes))
+        distinct = text_column(values)
+        valid = None if distinct.valid is None else distinct.valid.take(groups.codes)
+        column = tags[name] = Column(DataType.TEXT, _take_text(distinct.values, groups.codes), valid)
         strings = cells.columns[column_index]
         if (
             column.valid is not None
@@ -264,6 +284,10 @@ def _table_tags(plan: ImportPlan, target_table: TargetTable, cells: PartCells, g
         ):
             column.valid |= to_mask(in_quotes)  # "" is not null
     return tags
+
+
+def _take_text(distinct: Values, codes: Int64Array) -> Values:
+    return coded_text(distinct, codes) if isinstance(distinct, TextColumn) else distinct[codes]
 
 
 def _add_table_rows(

@@ -21,6 +21,7 @@ from iotdb_cluster.cli.import_export.files.values import (
     normalize_digits,
     normalize_numbers,
     replace_with_null,
+    to_mask,
     trim_cells,
     try_cast,
 )
@@ -49,6 +50,7 @@ _EXPORTED_FORMS = {
 BOOLEAN_LETTER = "^[tf]$"
 _LETTER_NAME = re.compile(r"(?i)unit|uom|einheit|scale|sex|gender")  # here, t alone means tonnes
 _INT32_MAX = (1 << 31) - 1
+_INT64_DIGITS = 19
 _PROBE_CELLS = 256
 
 
@@ -80,19 +82,23 @@ class ColumnEvidence:
     has_words: bool = False  # such as "error", which is an empty value only among numbers
     forms: tuple[ValueClass, ...] = tuple(_EXPORTED_FORMS)  # the export forms that every cell matches
 
-    def add(self, column: Any, cell_format: CellFormat, first_row: int, separator: str) -> None:
-        """Update the statistics with the cells of one part of the column."""
+    def add(self, column: Any, cell_format: CellFormat, first_row: int, separator: str) -> Any:
+        """Update the statistics with one part of the column. If it is text of plain numbers, return those."""
         if column.null_count == len(column):
-            return
+            return None
         if not pa.types.is_string(column.type):
             self._add_typed(column)
-            return
+            return None
         self.forms = tuple(kind for kind in self.forms if _all_match(column, _EXPORTED_FORMS[kind]))
         self._add_spellings(column, cell_format)
-        if self._try_add_plain(
-            replace_with_null(column, cell_format.nulls) if cell_format.nulls else column, cell_format
-        ):
-            return
+        filled = replace_with_null(column, cell_format.nulls) if cell_format.nulls else column
+        if filled.null_count == len(filled):
+            return None
+        if (numbers := self._try_add_plain(filled, cell_format)) is None:
+            self._add_other(column, cell_format, first_row, separator)
+        return numbers
+
+    def _add_other(self, column: Any, cell_format: CellFormat, first_row: int, separator: str) -> None:
         in_quotes = pc.fill_null(pc.starts_with(column, QUOTE_MARK), False)
         if pc.any(in_quotes).as_py():
             self.in_quotes += int(pc.sum(in_quotes).as_py())
@@ -107,7 +113,7 @@ class ColumnEvidence:
         if cleaned.null_count == len(cleaned):
             words = replace_with_null(trim_cells(column), (*NO_VALUE, *cell_format.nulls))
             self.has_words = self.has_words or bool(pc.any(pc.match_substring_regex(words, r"\pL")).as_py())
-        elif not self._try_add_plain(cleaned, cell_format):
+        elif self._try_add_plain(cleaned, cell_format) is None:
             self._add_formatted(cleaned, cell_format, first_row)
 
     def _add_spellings(self, column: Any, cell_format: CellFormat) -> None:
@@ -137,32 +143,29 @@ class ColumnEvidence:
         else:
             self.has_codes = True  # timestamps other than the row's time are kept as strings
 
-    def _try_add_plain(self, column: Any, cell_format: CellFormat) -> bool:
-        """Count the cells and return True if all are plain numbers (the fast path). Otherwise return False."""
-        if column.null_count == len(column):
-            return True
+    def _try_add_plain(self, column: Any, cell_format: CellFormat) -> Any:
+        """Count the cells and return their values if all are plain numbers (the fast path). Otherwise return None."""
         numbers = None if self.has_decimals else try_cast(column, pa.int64())
         if numbers is not None:
             self._add_integers(numbers)
-            self.has_codes = self.has_codes or bool(pc.any(pc.match_substring_regex(column, CODE)).as_py())
+            self.has_codes = self.has_codes or _any_match(_possible_codes(column), CODE)
         else:
             numbers = try_cast(column, pa.float64()) if cell_format.decimal == "." else None
             if numbers is None or pc.any(pc.is_nan(numbers)).as_py():
-                return False
-            self._add_decimals(column, numbers)
+                return None
+            self._add_decimals(column)
         count = len(column) - column.null_count
         self.cells += count
         self.numbers += count
-        return True
+        return numbers
 
     def _add_integers(self, integers: Any) -> None:
         extent = pc.min_max(integers).as_py()
         self.is_long |= extent["max"] > _INT32_MAX or extent["min"] < -_INT32_MAX - 1
         self.is_huge |= max(extent["max"], -extent["min"]) > 1 << 53
 
-    def _add_decimals(self, strings: Any, numbers: Any) -> None:
-        if not self.has_codes:  # the pattern is slow, so it sees only whole numbers
-            self.has_codes = _any_match(pc.filter(strings, pc.equal(numbers, pc.floor(numbers))), _WHOLE_CODE)
+    def _add_decimals(self, strings: Any) -> None:
+        self.has_codes = self.has_codes or _any_match(_possible_codes(strings, or_long=True), _WHOLE_CODE)
         self.has_decimals = True
         self.has_decimal_point = self.has_decimal_point or _any_match(strings, _CERTAIN_POINT)
         if not self.has_decimal_point and not self.ambiguous_point:
@@ -246,6 +249,22 @@ class ColumnEvidence:
             ValueClass.TEXT: self.has_codes or self.non_numeric > self.booleans or (self.has_words and not self.cells),
         }
         return {value_class for value_class, is_seen in seen.items() if is_seen}
+
+
+def _possible_codes(numbers: Any, *, or_long: bool = False) -> Any:
+    """Return the numbers that start with a zero and no decimal point, and perhaps long ones. Patterns are slow."""
+    _, offsets, data = numbers.buffers()
+    bounds = np.frombuffer(offsets, np.int32, len(numbers) + 1, 4 * numbers.offset)
+    text = np.frombuffer(data, np.uint8)
+    starts = bounds[:-1].astype(np.intp)
+    starts += text.take(starts, mode="clip") < ord(".")  # a sign
+    rows = np.flatnonzero(text.take(starts, mode="clip") == ord("0"))
+    after = starts[rows] + 1
+    rows = rows[(after < bounds[rows + 1]) & (text.take(after, mode="clip") != ord("."))]
+    if or_long:
+        long_rows = np.flatnonzero(np.diff(bounds) >= _INT64_DIGITS)
+        rows = np.append(rows, long_rows[~to_mask(pc.match_substring(numbers.take(long_rows), "."))])
+    return numbers.take(rows)
 
 
 def _has_point(cells: Any) -> bool:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Protocol, TypeAlias
 
@@ -69,11 +69,12 @@ class TypedPart:
     line: int
     lines: Sequence[int] | None = None
     invalid: Sequence[tuple[int, str, str]] = ()  # line, text, reason
+    encoded: Mapping[int, Any] = field(default_factory=dict)  # see `PartCells`
 
     def cells(self, width: int) -> PartCells:
         count = len(self.columns[0])
         malformed = [MalformedRecord(count + index, 0, reason) for index, (_, _, reason) in enumerate(self.invalid)]
-        return PartCells(list(self.columns[:width]), malformed, None)
+        return PartCells(list(self.columns[:width]), malformed, None, self.encoded)
 
     @cached_property
     def _fields(self) -> list[list[str | None]]:
@@ -85,14 +86,28 @@ class TypedPart:
     def record(self, row: int) -> tuple[int, str]:
         if row >= len(self.columns[0]):
             return self.invalid[row - len(self.columns[0])][:2]
-        fields = [column[row] or "" for column in self._fields]
-        text = ",".join(
-            csv_field(field.removeprefix(QUOTE_MARK), quote=field.startswith(QUOTE_MARK)) for field in fields
-        )
+        cells = [column[row] or "" for column in self._fields]
+        text = ",".join(csv_field(cell.removeprefix(QUOTE_MARK), quote=cell.startswith(QUOTE_MARK)) for cell in cells)
         return self.line + row if self.lines is None else self.lines[row], text
 
     def head(self) -> TypedPart:
         return TypedPart([column[:_HEAD_ROWS] for column in self.columns], self.line, self.lines)
+
+
+def typed_part(columns: Sequence[Any], line: int) -> TypedPart:
+    """Return a part with these Arrow columns. Small dictionaries of strings are kept, which speeds up tags."""
+    encoded = {
+        index: pa.DictionaryArray.from_arrays(column.indices, typed_column(column.dictionary), safe=False)
+        for index, column in enumerate(map(contiguous, columns))
+        if pa.types.is_dictionary(column.type)
+        and pa.types.is_string(column.type.value_type)
+        and len(column.dictionary) < len(column)
+    }
+    typed = [
+        encoded[index].dictionary_decode() if index in encoded else typed_column(column)
+        for index, column in enumerate(columns)
+    ]
+    return TypedPart(typed, line, encoded=encoded)
 
 
 def typed_layout(names: list[str], first: TypedPart) -> FileLayout:
@@ -104,7 +119,7 @@ def typed_layout(names: list[str], first: TypedPart) -> FileLayout:
 
 def flatten_structs(table: Any) -> Any:
     """Replace the struct columns of an Arrow table with their fields, named `parent.child`."""
-    while any(pa.types.is_struct(field.type) for field in table.schema):
+    while any(pa.types.is_struct(kind) for kind in table.schema.types):
         table = table.flatten()
     return table
 

@@ -9,6 +9,7 @@ from typing import NamedTuple, TypeAlias
 from iotdb_cluster.cli.import_export.files.input_table import InputPart, InputTable, ProgressCallback
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError
+from iotdb_cluster.cli.import_export.files.parsed_parts import ParsedParts
 from iotdb_cluster.cli.import_export.files.paths import exact_node, is_series_path, tag_nodes, try_parse_path
 from iotdb_cluster.cli.import_export.files.repeated_hour import RepeatedHourPositions
 from iotdb_cluster.cli.import_export.files.sources import InputSource
@@ -113,6 +114,7 @@ class ImportPlan:
     schema_types: tuple[ClientType, ...] = ()  # by column, if the format has a schema
     tag_question: str = ""  # the error to report unless a search finds the missing tag of the new table
     skipped_time: str = ""  # explains a time of the file that does not exist in its zone
+    parsed: ParsedParts | None = None
 
     @property
     def layout(self) -> FileLayout:

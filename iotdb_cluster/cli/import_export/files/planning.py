@@ -27,6 +27,7 @@ from iotdb_cluster.cli.import_export.files.intervals import with_interval_starts
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
+from iotdb_cluster.cli.import_export.files.parsed_parts import ParsedParts, PartFile
 from iotdb_cluster.cli.import_export.files.paths import (
     exact_node,
     is_series_path,
@@ -68,6 +69,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import ROOT, join_path, split_device
 from iotdb_cluster.schema.inference import WHOLE_COLUMN_RULES, ValueClass, series_type
 
+KEPT_FILE_BYTES_MIN = 1 << 20  # a smaller file is parsed again
 _PASSES_MAX = 4  # a file is read again if its numbers or times have another format than its first part suggests
 
 
@@ -77,11 +79,12 @@ def plan_file(
     progress: ProgressCallback = lambda _: None,
     existing: ColumnsByName | None = None,
     shared: ColumnNames | None = None,
+    part_file: PartFile | None = None,
 ) -> ImportPlan:
     """Read a file, usually once, and return its import plan. Raise `DataFileError` if it is ambiguous or unreadable.
 
     `existing` holds the columns of `options.table`, or None for the tree. `shared` holds the column names that were
-    assigned to the command's other files.
+    assigned to the command's other files. `part_file` receives the parsed parts of a large text file.
     """
 
     def plan(file: InputFile) -> ImportPlan:
@@ -92,7 +95,8 @@ def plan_file(
         if starts_table and (tag := planner.tag_of_first_part(source)):
             names.found_tag = tag
             planner = _Planner.of(table, options, existing, names)
-        return planner.plan(source, progress)
+        is_kept = table.is_csv and source.size > KEPT_FILE_BYTES_MIN
+        return replace(planner, part_file=part_file if is_kept else None).plan(source, progress)
 
     try:
         try:
@@ -117,6 +121,7 @@ class _Planner:
     columns: dict[int, str] | None  # the names in the target table; None for the tree
     stored_types: dict[int, ClientType]  # the types of the columns that exist in the target table
     suspects: dict[int, str]  # the value columns that may be tags, each with the option that makes it one
+    part_file: PartFile | None = None
 
     @classmethod
     def of(cls, table: InputTable, options: Options, existing: ColumnsByName | None, shared: ColumnNames) -> _Planner:
@@ -184,6 +189,10 @@ class _Planner:
     def is_export(self) -> bool:
         return is_export_header(self.layout.names)
 
+    @cached_property
+    def _shapes(self) -> list[CellShape]:
+        return classify_columns(self.layout)
+
     @property
     def formulas(self) -> bool:
         return self.table.is_csv and self.options.formula_escape
@@ -241,6 +250,7 @@ class _Planner:
             self.formulas,
             schema_types=tuple(series_type([data_type], WHOLE_COLUMN_RULES) for data_type in self.table.schema_classes),
             skipped_time=survey.skipped_time,
+            parsed=survey.parsed,
         )
         if self.columns is None:
             return reconcile_tree_plans([plan])[0]
@@ -271,7 +281,8 @@ class _Planner:
             survey = self._new_survey(_choose_cell_formats(survey, self._decimal), time_reader).run(progress)
             time_reader = self._time_reader(survey)
             if time_reader == survey.time_reader and _choose_cell_formats(survey, self._decimal) == survey.cell_formats:
-                break
+                return survey, time_reader
+        survey.parsed = None  # with other settings than the final ones
         return survey, time_reader or self._time_reader(survey)
 
     def _new_survey(self, cell_formats: dict[int, CellFormat], time_reader: TimeReader | None) -> FileSurvey:
@@ -285,12 +296,22 @@ class _Planner:
             and self._declared_type(column_index) is None
             and (tags.quantity is not None or len(self.values) == 1 or is_value_name(names[column_index], state=True))
         ]
-        repeats = {} if self.is_export else redundancy_candidates(self.layout, classify_columns(self.layout), untouched)
+        repeats = {} if self.is_export else redundancy_candidates(self.layout, self._shapes, untouched)
         suspects = [column_index for column_index in self.suspects if column_index in untouched]
         tag_types = {column_index: TagTypes() for column_index in per_key}
         first_cells: dict[int, dict[tuple[str, ...], str]] = {column_index: {} for column_index in suspects}
+        parsed = None if self.part_file is None or time_reader is None else ParsedParts(self.part_file)
         return FileSurvey(
-            self.table, self.time, time_reader, tags, cell_formats, self.formulas, tag_types, repeats, first_cells
+            self.table,
+            self.time,
+            time_reader,
+            tags,
+            cell_formats,
+            self.formulas,
+            tag_types,
+            repeats,
+            first_cells,
+            parsed,
         )
 
     def _time_reader(self, survey: FileSurvey) -> TimeReader:

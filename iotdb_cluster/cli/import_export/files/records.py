@@ -7,8 +7,8 @@ value, and `"NA"` from NA.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from itertools import islice
 from typing import Any, NamedTuple
@@ -21,6 +21,7 @@ import pyarrow.csv
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.sources import TextReader, count_byte
 from iotdb_cluster.cli.import_export.files.zone_offsets import timestamp_strings
+from iotdb_cluster.common.columns import Int64Array
 
 BLOCK_BYTES = 4 << 20
 RECORD_BYTES_MAX = 256 << 20  # otherwise an unterminated quote would consume the rest of the file
@@ -47,8 +48,8 @@ class _Patterns(NamedTuple):
 def _patterns(separator: str) -> _Patterns:
     sep = re.escape(separator.encode())
     blanks = rb"[ ]*+" if separator == "\t" else rb"[ \t]*+"
-    field = rb"(?:" + blanks + _QUOTED + rb"[^" + sep + rb"\r\n]*+|(?!" + blanks + rb"\")[^" + sep + rb"\r\n]*+)"
-    record = rb"(?>" + field + sep + rb")*+" + field + rb"(?:\r\n|\r(?!\Z)|\n)"
+    cell = rb"(?:" + blanks + _QUOTED + rb"[^" + sep + rb"\r\n]*+|(?!" + blanks + rb"\")[^" + sep + rb"\r\n]*+)"
+    record = rb"(?>" + cell + sep + rb")*+" + cell + rb"(?:\r\n|\r(?!\Z)|\n)"
     return _Patterns(
         re.compile(rb"(?>" + record + rb")*+"),
         re.compile(record + rb"|[^\r\n]+\r?\Z"),
@@ -175,6 +176,8 @@ class PartCells:
     columns: list[Any]
     malformed: list[MalformedRecord]
     rows: list[int] | None
+    encoded: Mapping[int, Any] = field(default_factory=dict)  # some columns again, as dictionary arrays
+    times: Int64Array | None = None  # if they are already parsed; see `parsed_parts`
 
     def record_of(self, row: int) -> int:
         return row if self.rows is None else self.rows[row]
@@ -205,7 +208,7 @@ def _split_cells(block: RecordBlock, width: int) -> PartCells:
             parse_options=pyarrow.csv.ParseOptions(
                 delimiter=separator,
                 quote_char=has_quotes and '"',
-                newlines_in_values=True,
+                newlines_in_values=has_quotes,
                 invalid_row_handler=on_invalid_row,
             ),
             convert_options=pyarrow.csv.ConvertOptions(

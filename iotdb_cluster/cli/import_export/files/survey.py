@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.day_hours import DayHourEvidence
 from iotdb_cluster.cli.import_export.files.evidence import ColumnEvidence
 from iotdb_cluster.cli.import_export.files.headers import parse_header
 from iotdb_cluster.cli.import_export.files.input_table import InputPart, InputTable, ProgressCallback
 from iotdb_cluster.cli.import_export.files.options import DataFileError
+from iotdb_cluster.cli.import_export.files.parsed_parts import ParsedParts
 from iotdb_cluster.cli.import_export.files.prefetch import prefetch_map
 from iotdb_cluster.cli.import_export.files.records import PartCells, quoted_mask
 from iotdb_cluster.cli.import_export.files.redundant_columns import RedundantColumn
@@ -52,15 +54,16 @@ class TimeSpans:
         if (is_same_key & (times[1:] <= times[:-1])).any():
             times = times[np.lexsort((times, keys))]
             self.are_unique &= not (is_same_key & (times[1:] == times[:-1])).any()
-        self.are_unique &= not ((times <= self.high.take(keys)) & (times >= self.low.take(keys))).any()
         first, last = np.flatnonzero(np.append(True, ~is_same_key)), np.flatnonzero(np.append(~is_same_key, True))
+        if self.are_unique and (times[first] <= self.high[keys[first]]).any():
+            self.are_unique = not ((times <= self.high.take(keys)) & (times >= self.low.take(keys))).any()
         self.low[keys[first]] = np.minimum(self.low[keys[first]], times[first])
         self.high[keys[last]] = np.maximum(self.high[keys[last]], times[last])
 
 
 @dataclass(slots=True)
 class FileSurvey:
-    """One pass over a file that collects statistics. The fields up to `suspects` are inputs, and the rest results.
+    """One pass over a file that collects statistics. The fields up to `parsed` are inputs, and the rest results.
 
     Without a `time_reader`, the format of the times is examined but they are not parsed, and `spans` stays empty.
     """
@@ -74,6 +77,7 @@ class FileSurvey:
     tag_types: dict[int, TagTypes]  # for the columns that get one type per key
     redundant: dict[int, RedundantColumn]  # columns are removed when they turn out not to be redundant
     suspects: dict[int, dict[TagKey, str]]  # columns that may be tags, with their first cell for each key
+    parsed: ParsedParts | None  # receives the parts
     varying: dict[int, tuple[str, str]] = field(default_factory=dict)  # suspects with two cells for one key
     columns: dict[int, ColumnEvidence] = field(default_factory=dict)
     rounded: dict[tuple[int, int], str] = field(default_factory=dict)  # see `rounded_cells`; by key number and column
@@ -97,6 +101,10 @@ class FileSurvey:
 
     def _split(self, part: InputPart) -> tuple[PartCells, RowsByTags]:
         cells = part.cells(self.table.layout.width)
+        if self.parsed is not None:
+            cells = replace(
+                cells, encoded={index: cells.columns[index].dictionary_encode() for index in self.tags.indexes}
+            )
         return cells, group_rows(cells, self.tags.indexes, formulas=self.formulas)
 
     def _add(self, part: InputPart, cells: PartCells, groups: RowsByTags) -> None:
@@ -106,10 +114,14 @@ class FileSurvey:
         if len(self.keys) > KEYS_MAX:
             names = ", ".join(self.table.layout.names[index] for index in self.tags.indexes)
             raise DataFileError(f"{names} has more than {KEYS_MAX:,} different tags: split the file, or use --wide")
+        numbers = {}
         for index, cell_format in self.cell_formats.items():
             column = cells.columns[index]
             evidence = self.columns.setdefault(index, ColumnEvidence())
-            evidence.add(column, cell_format, self.rows, self.table.layout.dialect.separator)
+            plain = evidence.add(column, cell_format, self.rows, self.table.layout.dialect.separator)
+            is_kept = self.parsed is not None and plain is not None and not (evidence.has_codes or cell_format.nulls)
+            if is_kept and _converts_exactly(plain, column):
+                numbers[index] = plain
             is_identifier = is_identifier_name(parse_header(self.table.layout.names[index]).text)
             for number, cell in rounded_cells(column, cell_format, key_numbers, is_identifier=is_identifier).items():
                 self.rounded.setdefault((number, index), cell)
@@ -117,12 +129,17 @@ class FileSurvey:
                 self.tag_types[index].add(column, cell_format, key_numbers, len(self.keys))
             else:
                 self.tag_types.pop(index, None)
-        self._add_times(part, cells, groups, key_numbers)
+        times = self._add_times(part, cells, groups, key_numbers)
+        if self.parsed is not None and times is not None and cells.rows is None and not cells.malformed:
+            self.parsed.keep(part.line, cells, times, self.time.all_indexes, numbers)
         for index in self.suspects.keys() - self.varying.keys():
             self._check_suspect(index, cells)
         self.rows += len(key_numbers) + len(cells.malformed)
 
-    def _add_times(self, part: InputPart, cells: PartCells, groups: RowsByTags, key_numbers: Int64Array) -> None:
+    def _add_times(
+        self, part: InputPart, cells: PartCells, groups: RowsByTags, key_numbers: Int64Array
+    ) -> Int64Array | None:
+        """Examine the times of a part, and return them if the server accepts them all."""
         strings: Any = self.time.strings(cells)
         add_time_evidence(strings, self.time_evidence)
         first = cells.columns[self.time.indexes[0]][:1]
@@ -133,15 +150,19 @@ class FileSurvey:
             for index, repeat in self.redundant.items()
             if repeat.is_still_redundant(cells.columns[index], strings)
         }
-        if self.time_reader is not None:
-            if self._positions:
-                self.positions[part.line] = self._positions
-            times, valid, self._positions = self.time_reader.read(cells, groups, self._positions)
-            self.skipped_time = self.skipped_time or self.time_reader.skipped_time(cells, times)
-            if self.time.has_hours and self.time.zone is None:
-                self.hour_evidence.add(self.time.day_hours(cells), self.time_reader.rule)
-            rows = slice(None) if valid.all() else valid
-            self.spans.add(times[rows], key_numbers[rows], len(self.keys))
+        if self.time_reader is None:
+            return None
+        if self._positions:
+            self.positions[part.line] = self._positions
+        times, valid, self._positions = self.time_reader.read(cells, groups, self._positions)
+        self.skipped_time = self.skipped_time or self.time_reader.skipped_time(cells, times)
+        if self.time.has_hours and self.time.zone is None:
+            self.hour_evidence.add(self.time.day_hours(cells), self.time_reader.rule)
+        if not valid.all():
+            self.spans.add(times[valid], key_numbers[valid], len(self.keys))
+            return None
+        self.spans.add(times, key_numbers, len(self.keys))
+        return times if times.max(initial=0) <= self.time_reader.latest_time else None
 
     def _check_suspect(self, index: int, cells: PartCells) -> None:
         for *key, cell in group_rows(cells, (*self.tags.indexes, index)).keys:
@@ -149,3 +170,11 @@ class FileSurvey:
             if first != cell:
                 self.varying[index] = first, cell
                 return
+
+
+def _converts_exactly(numbers: Any, cells: Any) -> bool:
+    """Return whether numbers say all that their cells do. An overflow is an error, and the integer -0 has a sign."""
+    values = np.asarray(numbers.fill_null(1) if numbers.null_count else numbers)
+    if pa.types.is_floating(numbers.type):
+        return not np.isinf(values).any()
+    return not pc.any(pc.starts_with(cells.take(np.flatnonzero(values == 0)), "-")).as_py()

@@ -187,8 +187,10 @@ def group_rows(cells: PartCells, indexes: Sequence[int], *, formulas: bool = Fal
     keys: list[TagKey] = [()]
     codes = np.zeros(len(cells.columns[0]), np.int64)
     for index in indexes:
-        raw = pc.dictionary_encode(cells.columns[index], null_encoding="encode")
-        cleaned = pc.dictionary_encode(tag_strings(raw.dictionary, formulas=formulas))
+        encoded = cells.encoded.get(index)
+        raw = pc.dictionary_encode(cells.columns[index] if encoded is None else encoded.indices, null_encoding="encode")
+        distinct = raw.dictionary if encoded is None else encoded.dictionary.take(raw.dictionary)
+        cleaned = pc.dictionary_encode(tag_strings(distinct, formulas=formulas))
         tags = cleaned.dictionary.to_pylist()
         tag_codes = np.asarray(cleaned.indices, np.int64).take(np.asarray(raw.indices))
         if len(keys) == 1:

@@ -25,7 +25,8 @@ from iotdb_cluster.cli.import_export.files.values import replace_with_null, trim
 from iotdb_cluster.cli.import_export.files.zone_offsets import near_forward_change, offsets_at
 from iotdb_cluster.cli.import_export.files.zones import zone_of_cell
 from iotdb_cluster.common.columns import BoolArray, Int64Array
-from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX
+from iotdb_cluster.common.precision import PER_MS, PER_SECOND
 
 
 def _join_cells(columns: Sequence[Any], names: Sequence[str]) -> Any:
@@ -99,7 +100,14 @@ class TimeReader:
     options: Options = field(compare=False)
     counted_days: Mapping[str, int] = field(default_factory=dict)  # see `DayHourEvidence.counted_days`
 
+    @property
+    def latest_time(self) -> int:
+        """The latest time that the server accepts."""
+        return min(INSERTED_TIME_MS_MAX * PER_MS[self.rule.precision], INT64_MAX)
+
     def read(self, cells: PartCells, groups: RowsByTags, previous_positions: RepeatedHourPositions) -> RowTimes:
+        if cells.times is not None:
+            return RowTimes(cells.times, np.ones(len(cells.times), np.bool_), {})
         strings = self.columns.strings(cells)
         zones: list[tuple[tzinfo, BoolArray]] = []
         if self.columns.zone is None:

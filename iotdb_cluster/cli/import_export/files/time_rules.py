@@ -140,8 +140,8 @@ def _number_rule(rule: TimeRule, evidence: TimeEvidence, name: str, is_export: b
         and not is_export
     ):
         return replace(rule, number_unit="year")
-    sizes = ((1e8, ""), (1e11, "s"), (1e14, "ms"), (1e17, "us"), (float("inf"), "ns"))
-    unit = next(unit for size, unit in sizes if evidence.largest < size)
+    sizes = ((1e8, ""), (1e11, "s"), (1e14, "ms"), (1e17, "us"))
+    unit = next((unit for size, unit in sizes if evidence.largest < size), "ns")
     is_serial = evidence.smallest >= 20_000 and evidence.largest <= 80_000
     if unit == "" and (evidence.fractions or (is_serial and not is_export)):
         raise DataFileError(

@@ -46,6 +46,7 @@ _COMPACT_RANGES = [(19 * 10**digits, 21 * 10**digits) for digits in (6, 8, 10, 1
 _NUMBER = r"^-?\d+(?:\.\d*)?(?:[eE][+-]?\d{1,3})?$"
 _NUMBER_PARTS = r"^(?P<sign>-?)(?P<w>\d+)(?:\.(?P<f>\d*))?(?:[eE]\+?(?P<e>-?\d+))?$"
 _WHOLE_DIGITS_MAX = 19
+_RUN_PROBE_ROWS = 64
 _HAS_OFFSET = r"(?:\d\s*(?:[Zz]|UTC|GMT)|(?::\d\d(?:[.,]\d+)?|[AaPp][Mm])\s*[+-]\d\d:?\d{0,2})(?:\[.*\])?$"
 _ISO = r"^\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?)?"
 _MONTH_NAMES = """
@@ -90,19 +91,26 @@ class TimeEvidence:
         return bool(self.second_max) and not self.has_dots and max(self.first_max, self.second_max) <= 12
 
 
-def _plain_times(column: Any) -> tuple[Int64Array, bool] | None:
-    """Cast a column of only integers or only ISO times. Return (values, whether they are local times), or None."""
-    if column.null_count or not len(column):
+def _try_cast_times(column: Any, kind: Any) -> Any:
+    """Cast strings to timestamps, or return None. In a file of many devices, a run of equal times is parsed once."""
+    if len(column) <= _RUN_PROBE_ROWS or 2 * len(pc.unique(column[:_RUN_PROBE_ROWS])) > _RUN_PROBE_ROWS:
+        return try_cast(column, kind)
+    if try_cast(column[:1], kind) is None:
         return None
-    if pa.types.is_timestamp(column.type):
-        return np.array(pc.cast(column, pa.int64())), column.type.tz is None
-    numbers = try_cast(column, pa.int64())
-    if numbers is not None:
-        return np.array(numbers), False
+    runs = pc.run_end_encode(column)
+    parsed = try_cast(runs.values, kind)
+    if parsed is None:
+        return None
+    return pa.array(np.asarray(parsed.view(pa.int64())).repeat(np.diff(runs.run_ends, prepend=0))).view(kind)
+
+
+def _are_local_iso_times(column: Any) -> bool | None:
+    """Return whether a column of only ISO times has no offsets; None if it has other cells, or only some offsets."""
+    if column.null_count:
+        return None
     for kind in (pa.timestamp("ns"), pa.timestamp("us"), pa.timestamp("ns", "UTC"), pa.timestamp("us", "UTC")):
-        parsed = try_cast(column, kind)
-        if parsed is not None:
-            return np.array(pc.cast(parsed, pa.int64())), kind.tz is None
+        if _try_cast_times(column, kind) is not None:
+            return kind.tz is None
     return None
 
 
@@ -121,10 +129,10 @@ def add_time_evidence(column: Any, evidence: TimeEvidence) -> None:
         evidence.cells += len(column) - column.null_count
         _add_number_evidence(pc.drop_null(numbers), column, evidence)
         return
-    fast_result = _plain_times(column) if _is_iso(column[:1]) else None
-    if fast_result is not None:
+    is_local = _are_local_iso_times(column) if _is_iso(column[:1]) else None
+    if is_local is not None:
         evidence.cells += len(column)
-        evidence.without_zone += len(column) if fast_result[1] else 0
+        evidence.without_zone += len(column) if is_local else 0
         return
     cells = pc.drop_null(clean_numeric_cells(column, CellFormat()))
     evidence.cells += len(cells)
@@ -275,7 +283,7 @@ def _try_parse_uniform(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArr
         return None
     for unit in dict.fromkeys((rule.precision, "us", "ns")):  # Arrow rejects more digits than the unit has
         for zone in (None, "UTC"):
-            parsed = try_cast(column, pa.timestamp(unit, zone))
+            parsed = _try_cast_times(column, pa.timestamp(unit, zone))
             if parsed is not None:
                 values, valid = _convert_unit(np.array(pc.cast(parsed, pa.int64())), unit, rule.precision)
                 return (values if zone else _to_utc(values, rule)), valid

@@ -34,6 +34,7 @@ _ESCAPES = (("\\", "\\\\"), ('"', '\\"'), ("\n", "\\n"), ("\r", "\\r"), ("\t", "
 DICTIONARY_BYTES_MAX = 64 << 10  # of a Parquet column; with more distinct values, plain ones are smaller and cheaper
 ROW_GROUP_BYTES = 24 << 20  # each row group builds its own dictionaries, so small ones cost time and space
 ROW_GROUP_PAGES_MAX = 16
+ENCODED_ROWS = 8_192  # that Arrow encodes in one step
 PLAIN_PAGES = 15  # follow a page whose values were mostly distinct
 _PLAIN_DIGITS_MAX = 1e9  # Arrow writes no exponent for a whole number below this
 _END = (1 << 31) - 1  # a position beyond every string
@@ -366,7 +367,11 @@ class _ParquetWriter:
             for field in fields
         )
         self._writer = pyarrow.parquet.ParquetWriter(
-            file, self._schema, compression="zstd", dictionary_pagesize_limit=DICTIONARY_BYTES_MAX
+            file,
+            self._schema,
+            compression="zstd",
+            dictionary_pagesize_limit=DICTIONARY_BYTES_MAX,
+            write_batch_size=ENCODED_ROWS,
         )
 
     def write(self, columns: Sequence[Column]) -> None:

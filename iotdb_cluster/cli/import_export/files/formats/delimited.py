@@ -49,6 +49,11 @@ def _sample(source: InputSource | TemporaryCopy, coding: TextCoding) -> str:
     return data.decode("utf-8", "ignore")
 
 
+def _contains(data: bytes, text: bytes) -> bool:
+    """Return whether the data contains a text. Single bytes are found much faster, and usually one is missing."""
+    return all(byte in data for byte in set(text)) and text in data
+
+
 def _text_table(source: InputSource | TemporaryCopy, coding: TextCoding, options: Options) -> InputTable:
     layout = detect_layout(_sample(source, coding), options)
     separator, header = layout.dialect.separator, layout.header_line.encode()
@@ -61,7 +66,7 @@ def _text_table(source: InputSource | TemporaryCopy, coding: TextCoding, options
                 if watch_quotes and has_backslash_style(block.data):
                     raise BackslashQuotes
                 progress(reader.raw_bytes)
-                if header and header in block.data:  # concatenated files
+                if header and _contains(block.data, header):  # concatenated files
                     block = RecordBlock(repeated_header.sub(b"", block.data), block.line, block.dialect)
                 yield block
 

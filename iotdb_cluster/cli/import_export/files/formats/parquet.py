@@ -17,8 +17,8 @@ from iotdb_cluster.cli.import_export.files.input_table import (
     TypedPart,
     flatten_structs,
     is_bytes,
-    typed_column,
     typed_layout,
+    typed_part,
 )
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords
 from iotdb_cluster.cli.import_export.files.parquet_keys import CATEGORY_KEY, TYPE_KEY
@@ -27,22 +27,27 @@ from iotdb_cluster.schema.inference import ValueClass
 from iotdb_cluster.tables.catalog import Category
 
 BATCH_ROWS = 65_536
+READ_BYTES = 64 << 10  # buffered for each column
+CODED_CELL_BYTES_MAX = 3  # on average; a string outside a dictionary takes more than four
 
 
 def _open(input_file: InputFile) -> InputTable:
     path = input_file.source.path
 
     def parts(progress: ProgressCallback) -> Iterator[TypedPart]:
-        with pyarrow.parquet.ParquetFile(path) as file:
+        with pyarrow.parquet.ParquetFile(
+            path, read_dictionary=recurring, pre_buffer=False, buffer_size=READ_BYTES
+        ) as file:
             size, total, rows_read = path.stat().st_size, max(1, file.metadata.num_rows), 0
             for batch in file.iter_batches(BATCH_ROWS, use_threads=False):
                 if len(batch):
                     columns = flatten_structs(pa.Table.from_batches([batch])).columns
-                    yield TypedPart([typed_column(_without_lists(column)) for column in columns], rows_read + 1)
+                    yield typed_part([_without_lists(column) for column in columns], rows_read + 1)
                     rows_read += len(batch)
                     progress(size * rows_read // total)
 
     try:
+        recurring = _recurring_strings(pyarrow.parquet.read_metadata(path))
         first = next(parts(lambda _: None), None)
         schema = flatten_structs(pyarrow.parquet.read_schema(path).empty_table()).schema
     except pa.ArrowException as error:
@@ -53,6 +58,18 @@ def _open(input_file: InputFile) -> InputTable:
     classes = tuple(_schema_class(field.type) for field in schema)
     layout = typed_layout(names, first)
     return InputTable(layout, parts, ("Parquet",), is_standard=True, is_typed=True, decimal=".", schema_classes=classes)
+
+
+def _recurring_strings(metadata: Any) -> list[str]:
+    """Return the columns of strings that are stored as small dictionaries in every row group."""
+    strings = {field.name for field in metadata.schema.to_arrow_schema() if pa.types.is_string(field.type)}
+    recurring = []
+    for index in range(metadata.num_columns):
+        if (name := metadata.schema.column(index).path) in strings:
+            chunks = (metadata.row_group(group).column(index) for group in range(metadata.num_row_groups))
+            if all(chunk.total_uncompressed_size <= CODED_CELL_BYTES_MAX * chunk.num_values for chunk in chunks):
+                recurring.append(name)
+    return recurring
 
 
 def _schema_class(arrow_type: Any) -> ValueClass:
