@@ -68,6 +68,11 @@ def test_a_days_meter_is_in_every_row_and_its_total_in_one(load: Load) -> None:
     }
 
 
+def test_quotes_around_every_cell_of_a_day_do_not_make_strings(load: Load) -> None:
+    text = '"Date","08:00","16:00","24:00"\n"2019-11-13 00:00:00","1.5","2.5","3.5"\n'
+    assert load(text).values == {"root.f.value": [1.5, 2.5, 3.5]}
+
+
 def test_a_workbook_has_times_as_headers(load: Load, tmp_path: Path) -> None:
     workbook = openpyxl.Workbook()
     workbook.active.append(["Date", *(datetime(2000, 1, 1, hour).time() for hour in range(24))])
@@ -116,10 +121,11 @@ def test_hours_are_counted_from_midnight(
         ("2025-03-30", [1, 2, *range(4, 25)], "+01:00"),
         ("2025-10-26", [1, 2, *range(2, 25)], "+02:00"),
         ("2025-10-26", list(range(1, 9)), "+02:00"),
+        ("2025-10-26", [float(hour) for hour in range(1, 26)], "+02:00"),
     ],
-    ids=["clock skips 2", "clock skips 3", "clock repeats 2", "unfinished day"],
+    ids=["clock skips 2", "clock skips 3", "clock repeats 2", "unfinished day", "decimals"],
 )
-def test_other_numberings_give_consecutive_hours(load: Load, day: str, hours: list[int], midnight: str) -> None:
+def test_other_numberings_give_consecutive_hours(load: Load, day: str, hours: list[float], midnight: str) -> None:
     loaded = load(table(["date", "hour", "v"], *([day, hour, n] for n, hour in enumerate(hours))), **MADRID)
     assert loaded.points == {"root.f.v": {ms(f"{day}T00:00{midnight}") + (n + 1) * HOUR: n for n in range(len(hours))}}
 
@@ -132,7 +138,7 @@ def test_a_day_of_25_hours_needs_its_zone(load: Load) -> None:
 @pytest.mark.parametrize(
     ("header", "cells"),
     [
-        ("Energy consumption time period", "2024-03-14 {0}:00\xa0to 2024-03-14 {1}:00"),
+        ("Energy consumption time period", "2024-03-14\xa0{0}:00\xa0to 2024-03-14 {1}:00"),
         ("MTU", '"14.03.2024 {0} - 14.03.2024 {1}"'),
         ("period", "2024-03-14T{0}Z/2024-03-14T{1}Z"),
         ("time", "2024-03-14 {0} – {1}"),

@@ -36,7 +36,12 @@ def test_copy_text_and_dumps_give_the_stored_values(
     load: Load, monkeypatch: pytest.MonkeyPatch, block_bytes: int
 ) -> None:
     monkeypatch.setattr(records, "BLOCK_BYTES", block_bytes)
-    for loaded in (load(HEADER + ROWS), load(ROWS, names=tuple(HEADER.split())), load(DUMP)):
+    for loaded in (
+        load(HEADER + ROWS),
+        load(ROWS, names=tuple(HEADER.split())),
+        load(DUMP),
+        load("Pump 1\n" + HEADER + ROWS),
+    ):
         assert loaded.values == EXPECTED
         assert list(loaded.types.values()) == ["DOUBLE", "BOOLEAN", "TEXT"]
 

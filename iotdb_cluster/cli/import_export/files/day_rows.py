@@ -23,7 +23,7 @@ from iotdb_cluster.cli.import_export.files.input_table import InputPart, InputTa
 from iotdb_cluster.cli.import_export.files.layout import SAMPLE_ROWS, FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
 from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings
-from iotdb_cluster.cli.import_export.files.values import CellFormat, clean_numeric_cells, to_mask, trim_cells
+from iotdb_cluster.cli.import_export.files.values import CellFormat, clean_numeric_cells, to_mask
 
 CLOCK_COLUMN, VALUE_COLUMN = "clock", "value"
 CLOCK_HEADERS_MIN = 3
@@ -36,7 +36,7 @@ _NUMBERED_HEADER = re.compile(r"(\D*)(\d{1,3})(\D*)")
 _INTERVAL_WORD = re.compile(r"(?i)|h|he|hh|hr|hour|hour ending|hora|heure|ora|stunde|period|periodo|interval|sp|qh")
 _ENERGY_WORD = re.compile(r"(?i)[kmg]?(?:wh?|varh?)")
 _STEP_MINUTES = {count + extra * count // 24: _DAY_MINUTES // count for count in (24, 48, 96) for extra in (0, 1)}
-_MIDNIGHT = r"[ T]0?0:00(?::00(?:\.0+)?)?$"
+_MIDNIGHT = r"[ T]0?0:00(?::00(?:\.0+)?)? *$"
 _DAILY_NAME = re.compile(r"(?i)total|sum|min|max|peak|mean|av(?:g|erage)|count")
 
 
@@ -146,7 +146,10 @@ class _DayLayout:
         return columns, records.tolist()
 
     def _other_column(self, index: int, column: Any) -> Any:
-        return pc.replace_substring_regex(trim_cells(column), _MIDNIGHT, "") if index in self.dates else column
+        if index not in self.dates:
+            return column
+        strings = column if pa.types.is_string(column.type) else plain_strings(column)
+        return pc.replace_substring_regex(strings, _MIDNIGHT, "")
 
 
 def _stack(columns: Sequence[Any]) -> Any:

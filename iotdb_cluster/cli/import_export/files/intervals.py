@@ -52,7 +52,9 @@ class _IntervalPart:
         cells = self.part.cells(width)
         columns = list(cells.columns)
         if pa.types.is_string(columns[self.index].type):
-            columns[self.index] = pc.replace_substring_regex(columns[self.index], self.pattern, r"\1")
+            columns[self.index] = pc.replace_substring(
+                pc.replace_substring_regex(columns[self.index], self.pattern, r"\1"), "\xa0", " "
+            )
         return replace(cells, columns=columns)
 
     def record(self, row: int) -> tuple[int, str]:
@@ -77,7 +79,7 @@ def _interval_form(cells: Sequence[str]) -> tuple[str, CellShape] | None:
 
 
 def _column_cells(layout: FileLayout, index: int) -> list[str]:
-    return [row[index].strip() for row in layout.sample if index < len(row) and row[index].strip()]
+    return [row[index].strip().replace("\xa0", " ") for row in layout.sample if index < len(row) and row[index].strip()]
 
 
 def _gives_time(layout: FileLayout, index: int, shape: CellShape) -> bool:
@@ -120,7 +122,10 @@ def _with_starts(table: InputTable, index: int, pattern: str) -> InputTable:
         return (_IntervalPart(part, index, pattern) for part in table.parts(progress))
 
     sample = [
-        [re.sub(pattern, r"\1", cell.strip()) if position == index else cell for position, cell in enumerate(row)]
+        [
+            re.sub(pattern, r"\1", cell.strip().replace("\xa0", " ")) if position == index else cell
+            for position, cell in enumerate(row)
+        ]
         for row in table.layout.sample
     ]
     notes = (*table.format_notes, "each interval at its start")

@@ -66,6 +66,8 @@ class TimeColumns:
         if self.clock_digits is None:
             return _join_cells(columns, self.names)
         clocks = replace_with_null(trim_cells(columns[-1]), ("",))
+        if self.has_hours:
+            clocks = pc.replace_substring_regex(clocks, r"\.0$", "")
         if self.clock_digits:
             digits = pc.utf8_lpad(pc.replace_substring_regex(clocks, r"\.0$", ""), self.clock_digits, "0")
             separated = r"\1:\2" if self.clock_digits == 4 else r"\1:\2:\3"

@@ -48,7 +48,8 @@ def time_columns_of(table: InputTable, indexes: tuple[int, ...], options: Option
     has_hours = 10 * sum(re.match(HOUR_CELL, cell) is not None for cell in first_cells[-1]) >= 9 * len(first_cells[-1])
     is_compact = not has_date_parts and any(re.fullmatch(r"\d{8}", cell) for cell in first_cells[0])
     has_clock = shapes[indexes[-1]] is CellShape.TIME_OF_DAY
-    is_joined_as_clock = (has_date_parts and has_clock) or (is_compact and (has_clock or has_hours))
+    has_points = has_hours and any(cell.endswith(".0") for cell in first_cells[-1])
+    is_joined_as_clock = (has_date_parts and has_clock) or (is_compact and (has_clock or has_hours)) or has_points
     return replace(time, clock_digits=0 if is_joined_as_clock else None, has_hours=has_hours)
 
 

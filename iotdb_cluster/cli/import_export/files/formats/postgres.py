@@ -31,9 +31,10 @@ from iotdb_cluster.cli.import_export.files.sources import (
     count_byte,
     line_chunks,
 )
-from iotdb_cluster.cli.import_export.files.values import NO_VALUE, replace_with_null
+from iotdb_cluster.cli.import_export.files.values import NO_VALUE, replace_with_null, try_cast
 
 TABLES_LISTED_MAX = 20
+_PROBED_LINES = 50
 _NULL = "\\N"
 _ESCAPE = re.compile(r"\\([0-7]{1,3}|x[0-9a-fA-F]{1,2}|.)")
 _CONTROLS = dict(zip("bfnrtv", "\b\f\n\r\t\v", strict=True))
@@ -60,6 +61,9 @@ def _unescape(text: str) -> str:
 
 def _decode(column: Any) -> Any:
     """Return the cells of a column as they are in the database."""
+    filled = replace_with_null(column, (_NULL,))
+    if filled.null_count < len(filled) and try_cast(filled, pa.float64()) is not None:
+        return filled
     column = replace_with_null(pc.fill_null(column, ""), (_NULL,))
     is_special = pc.fill_null(pc.match_substring_regex(column, rf"{_VERBATIM}|\x00"), False)
     if not pc.any(is_special).as_py():
@@ -122,11 +126,16 @@ def _decoded(layout: FileLayout) -> FileLayout:
 
 def _is_copy_text(file: InputFile) -> bool:
     """Return whether a file with tabs is COPY text. Raise `DataFileError` if its backslashes allow both readings."""
-    first_lines = file.sample.split("\n", 2)[:2]
-    if file.options.separator not in (None, "tab", "\t", "\\t") or not all("\t" in line for line in first_lines):
+    first_lines = file.sample.split("\n", _PROBED_LINES)[:_PROBED_LINES]
+    with_tabs = [line for line in first_lines if "\t" in line]
+    if (
+        file.options.separator not in (None, "tab", "\t", "\\t")
+        or 2 * len(with_tabs) < len(list(filter(None, first_lines)))
+        or not with_tabs
+    ):
         return False
     has_zoned_time = _ZONED_TIME.search(file.sample) is not None
-    if _QUOTED_FIELD.search(first_lines[-1]) and (not has_zoned_time or _NULL not in file.sample):
+    if _QUOTED_FIELD.search(with_tabs[:2][-1]) and (not has_zoned_time or _NULL not in file.sample):
         return False
     is_certain, example = has_zoned_time, b""
     for chunk in line_chunks(file.source.path, file.coding.encoding):
