@@ -53,24 +53,7 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
         )
     if plan.skipped_time:
         lines.append(f"  warning: {plan.skipped_time}")
-    if plan.target_table is not None:
-        tags = [
-            *(f"{name} = {value!r}" for name, value in plan.target_table.name_tags.items()),
-            *plan.target_table.tags,
-        ]
-        lines.append(
-            f"  table: {plan.target_table.database}.{plan.target_table.name}; tags: {', '.join(tags) or 'none'}"
-        )
-        if (found := plan.target_table.found_tag) and found.name in plan.target_table.tags:
-            lines.append(
-                f"  tag: {found.name}, the only text column with recurring values that tells rows of equal time apart "
-                f"(rows that repeat a time: {found.repeats:,} of the {found.rows:,} examined)"
-            )
-    elif plan.tags.devices:
-        columns = ", ".join(names[column_index] for column_index in plan.tags.devices)
-        lines.append(f"  device: from {columns}, below {display_path(plan.prefix)} unless it is a path")
-    if plan.tags.quantity is not None:
-        lines.append(f"  measurement: from {names[plan.tags.quantity]}")
+    lines += _describe_tags(plan)
     values = {
         (tablet.device, name): column[:_SHOWN_VALUES].tolist()
         for tablet in tablets
@@ -103,6 +86,30 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
         f"  skipped: {names[column_index] or f'column {column_index + 1}'}, {reason}"
         for column_index, reason in unused.items()
     ]
+
+
+def _describe_tags(plan: ImportPlan) -> list[str]:
+    names = plan.layout.names
+    lines = []
+    if plan.target_table is not None:
+        tags = [
+            *(f"{name} = {value!r}" for name, value in plan.target_table.name_tags.items()),
+            *plan.target_table.tags,
+        ]
+        lines.append(
+            f"  table: {plan.target_table.database}.{plan.target_table.name}; tags: {', '.join(tags) or 'none'}"
+        )
+        if (found := plan.target_table.found_tag) and found.name in plan.target_table.tags:
+            lines.append(
+                f"  tag: {found.name}, the only text column with recurring values that tells rows of equal time apart "
+                f"(rows that repeat a time: {found.repeats:,} of the {found.rows:,} examined)"
+            )
+    elif plan.tags.devices:
+        columns = ", ".join(names[column_index] for column_index in plan.tags.devices)
+        lines.append(f"  device: from {columns}, below {display_path(plan.prefix)} unless it is a path")
+    if plan.tags.quantity is not None:
+        lines.append(f"  measurement: from {names[plan.tags.quantity]}")
+    return lines
 
 
 def _format_cell(cell: object, data_type: ClientType) -> str:
