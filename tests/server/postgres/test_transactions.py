@@ -178,6 +178,34 @@ def test_error_in_a_large_copy_says_how_many_rows_remain(
     assert re.findall(r"; (\d+) rows were already written", str(raised.value)) == [str(count(postgres, table))]
 
 
+def test_commit_that_fails_while_it_writes_gives_a_range(
+    postgres: PostgresNode, connection: psycopg.Connection
+) -> None:
+    postgres.execute("CREATE TABLE described (unit TAG, note ATTRIBUTE, n INT32)")
+    connection.execute("BEGIN")
+    connection.execute("INSERT INTO described VALUES (now(), 'a', NULL, 1), (now(), 'b', %s, 2)", ["x" * 70_000])
+    with pytest.raises(psycopg.DatabaseError, match="between 0 and 2 rows were already written and remain"):
+        connection.execute("COMMIT")
+    assert connection.info.transaction_status is TransactionStatus.IDLE
+
+
+def test_copy_can_be_cancelled_while_it_waits_for_data(postgres: PostgresNode, table: str) -> None:
+    with RawClient(postgres.port).log_in() as client:
+        data = raw.message("d", b"2025-01-02\t2\n")
+        client.exchange(raw.query(f"COPY {table} FROM STDIN") + data[:-3], until="G")
+        raw.cancel(postgres.port, client.key)
+        assert states(client.exchange()) == ["57014"]
+        assert states(client.exchange(data[-3:] + raw.message("c") + raw.query(insert(table, 1)))) == []
+    assert numbers(postgres, table) == [1]
+
+
+def test_advice_for_create_table_is_a_valid_statement(postgres: PostgresNode, connection: psycopg.Connection) -> None:
+    with pytest.raises(errors.ReadOnlySqlTransaction) as raised:
+        connection.execute("CREATE TABLE name (device text, value float8)")
+    postgres.execute(*re.findall('iotdb sql --database plant -e "(.*)"', str(raised.value)))
+    assert connection.execute("INSERT INTO name VALUES (now(), 'a', 1)").rowcount == 1
+
+
 def test_commit_uses_the_current_definition_and_privileges(postgres: PostgresNode, table: str) -> None:
     postgres.execute(f"CREATE USER writer '{PASSWORD}'", "GRANT INSERT ON DATABASE plant TO USER writer")
     with (
