@@ -60,6 +60,10 @@ class RowKeys:
         begin, end = self._keys.searchsorted((index * count, (index + 1) * count))
         return self.times[self._keys[begin:end] - index * count]
 
+    def has_any_time(self, times: Int64Array) -> bool:
+        """Return whether a row of any device has one of these times."""
+        return bool(np.count_nonzero(self.times.take(self.times.searchsorted(times), mode="clip") == times))
+
     def contains(self, indexes: Int64Array, times: Int64Array) -> BoolArray:
         """Return a mask of the rows (`devices[indexes[i]]`, `times[i]`) that are in the set."""
         ranks = self.times.searchsorted(times)

@@ -201,6 +201,17 @@ def test_the_log_has_sparse_columns_only_if_all_nodes_can_read_them(level: int) 
     assert (SparseColumn in map(type, columns)) is (level == LEVEL)
 
 
+def test_the_last_values_of_many_devices_exclude_corrected_ones() -> None:
+    lines = [f"bus,truck=t{truck} s={time} {time * 10**6}" for truck in range(12) for time in (1, 2, 3 + truck)]
+    with Trial(1, nodes=1, replication=1, **CLUSTER) as trial:
+        assert not send(trial, 1, "\n".join(lines))
+        sql = SqlSession(trial)
+        sql("FLUSH")
+        sql("UPDATE plant.bus SET s = NULL WHERE s > 8")
+        expected = {(f"t{truck}", 3 + truck if truck < 6 else 2) for truck in range(12)}
+        assert set(sql("SELECT truck, last(s) FROM plant.bus GROUP BY 1")) == expected
+
+
 def test_devices_with_thousands_of_new_columns_share_the_entries_that_create_them() -> None:
     fields = ",".join(f"s{number}={number}" for number in range(2_100))
     with (

@@ -6,6 +6,8 @@ devices whose edge is deleted or out of bounds.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, Values, concat_values, offsets_of
@@ -97,9 +99,14 @@ def _offer_edge(candidates: PointCandidates, located: LocatedDevices, cache: Lat
     source, positions, indexes = located
     key, bounds = candidates.key, candidates.bounds
     rows, times, column = _edge(source.device_set, key, indexes, bounds.earliest, cache)
+    if not column.value_count:
+        return positions[:0]
     sequences = None if rows is None else source.device_set.sequences(rows)
     ranks = source.ranks_of(times) if sequences is None else sequences
     visible = source.visible(times, sequences, INT64_MIN, INT64_MAX)
+    if source.deletions:  # most are far from these few points, and applying one costs much more than testing that
+        valued = times if column.valid is None else times[column.valid]
+        source = replace(source, deletions=[deletion for deletion in source.deletions if deletion.may_hide(valued)])
     if visible is None and not source.deletions:
         candidates.offer(positions, times, ranks, column)
         return positions[:0]
@@ -160,7 +167,7 @@ def _read_edge(
         rows = _sparse_edge_rows(device_set, key, indexes, first)
     else:
         rows = _edge_rows(device_set, key, indexes, first)
-    return rows, device_set.times(rows), device_set.column(key, rows) or Column.nulls(key[1], len(rows))
+    return rows, device_set.times(rows), (device_set.column(key, rows) or Column.nulls(key[1], len(rows))).dense()
 
 
 def _sparse_edge_rows(device_set: DeviceSetRows, key: SeriesKey, indexes: Int64Array, first: bool) -> Int64Array:

@@ -146,14 +146,15 @@ class _Search:
 
     def _search_by_series(self, reader: ShardReader) -> Iterator[SeriesPoints]:
         by_type: dict[DataType, list[tuple[int, int, Any]]] = {}
-        for position, device in interruptible(zip(self._positions.tolist(), self._names, strict=True)):
+        for position, device in zip(self._positions.tolist(), self._names, strict=True):
+            interruption_point()
             if not has_device(reader.snapshot, device):
                 continue
-            numbers = np.flatnonzero(~self._done[:, position]).tolist()
-            wanted = list(map(self._wanted.__getitem__, numbers))
-            device_point = device_points(reader, device, list(dict.fromkeys(wanted)), self._bounds).get
-            for number, key in zip(numbers, wanted, strict=True):
-                if (point := device_point(key)) is not None:
+            done = self._done[:, position].tolist()
+            missing = {key: None for key, is_done in zip(self._wanted, done, strict=True) if not is_done}
+            points_by_key = device_points(reader, device, list(missing), self._bounds)
+            for number, key in enumerate(self._wanted):
+                if not done[number] and (point := points_by_key.get(key)) is not None:
                     by_type.setdefault(key[1], []).append((number * len(self._devices) + position, *point))
         for kind, points in by_type.items():
             series, times, values = zip(*points, strict=True)

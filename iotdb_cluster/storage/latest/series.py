@@ -45,6 +45,8 @@ def has_device(snapshot: ShardSnapshot, device: str) -> bool:
 def device_points(reader: ShardReader, device: str, wanted: Sequence[SeriesKey], bounds: SearchBounds) -> Points:
     """Return the latest or earliest live point within the bounds of each series that has one. Raises CorruptData."""
     low, high, earliest = bounds
+    if not earliest and (low, high) == (INT64_MIN, INT64_MAX):
+        return _cached_latest(reader, device, wanted)
     points = {} if earliest or high == INT64_MAX else _latest_unflushed(reader.snapshot, device, wanted, high)
     if others := _without(wanted, points):
         points |= _earliest(reader, device, others) if earliest else _cached_latest(reader, device, others)
@@ -130,12 +132,10 @@ def _earliest(reader: ShardReader, device: str, wanted: Sequence[SeriesKey]) -> 
 
 def _cached_latest(reader: ShardReader, device: str, wanted: Sequence[SeriesKey]) -> Points:
     snapshot, sequence = reader.snapshot, reader.snapshot.sequence
-    entries: list[_CachedPoint | None] = reader.latest_cache.get_many(
-        [(snapshot.instance_id, device, key) for key in wanted]
-    )
     points: Points = {}
     outdated: dict[SeriesKey, _CachedPoint | None] = {}
-    for key, entry in zip(wanted, entries, strict=True):
+    for key in wanted:
+        entry: _CachedPoint | None = reader.latest_cache.get((snapshot.instance_id, device, key))
         if entry is None or not entry.since <= sequence <= entry.until:
             outdated[key] = entry
         elif entry.point is not None:

@@ -21,7 +21,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SHARED_MEMTABLE_BYTES
 from iotdb_cluster.common.sparse_columns import SparseColumn
-from iotdb_cluster.runtime.cancellation import InlineAwareLock, interruptible, interruption_point
+from iotdb_cluster.runtime.cancellation import InlineAwareLock, interruption_point
 from iotdb_cluster.storage.memory.buffers import READ_COST_ROWS, WriteBuffer
 from iotdb_cluster.storage.memory.newest_times import NewestTimes
 from iotdb_cluster.storage.memory.runs import SortedRun, WrittenRows
@@ -311,7 +311,8 @@ class Memtable:
             if rows.start >= rows.stop:
                 continue
             last_time = run.all_times.item(rows.stop - 1)
-            for key in interruptible(filter(run.keys.__contains__, wanted)):
+            interruption_point()
+            for key in filter(run.keys.__contains__, wanted):
                 if key in best and last_time < best[key][0]:
                     continue
                 if (cell := run.last_cell(key, rows, after, limit)) is not None:

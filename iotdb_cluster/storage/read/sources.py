@@ -43,6 +43,11 @@ class ScanDeletion(NamedTuple):
     times: TimeRangeSet
     sequence: int = INT64_MAX
 
+    def may_hide(self, times: Int64Array) -> bool:
+        """Return False if the deletion hides no point of any series at these times."""
+        rows = self.tombstone.rows
+        return bool(np.count_nonzero(self.times.mask(times))) if rows is None else rows.has_any_time(times)
+
 
 class LiveRowMask(NamedTuple):
     """The rows of a multi-device group that are not deleted, and the number of deleted rows of each device."""
