@@ -127,10 +127,10 @@ def test_compaction_decodes_each_sparse_page_once() -> None:
     with (
         patch.object(inventory, "GROUP_SLICE_CELLS", 2_000),
         patch.object(inventory, "SPARSE_SLICE_VALUES", 1),
-        patch.object(PageReader, "_decode", autospec=True, side_effect=PageReader._decode) as decode,
+        patch.object(PageReader, "read", autospec=True, side_effect=PageReader.read) as reads,
     ):
         bus.compact()
-    pages = Counter((call.args[0].path, call.args[2]) for call in decode.call_args_list if call.args[1] in KINDS)
+    pages = Counter((call.args[0].path, call.args[1]) for call in reads.call_args_list if call.args[4] == "a page")
     assert set(pages.values()) == {1}
     with bus.store.reader(SHARD) as reader:
         check_ends(reader, bus.points, DEVICES, INT64_MIN, INT64_MAX, earliest=False)
