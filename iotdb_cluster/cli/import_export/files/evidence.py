@@ -256,12 +256,12 @@ def _possible_codes(numbers: Any, *, or_long: bool = False) -> Any:
     _, offsets, data = numbers.buffers()
     bounds = np.frombuffer(offsets, np.int32, len(numbers) + 1, 4 * numbers.offset)
     text = np.frombuffer(data, np.uint8)
-    starts = bounds[:-1].astype(np.intp)
-    starts += text.take(starts, mode="clip") < ord(".")  # a sign
-    rows = np.flatnonzero(text.take(starts, mode="clip") == ord("0"))
-    after = starts[rows] + 1
-    rows = rows[(after < bounds[rows + 1]) & (text.take(after, mode="clip") != ord("."))]
-    if or_long:
+    first = text.take(bounds[:-1], mode="clip")
+    rows = np.flatnonzero(first <= ord("0"))  # also a sign
+    starts = bounds.take(rows) + (first.take(rows) < ord("."))
+    is_zero = text.take(starts, mode="clip") == ord("0")
+    rows = rows[is_zero & (text.take(starts + 1, mode="clip") != ord(".")) & (starts + 1 < bounds.take(rows + 1))]
+    if or_long and np.diff(bounds).max() >= _INT64_DIGITS:
         long_rows = np.flatnonzero(np.diff(bounds) >= _INT64_DIGITS)
         rows = np.append(rows, long_rows[~to_mask(pc.match_substring(numbers.take(long_rows), "."))])
     return numbers.take(rows)
@@ -279,7 +279,8 @@ def _all_match(cells: Any, pattern: str) -> bool:
 
 def _any_match(cells: Any, pattern: str) -> bool:
     """Return whether any cell matches a pattern. A few are tried first, because one of them usually does."""
-    return any(pc.any(pc.match_substring_regex(sample, pattern)).as_py() for sample in (cells[:256], cells))
+    samples = (cells[:_PROBE_CELLS], cells[_PROBE_CELLS:])
+    return any(len(sample) and pc.any(pc.match_substring_regex(sample, pattern)).as_py() for sample in samples)
 
 
 def _first_match(strings: Any, pattern: str) -> str:

@@ -33,10 +33,10 @@ class PartFile:
 
     def append(self, batch: Any) -> slice | None:
         """Write a batch and return its bytes in the file, or None if there is no room."""
-        sink = pa.BufferOutputStream()
+        sink = pa.FixedSizeBufferWriter(buffer := pa.allocate_buffer(_stream_bytes(batch)))
         with pa.ipc.new_stream(sink, batch.schema) as writer:
             writer.write_batch(batch)
-        data, start = sink.getvalue(), self._size
+        data, start = buffer[: sink.tell()], self._size
         try:
             descriptor = self._descriptor()
             is_written = start + data.size <= self._size_max and os.pwrite(descriptor, data, start) == data.size
@@ -56,6 +56,13 @@ class PartFile:
             free_bytes = shutil.disk_usage(tempfile.gettempdir()).free
             self._size_max = min(self._size_max, int(free_bytes * FREE_SPACE_SHARE_MAX))
         return self._file.fileno()
+
+
+def _stream_bytes(batch: Any) -> int:
+    """Return the size of a batch as a stream. A buffer that has to grow is copied several times."""
+    with pa.ipc.new_stream(sink := pa.MockOutputStream(), batch.schema) as writer:
+        writer.write_batch(batch)
+    return int(sink.size())
 
 
 class ParsedParts:

@@ -277,17 +277,25 @@ def _detect_encoding(path: Path, requested: str | None) -> str:
         if 0 in head[:4] and head[:200].count(0) * 3 > len(head[:200]):  # in UTF-16, every other byte of ASCII is zero
             return "utf-16-le" if head[1:2] == b"\0" else "utf-16-be"
         decoder = codecs.getincrementaldecoder("utf-8")()
-        line = 1
+        checked = 0
         chunk = head
         while chunk:
             try:
                 if not chunk.isascii() or decoder.getstate()[0]:
                     decoder.decode(chunk)
             except UnicodeDecodeError as error:
-                return _guess_code_page(path, chunk, line + chunk.count(b"\n", 0, error.start))
-            line += count_byte(chunk, b"\n")
+                return _guess_code_page(path, chunk, _line_at(path, checked + error.start))
+            checked += len(chunk)
             chunk = stream.read(SAMPLE_BYTES)
     return "utf-8"
+
+
+def _line_at(path: Path, offset: int) -> int:
+    """Return the number of the line with a byte of the decompressed file."""
+    stream, raw = open_decompressed(path)
+    with stream, raw:
+        chunks = (stream.read(min(SAMPLE_BYTES, offset - start)) for start in range(0, offset, SAMPLE_BYTES))
+        return 1 + sum(count_byte(chunk, b"\n") for chunk in chunks)
 
 
 def _guess_code_page(path: Path, chunk: bytes, line: int) -> str:
