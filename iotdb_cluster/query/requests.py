@@ -111,6 +111,7 @@ class ListTableDevices:
     It starts after the device `after` of the first path. If there may be `counted_from` or more devices, and that is
     not 0, the response may have only their count. With `named`, the paths are the devices, and the page has the first.
     If it `prefers_cached`, a page that the node has cached is returned in place of a count while it is current.
+    `is_long` says that the whole list is too long to be held as strings.
     """
 
     storage_path: str
@@ -119,6 +120,7 @@ class ListTableDevices:
     counted_from: int = 0
     named: bool = False
     prefers_cached: bool = False
+    is_long: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import PinnedShard, RowKeys, ShardId, Store, StoreOptions
 from tests.storage import store_model
+from tests.support.packed_names import pack_all_names
 
 SHARD = ShardId(7, -2)
 OPTIONS = StoreOptions(compaction_files_min=2, tombstones_max=0, cache_bytes_max=10_000)
@@ -331,6 +332,13 @@ def _run_until_cut(disk: SimulatedDisk, log: Log, rng: random.Random, model: sto
 def test_store_matches_the_model_with_sparse_columns(seed: int) -> None:
     with store_model.sparse_limits():
         run_history(random_script(random.Random(f"sparse {seed}")), seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(8))
+def test_store_matches_the_model_with_packed_names(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    pack_all_names(monkeypatch)
+    run_history(random_script(random.Random(f"packed {seed}")), seed)
 
 
 def run_power_cuts(seed: int) -> None:

@@ -15,6 +15,7 @@ from iotdb_cluster.query.requests import Scan
 from iotdb_cluster.simulation.nodes import small_groups
 from iotdb_cluster.tables.scans import devices as listings
 from tests.support.fast_path import set_fast_path
+from tests.support.packed_names import pack_all_names
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import ATTRIBUTE, FIELD, TAG, SqlSession
 
@@ -29,8 +30,10 @@ def trial() -> Iterator[Trial]:
         yield trial
 
 
-@pytest.fixture
-def sql(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqlSession]:
+@pytest.fixture(params=["strings", "packed"])
+def sql(trial: Trial, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Iterator[SqlSession]:
+    if request.param == "packed":
+        pack_all_names(monkeypatch)
     monkeypatch.setattr(listings, "SEARCHED_DEVICES_MIN", 10)
     monkeypatch.setattr(listings, "NAMED_DEVICES_MAX", 3)
     monkeypatch.setattr("iotdb_cluster.schema.device_index.PAGE_DEVICES_MAX", 64)
@@ -126,6 +129,7 @@ def test_queries_over_all_devices_share_lookups_while_devices_arrive(
     check()
 
 
+@pytest.mark.parametrize("sql", ["strings"], indirect=True)
 def test_device_lists_count_against_query_memory_budget(
     trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:

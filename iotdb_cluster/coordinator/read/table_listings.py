@@ -84,7 +84,9 @@ async def list_table_devices(routing: RoutingContext, cache: TableListings, requ
     def decode() -> TableListing:
         listing = TableListing.of(database.id, request, response)
         if not (request.named or listing.unlisted_count):
-            cache.put(key, replace(listing, is_shared=True), listing.estimated_bytes())
+            # The later pages of a list that exceeds the cache must not evict its first ones.
+            size = listing.size + listing.decoded_bytes
+            cache.put(key, replace(listing, is_shared=True), size, evict_first=request.is_long and bool(request.after))
         return listing
 
     size = 0 if isinstance(response, int) else sum(map(len, response[1]))

@@ -25,6 +25,7 @@ from iotdb_cluster.schema.series import HIDDEN_TYPE
 from iotdb_cluster.schema.series_filter import NO_FILTER
 from iotdb_cluster.schema.series_scan import SelectedSet
 from iotdb_cluster.storage.rows.device_names import NAMES_PER_STEP, sorted_union
+from iotdb_cluster.storage.rows.packed_names import names_at, subset_of
 
 DEVICE_BYTES = 120  # the name of one device and its numbers
 MEASUREMENTS_CACHED_MAX = 4_096
@@ -78,7 +79,7 @@ class DeviceSelection:
     patterns that match any series.
     """
 
-    devices: list[str]
+    devices: Sequence[str]
     set_of: Int64Array
     origins: Int64Array
     sets: list[MatchedMeasurementSet]
@@ -89,7 +90,7 @@ class DeviceSelection:
 
     def take(self, positions: Array) -> DeviceSelection:
         """Return a selection with only the devices at `positions`, in that order."""
-        devices = names_at(self.devices, positions)
+        devices = subset_of(self.devices, positions)
         return DeviceSelection(devices, self.set_of[positions], self.origins[positions], self.sets, self.matched)
 
     def by_set(self, low: int = 0, high: int | None = None) -> Iterator[tuple[int, Int64Array]]:
@@ -116,13 +117,9 @@ class DeviceSelection:
     def names(self, positions: Int64Array) -> list[str]:
         """Return the devices at these ascending positions, of which there is at least one."""
         first, last = int(positions[0]), int(positions[-1])
-        if last - first + 1 == len(positions):
+        if last - first + 1 == len(positions) and isinstance(self.devices, list):
             return self.devices[first : last + 1]
         return names_at(self.devices, positions)
-
-
-def names_at(names: Sequence[str], positions: Array) -> list[str]:
-    return list(map(names.__getitem__, positions.tolist()))
 
 
 # --- at the schema's data group ---------------------------------------------------------------------------------------

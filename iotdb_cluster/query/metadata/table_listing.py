@@ -12,6 +12,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.query.devices.sets import DEVICE_BYTES
 from iotdb_cluster.query.requests import ListTableDevices
+from iotdb_cluster.storage.rows.packed_names import PackedNames
 
 DEVICES_PER_STRING = 10_000  # splitting one such string holds the GIL for a millisecond
 ATTRIBUTE_BYTES = 100  # overhead of one attribute value, besides its characters
@@ -26,10 +27,11 @@ class TableListing:
 
     database_id: int
     version: str
-    devices: list[str]
+    devices: Sequence[str]
     attribute_numbers: Int64Array
     attributes: list[dict[str, str]]
     size: int = 0  # in bytes, without `decoded`
+    decoded_bytes: int = 0  # an estimate for all tags and attributes
     next_request: ListTableDevices | None = None  # requests the next page
     unlisted_count: int = 0  # an upper bound of the number of devices, if they were only counted
     is_shared: bool = False  # the listing comes from the node's cache
@@ -38,8 +40,9 @@ class TableListing:
     @classmethod
     def of_paths(cls, database_id: int, devices: list[str]) -> TableListing:
         """Return a listing of these devices without attributes."""
-        size = DEVICE_BYTES * len(devices) + sum(map(len, devices))
-        return cls(database_id, "", devices, np.zeros(len(devices), np.int64), [{}], size)
+        chars = sum(map(len, devices))
+        numbers = np.zeros(len(devices), np.int64)
+        return cls(database_id, "", devices, numbers, [{}], DEVICE_BYTES * len(devices) + chars, chars)
 
     @classmethod
     def of(cls, database_id: int, request: ListTableDevices, response: Sequence[Any] | int) -> TableListing:
@@ -50,14 +53,27 @@ class TableListing:
         paths = cls.of_paths(database_id, split_lines(lines))
         next_request = None
         if unfinished:
-            next_request = ListTableDevices(request.storage_path, request.prefixes[unfinished[0] :], paths.devices[-1])
-        numbered = np.array(numbers, np.int64) if numbers else paths.attribute_numbers
-        size = paths.size + sum([ATTRIBUTE_BYTES + len(value) for pairs in attributes for _, value in pairs])
-        return cls(database_id, version, paths.devices, numbered, list(map(dict, attributes)), size, next_request)
+            prefixes = request.prefixes[unfinished[0] :]
+            next_request = ListTableDevices(request.storage_path, prefixes, paths.devices[-1], is_long=request.is_long)
+        attribute_bytes = sum([ATTRIBUTE_BYTES + len(value) for pairs in attributes for _, value in pairs])
+        listing = replace(
+            paths,
+            version=version,
+            attribute_numbers=np.array(numbers, np.int64) if numbers else paths.attribute_numbers,
+            attributes=list(map(dict, attributes)),
+            size=paths.size + attribute_bytes,
+            decoded_bytes=paths.decoded_bytes + attribute_bytes,
+            next_request=next_request,
+        )
+        return listing.packed() if request.is_long else listing
 
-    def estimated_bytes(self) -> int:
-        """Estimate the listing's size in bytes once all tags and attributes are decoded."""
-        return 2 * self.size - DEVICE_BYTES * len(self.devices)
+    def packed(self) -> TableListing:
+        """Return the listing with its names packed."""
+        if isinstance(self.devices, PackedNames):
+            return self
+        names = PackedNames.of(self.devices)
+        attribute_bytes = self.size - DEVICE_BYTES * len(names) - sum(map(len, self.devices))
+        return replace(self, devices=names, size=names.nbytes + attribute_bytes, is_shared=False)
 
 
 def join_lines(devices: list[str]) -> list[str]:

@@ -14,7 +14,6 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, segments_of, sort_by_group
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.devices.pages import batch_of
-from iotdb_cluster.query.devices.sets import names_at
 from iotdb_cluster.query.expressions.serialization import expression_from_json
 from iotdb_cluster.query.requests import Aggregate, AggregateOutput, DevicePart
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
@@ -39,6 +38,7 @@ from iotdb_cluster.storage import (
     summarize_shards,
 )
 from iotdb_cluster.storage.read.series_statistics import series_states
+from iotdb_cluster.storage.rows.packed_names import names_at
 from iotdb_cluster.storage.statistics.blocks import block_states, blocks_suffice, inexact_blocks
 from iotdb_cluster.storage.statistics.states import (
     Needs,

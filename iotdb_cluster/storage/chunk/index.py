@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import struct
-from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import cached_property
-from sys import intern
 from typing import NamedTuple
-from weakref import WeakValueDictionary
 
 import msgspec
 import numpy as np
@@ -21,6 +18,7 @@ from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.runtime.world import FileSystem, file_checksum
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.caches import FileCache
+from iotdb_cluster.storage.chunk.file_names import names_of_file
 from iotdb_cluster.storage.chunk.pages import FieldReader, PageReader
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL, decode_bytes, encode_bytes
 from iotdb_cluster.storage.codecs.ids import pack_nested
@@ -28,17 +26,16 @@ from iotdb_cluster.storage.codecs.pages import encode_values
 from iotdb_cluster.storage.disk.durable import open_listed_file
 from iotdb_cluster.storage.rows.device_names import NAMES_PER_STEP, DeviceNames
 from iotdb_cluster.storage.rows.name_lists import NameList
+from iotdb_cluster.storage.rows.packed_names import PackedNames
 from iotdb_cluster.storage.types import FileInfo
 
 INLINE_DEVICES_MAX = 20_000  # a larger directory is not loaded on the event loop
 LOOKED_UP_DEVICES_MAX = 64  # for more devices, groups are found by the range of the names
 # A small file is verified as a whole, because an old or foreign one with its name can easily have its size too.
 VERIFIED_FILE_BYTES_MAX = 16 * 1024
-DEVICE_BYTES = 48  # memory per device and group, with the index of the names; the names are shared between files
+DEVICE_BYTES = 16  # memory per device and group
+NAME_INDEX_BYTES = 32  # in addition, unless the names are packed; their strings are shared between files
 LOOKUP_BYTES = 24  # in addition, if the file has several multi-device groups
-
-# Successive files of a fleet list the same devices, and can then share lookups and tombstone matches.
-_shared_names: WeakValueDictionary[bytes, DeviceNames] = WeakValueDictionary()
 
 
 class FileIndex(NamedTuple):
@@ -127,7 +124,7 @@ class DeviceDirectory:
         if len(devices) <= LOOKED_UP_DEVICES_MAX:
             return sorted({number for device in devices for number in self.groups_of(device)})
         lowest, highest = NameList.of(devices).bounds()
-        low, high = bisect_left(self.names.names, lowest), bisect_right(self.names.names, highest)
+        low, high = self.names.count_below(lowest), self.names.count_below(f"{highest}\0")
         groups = np.arange(len(self.devices)) << 32
         numbers: list[int] = np.flatnonzero(
             self._keys.searchsorted(groups + low) < self._keys.searchsorted(groups + high)
@@ -165,21 +162,10 @@ def _decode_directory(data: bytes, sizes: Sequence[int], path: str) -> tuple[Dev
     fields = FieldReader(data, path)
     (text_bytes,) = struct.unpack("<Q", fields.take(8))
     codec, version, packed = fields.nested()
-    names = _shared_names.get(packed)
-    if names is None:
-        names = _shared_names[packed] = _decode_names(decode_bytes(codec, version, packed, text_bytes), path)
+    names = names_of_file(packed, lambda: decode_bytes(codec, version, packed, text_bytes), path)
     devices, counts = fields.integers(sum(sizes)), fields.integers(sum(sizes))
     if int(devices.min()) < 0 or int(devices.max()) >= len(names) or int(counts.min()) < 1:
         raise CorruptData(f"{path}: the device directory refers to devices or rows that do not exist")
     size = (DEVICE_BYTES + (LOOKUP_BYTES if len(sizes) > 1 else 0)) * len(devices) + 400 * len(sizes)
+    size += names.names.nbytes if isinstance(names.names, PackedNames) else NAME_INDEX_BYTES * len(devices)
     return DeviceDirectory(names, devices, counts, sizes), size
-
-
-def _decode_names(text: bytes, path: str) -> DeviceNames:
-    try:
-        names = msgspec.json.decode(text, type=list[str])
-    except msgspec.DecodeError as error:
-        raise CorruptData(f"{path}: the device names cannot be decoded: {error}") from error
-    for begin in range(0, len(names), NAMES_PER_STEP):
-        names[begin : begin + NAMES_PER_STEP] = map(intern, names[begin : begin + NAMES_PER_STEP])
-    return DeviceNames(names)

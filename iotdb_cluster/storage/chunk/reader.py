@@ -25,6 +25,7 @@ from iotdb_cluster.storage.codecs.numbers import PageRanges
 from iotdb_cluster.storage.disk.durable import open_listed_file
 from iotdb_cluster.storage.rows.device_set import device_shape
 from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.packed_names import names_at
 from iotdb_cluster.storage.rows.row_set import RowSet
 from iotdb_cluster.storage.statistics.blocks import SeriesTotal, total_of_blocks, total_of_points, unpack_blocks
 from iotdb_cluster.storage.tombstones import TimeRangeSet
@@ -301,7 +302,7 @@ class ChunkFile:
         spans = self.index.groups[["first_time", "last_time", "rows"]].tolist()
         result = [(device, *spans[number]) for device, numbers in self.row_groups().items() for number in numbers]
         for group in self.multi_device_groups():
-            names = map(group.names.names.__getitem__, group.devices.tolist())
+            names = names_at(group.names.names, group.devices)
             firsts, lasts = group.times(group.starts[:-1]), group.times(group.starts[1:] - 1)
             result += zip(names, firsts.tolist(), lasts.tolist(), np.diff(group.starts).tolist(), strict=True)
         return result

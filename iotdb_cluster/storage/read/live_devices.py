@@ -14,6 +14,7 @@ from iotdb_cluster.storage.read.sources import FileUse, ScanSource, file_uses, r
 from iotdb_cluster.storage.rows.device_names import NAMES_PER_STEP, DeviceNames
 from iotdb_cluster.storage.rows.device_set import group_starts
 from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.packed_names import names_at
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 COLUMNS_PER_STEP = 16  # columns that are tested against deletions in one read
@@ -41,7 +42,7 @@ def live_devices(
             numbers = source.device_set.devices[_live_indexes(source, indexes, wanted, low, high)]
             reported[names][numbers] = True
             for start in range(0, len(numbers), NAMES_PER_STEP):
-                yield list(map(names.names.__getitem__, numbers[start : start + NAMES_PER_STEP].tolist()))
+                yield names_at(names.names, numbers[start : start + NAMES_PER_STEP])
         for use in uses:
             with reporting_corruption(use.readers):
                 yield from _in_row_groups(reader, use, wanted, low, high)
@@ -85,8 +86,7 @@ def _distinct_count(marks: dict[DeviceNames, BoolArray]) -> int:
     """Count the distinct hashes of the marked names, of which there is at least one."""
     if len(marks) == 1:
         return int(np.count_nonzero(next(iter(marks.values()))))
-    indexes = [(names.name_index(), marked) for names, marked in interruptible(marks.items())]
-    hashes = np.concatenate([index.hashes[marked[index.positions]] for index, marked in indexes])
+    hashes = np.concatenate([names.hashes(marked) for names, marked in interruptible(marks.items())])
     hashes.sort()
     return len(group_starts(hashes)) - 1
 

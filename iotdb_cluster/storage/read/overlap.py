@@ -20,6 +20,7 @@ from iotdb_cluster.storage.chunk.multi_device_statistics import are_totals_worth
 from iotdb_cluster.storage.read.selection import LocatedDevices
 from iotdb_cluster.storage.read.sources import ScanSource, reporting_corruption
 from iotdb_cluster.storage.rows.device_set import group_starts, intersection, row_ranges
+from iotdb_cluster.storage.rows.packed_names import names_at
 
 COMPARED_SOURCES_MAX = 12  # up to this many overlapping sources are compared pair by pair
 COMPARED_SHARE_MIN = 1 / 32  # a query for fewer of a source's devices merges them instead of comparing all timestamps
@@ -123,7 +124,7 @@ def _common_times(left: ScanSource, right: ScanSource) -> tuple[BoolArray, int]:
     """
     first, second = left.device_set, right.device_set
     common = np.zeros(len(first.devices), np.bool_)
-    numbers = second.names.find_all(list(map(first.names.names.__getitem__, first.devices.tolist())))
+    numbers = second.names.find_all(names_at(first.names.names, first.devices))
     (listed,) = (numbers >= 0).nonzero()
     in_listed, in_second = intersection(numbers[listed], second.devices)
     in_first = listed[in_listed]

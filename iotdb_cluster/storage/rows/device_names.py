@@ -11,11 +11,12 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.columns import Array, Int64Array
+from iotdb_cluster.common.columns import Array, BoolArray, Int64Array
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.rows.name_lists import NAMES_PER_STEP as NAMES_PER_STEP
 from iotdb_cluster.storage.rows.name_lists import NameIndex, NameList
+from iotdb_cluster.storage.rows.packed_names import BLOCK_NAMES, PackedNames, names_at
 from iotdb_cluster.storage.tombstones import Tombstone
 
 SAMPLES_PER_STEP = 32
@@ -56,7 +57,7 @@ class DeviceNames:
     The list is sorted and immutable, except in `GrowingNames`.
     """
 
-    def __init__(self, names: list[str]) -> None:
+    def __init__(self, names: Sequence[str]) -> None:
         self.names = names
         self._candidates: dict[str, _Candidates] = {}  # by pattern
         self._tested: dict[tuple[str, str], Array] = {}  # by pattern and measurement: a state for each candidate
@@ -69,8 +70,17 @@ class DeviceNames:
 
     def find(self, name: str) -> int:
         """Return the number of a device, or -1."""
-        number = bisect_left(self.names, name)
+        number = self.count_below(name)
         return number if number < len(self.names) and self.names[number] == name else -1
+
+    def count_below(self, name: str) -> int:
+        """Return the number of names that are less than this one. The names must be those of a file."""
+        return bisect_left(self.names, name)
+
+    def hashes(self, marks: BoolArray) -> Int64Array:
+        """Return the hashes of the marked names, in any order. The names must be those of a file."""
+        index = self._name_index()
+        return index.hashes[marks[index.positions]]
 
     def find_all(self, devices: Sequence[str]) -> Int64Array:
         """Return the number of each of these distinct devices, or -1."""
@@ -87,12 +97,11 @@ class DeviceNames:
                 interruption_point()
                 numbers[begin : begin + NAMES_PER_STEP] = list(map(self.find, devices[begin : begin + NAMES_PER_STEP]))
         else:
-            positions, found = NameList.of(devices).name_index().common(self.name_index())
+            positions, found = NameList.of(devices).name_index().common(self._name_index())
             numbers[positions] = found
         return numbers
 
-    def name_index(self) -> NameIndex:
-        """Return the index of the names, which must be those of a file."""
+    def _name_index(self) -> NameIndex:
         if self._index is None:
             self._index = NameIndex.of(self.names)
         return self._index
@@ -159,7 +168,7 @@ class DeviceNames:
             for begin in range(0, len(untested), NAMES_PER_STEP):
                 interruption_point()
                 step = untested[begin : begin + NAMES_PER_STEP]
-                matching = tombstone.covers_each(map(self.names.__getitem__, candidates[step].tolist()), measurement)
+                matching = tombstone.covers_each(names_at(self.names, candidates[step]), measurement)
                 states[step] = np.where(matching, _COVERED, _NOT_COVERED)
             result.append(indexes[states[candidate_indexes] == _COVERED])
         return result
@@ -192,11 +201,39 @@ class DeviceNames:
             self._candidates, self._tested, self._cached_bytes = {}, {}, size
 
 
+class PackedDeviceNames(DeviceNames):
+    """A file's device names that are kept packed. A lookup unpacks only those within the range of its own names."""
+
+    names: PackedNames
+
+    def count_below(self, name: str) -> int:
+        return self.names.count_below(name)
+
+    def hashes(self, marks: BoolArray) -> Int64Array:
+        steps = interruptible(np.array_split(np.flatnonzero(marks), 1 + len(marks) // NAMES_PER_STEP))
+        return np.concatenate([np.fromiter(map(hash, self.names.at(step)), np.int64) for step in steps])
+
+    def find_all(self, devices: Sequence[str]) -> Int64Array:
+        if not len(devices):
+            return NO_DEVICES
+        wanted = NameList.of(devices)
+        begin, last = map(self.count_below, wanted.bounds())
+        if len(wanted) * BLOCK_NAMES <= last - begin:
+            return np.fromiter(map(self.find, interruptible(wanted)), np.int64)
+        numbers = np.full(len(wanted), -1)
+        if candidates := self.names[begin : last + 1]:
+            positions, offsets = wanted.find_among(candidates)
+            numbers[positions] = begin + offsets
+        return numbers
+
+
 class GrowingNames(DeviceNames):
     """A memtable's device names, numbered in order of first write. One thread adds names while others read.
 
     A name is numbered before it is listed, so `find` finds every listed name but may return a number beyond the list.
     """
+
+    names: list[str]
 
     def __init__(self) -> None:
         super().__init__([])

@@ -6,12 +6,13 @@ import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
+from itertools import chain
 
 import numpy as np
 import pyarrow as pa
 from msgspec import structs
 
-from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.cache import Cache, grown
 from iotdb_cluster.common.limits import INT64_MIN, MIB
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.budget import Reservation
@@ -20,6 +21,7 @@ from iotdb_cluster.query.metadata.table_listing import TableListing
 from iotdb_cluster.query.requests import ListLiveDevices, ListTableDevices, MatchSets, MeasurementInfo, Steps
 from iotdb_cluster.runtime.cancellation import Abandoned, interruptible, is_inline
 from iotdb_cluster.schema import split_path
+from iotdb_cluster.storage.rows.packed_names import PackedNames
 from iotdb_cluster.tables.arrays import array_of, integer_array, to_arrow
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn, TreeSource
 from iotdb_cluster.tables.layout import (
@@ -39,6 +41,7 @@ VIEW_PREFIXES_MAX = 32  # the same for a view
 SEARCHED_DEVICES_MIN = 10_000  # from this many devices on, a query requests only those that have rows
 IDLE_DEVICES_MAX = 75_000  # devices without rows that a query accepts in order to use the cached list
 INLINE_LISTED_MAX = 120_000  # cached devices that a query on the event loop searches
+UNPACKED_DEVICES_MAX = 300_000  # per GiB of the node; the names of a longer list are packed
 NAMED_DEVICES_MAX = 5_000  # devices whose attributes are requested at once
 UNSHARED_DEVICE_BYTES = 32  # query memory for a device whose name is in the node's cache
 MEASUREMENTS_BYTES_MAX = 8 * MIB
@@ -82,7 +85,7 @@ def table_devices(table: Table, wanted: DeviceFilter, visible_from: int) -> Step
         enough = count - max(count // 10, min(count * 3 // 4, IDLE_DEVICES_MAX))
         live = ListLiveDevices(page.database_id, prefixes, max(wanted.low, visible_from), wanted.high, "", enough)
         if not (yield from pages.add_live(live)):
-            request = ListTableDevices(table.storage_path, prefixes)
+            request = ListTableDevices(table.storage_path, prefixes, is_long=count > grown(UNPACKED_DEVICES_MAX))
     while request is not None:
         pages.add(page := (yield request))
         request = page.next_request
@@ -113,7 +116,8 @@ class DevicePages:
         self._labels: dict[TableColumn, list[pa.Array]] = {
             column: [] for column in table.columns if column.category in _LABELS and column.name in columns
         }
-        self._devices: list[str] = []
+        self._pages: list[Sequence[str]] = []
+        self._count = 0
         self._reservation = Reservation("the devices of a table")
         self._shared_bytes = 0
 
@@ -121,15 +125,14 @@ class DevicePages:
         if not page.devices:
             return
         is_decoded = all(column.id in page.decoded for column in self._labels)
-        if (
-            len(self._devices) + len(page.devices) > (INLINE_LISTED_MAX if is_decoded else DEVICES_INLINE_MAX)
-            and is_inline()
-        ):
+        self._count += len(page.devices)
+        if self._count > (INLINE_LISTED_MAX if is_decoded else DEVICES_INLINE_MAX) and is_inline():
             raise Abandoned
-        self._reservation.add(page.size)
-        self._devices += page.devices
-        if page.is_shared:
-            self._shared_bytes += page.size - UNSHARED_DEVICE_BYTES * len(page.devices)
+        held = page.packed() if self._count > grown(UNPACKED_DEVICES_MAX) else page
+        self._reservation.add(held.size)
+        self._pages.append(held.devices)
+        if held.is_shared:
+            self._shared_bytes += max(0, held.size - UNSHARED_DEVICE_BYTES * len(held.devices))
         paths = cache(lambda: SplitPaths(page.devices))
         for column, arrays in interruptible(self._labels.items()):
             if column.id not in page.decoded and column.category is Category.TAG:
@@ -170,8 +173,14 @@ class DevicePages:
             arrays.clear()
         self._reservation.add(-self._shared_bytes)  # otherwise concurrent queries would each pay for the same names
         members = MatchedMeasurementSet(_measurements(table), (), table.storage_path, database_id, visible_from)
-        zeros = np.zeros(len(self._devices), np.int64)
-        return DeviceList(table, labels, DeviceSelection(self._devices, zeros, zeros, [members], frozenset()))
+        zeros = np.zeros(self._count, np.int64)
+        return DeviceList(table, labels, DeviceSelection(self._names(), zeros, zeros, [members], frozenset()))
+
+    def _names(self) -> Sequence[str]:
+        pages, self._pages = self._pages, []
+        if any(isinstance(names, PackedNames) for names in pages):
+            return PackedNames.of(*pages)
+        return pages[0] if len(pages) == 1 else list(chain.from_iterable(pages))
 
 
 def _measurements(table: Table) -> tuple[MeasurementInfo, ...]:
