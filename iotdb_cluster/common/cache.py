@@ -61,11 +61,17 @@ _counters: defaultdict[str, CacheStatistics] = defaultdict(CacheStatistics)
 _caches: weakref.WeakValueDictionary[tuple[str, int], Clearable] = weakref.WeakValueDictionary()
 _functions: list[tuple[str, functools._lru_cache_wrapper[Any]]] = []
 _growth = 1
+_size_factors: dict[str, int] = {}
 
 
 def grown(bytes_max: int) -> int:
     """Scale the size of a cache on a node of 1 GiB to the memory of this process."""
     return bytes_max * _growth
+
+
+def keep_longer(name: str, factor: int) -> None:
+    """Let the caches of this name stay `factor` times as large as others while memory is short."""
+    _size_factors[name] = factor
 
 
 def register(name: str, cache: Clearable) -> CacheStatistics:
@@ -277,11 +283,12 @@ class ProcessCaches(NoCaches):
 
     def shrink(self, bytes_max: int, /) -> int:
         """Shrink the largest cache by at most half, so that small caches keep their entries. Return the bytes freed."""
-        caches = _registered()
-        excess = sum(cache.bytes for cache in caches) - bytes_max
+        with _registry_lock:
+            caches = list(_caches.items())
+        excess = sum(cache.bytes for _, cache in caches) - bytes_max
         if excess <= 0:
             return 0
-        largest = max(caches, key=lambda cache: cache.bytes)
+        _, largest = max(caches, key=lambda item: item[1].bytes / _size_factors.get(item[0][0], 1))
         before = largest.bytes
         largest.shrink(max(before // 2, before - excess))
         return max(0, before - largest.bytes)

@@ -13,6 +13,9 @@ from iotdb_cluster.common.sparse_columns import SparseColumn
 T = TypeVar("T")
 SEEN_PAGES_MAX = 8_192  # keys of pages that were decoded once, some 200 bytes each
 PAGE_OVERHEAD_BYTES = 400  # memory of a cache entry besides its values
+SECTIONS_CACHE = "file_indexes"
+
+cache.keep_longer(SECTIONS_CACHE, 8)  # a scan needs each index again for every chunk of its devices
 
 
 class PageCache(cache.Cache[Hashable, Column]):
@@ -45,7 +48,7 @@ class FileCache:
 
     def __init__(self, bytes_max: int, pages_bytes_max: int = PAGE_CACHE_BYTES) -> None:
         self.pages = PageCache(pages_bytes_max)
-        self._sections = cache.Cache[Hashable, Any]("file_indexes", bytes_max=bytes_max, grows=True)
+        self._sections = cache.Cache[Hashable, Any](SECTIONS_CACHE, bytes_max=bytes_max, grows=True)
         self._size_max = max(1, bytes_max)
 
     def get(self, key: Hashable, load: Callable[[], tuple[T, int]], *, evict_first: bool = False) -> T:

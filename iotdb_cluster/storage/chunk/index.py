@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from functools import cached_property
+from itertools import pairwise
 from typing import NamedTuple
 
 import msgspec
@@ -33,9 +34,12 @@ INLINE_DEVICES_MAX = 20_000  # a larger directory is not loaded on the event loo
 LOOKED_UP_DEVICES_MAX = 64  # for more devices, groups are found by the range of the names
 # A small file is verified as a whole, because an old or foreign one with its name can easily have its size too.
 VERIFIED_FILE_BYTES_MAX = 16 * 1024
-DEVICE_BYTES = 16  # memory per device and group
+STARTS_BYTES = 8  # memory per device and group
 NAME_INDEX_BYTES = 32  # in addition, unless the names are packed; their strings are shared between files
-LOOKUP_BYTES = 24  # in addition, if the file has several multi-device groups
+LOOKUP_BYTES = 32  # in addition, unless the groups list the devices in the order of their numbers
+
+_CONSECUTIVE: Int64Array = np.arange(1 << 19)  # the device numbers that such files share
+_CONSECUTIVE.flags.writeable = False
 
 
 class FileIndex(NamedTuple):
@@ -92,6 +96,8 @@ class DeviceDirectory:
         """Split the concatenated device numbers and row counts of all groups. Group i has `sizes[i]` devices."""
         bounds = offsets_of(np.array(sizes, np.int64))
         self.names = names
+        self.is_consecutive = len(devices) == len(names) and np.array_equal(devices, _CONSECUTIVE[: len(devices)])
+        devices = _CONSECUTIVE[: len(devices)] if self.is_consecutive else devices
         self.devices = np.split(devices, bounds[1:-1])
         self.starts = [offsets_of(part) for part in np.split(counts, bounds[1:-1])]
         self._all_devices, self._bounds = devices, bounds
@@ -108,6 +114,8 @@ class DeviceDirectory:
         number = self.names.find(device)
         if number < 0 or len(self.devices) == 1:
             return [] if number < 0 else [0]
+        if self.is_consecutive:
+            return [int(self._bounds.searchsorted(number, "right")) - 1]
         starts, groups = self._by_device
         numbers: list[int] = groups[starts.item(number) : starts.item(number + 1)].tolist()
         return numbers
@@ -125,6 +133,8 @@ class DeviceDirectory:
             return sorted({number for device in devices for number in self.groups_of(device)})
         lowest, highest = NameList.of(devices).bounds()
         low, high = self.names.count_below(lowest), self.names.count_below(f"{highest}\0")
+        if self.is_consecutive:
+            return [group for group, (first, end) in enumerate(pairwise(self._bounds)) if first < high and low < end]
         groups = np.arange(len(self.devices)) << 32
         numbers: list[int] = np.flatnonzero(
             self._keys.searchsorted(groups + low) < self._keys.searchsorted(groups + high)
@@ -166,6 +176,7 @@ def _decode_directory(data: bytes, sizes: Sequence[int], path: str) -> tuple[Dev
     devices, counts = fields.integers(sum(sizes)), fields.integers(sum(sizes))
     if int(devices.min()) < 0 or int(devices.max()) >= len(names) or int(counts.min()) < 1:
         raise CorruptData(f"{path}: the device directory refers to devices or rows that do not exist")
-    size = (DEVICE_BYTES + (LOOKUP_BYTES if len(sizes) > 1 else 0)) * len(devices) + 400 * len(sizes)
+    directory = DeviceDirectory(names, devices, counts, sizes)
+    size = (STARTS_BYTES + (0 if directory.is_consecutive else LOOKUP_BYTES)) * len(devices) + 400 * len(sizes)
     size += names.names.nbytes if isinstance(names.names, PackedNames) else NAME_INDEX_BYTES * len(devices)
-    return DeviceDirectory(names, devices, counts, sizes), size
+    return directory, size
