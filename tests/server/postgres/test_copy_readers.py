@@ -87,3 +87,29 @@ def test_corrupt_data_has_one_outcome_and_no_internal_error(options: str) -> Non
         data = bytearray(encode(random_rows(rng, options), options, "\n") or b" ")
         data[rng.randrange(len(data))] = rng.choice(b'\\\n\r\t",.\0\2\xff')
         assert outcome(bytes(data)) == outcome(bytes(data))
+
+
+def read_numbers(column_type: str, layout: str, numbers: list[float]) -> list[float]:
+    cells = (struct.pack(f"!hi{layout}", 1, struct.calcsize(layout), number) for number in numbers)
+    data = b"PGCOPY\n\xff\r\n\0" + bytes(8) + b"".join(cells) + b"\xff\xff"
+    return BinaryReader(["v"], [TYPES_BY_NAME[column_type]]).read(data, True).arrays[0].to_pylist()
+
+
+@pytest.mark.parametrize(
+    ("column_type", "layout", "numbers"),
+    [("float8", "q", [0, 5, -7, 1_772_341_200_000]), ("float4", "i", [230, -1]), ("int8", "d", [0.0, 21.5, -3e9])],
+)
+def test_binary_numbers_of_another_type_are_refused(column_type: str, layout: str, numbers: list[float]) -> None:
+    with pytest.raises(PostgresError, match=r'column "v" is of type .* but its binary values look like'):
+        read_numbers(column_type, layout, numbers)
+
+
+@pytest.mark.parametrize(
+    ("column_type", "layout", "numbers"),
+    [
+        *(("float8", "d", numbers) for numbers in ([0.0], [-0.0], [5e-324, 1.0], [float("-inf")], [1e-300])),
+        *(("int8", "q", numbers) for numbers in ([0], [-1], [2**62, 1], [1_772_341_200 * 10**9], [2**63 - 1])),
+    ],
+)
+def test_unusual_binary_numbers_of_the_right_type_are_read(column_type: str, layout: str, numbers: list[float]) -> None:
+    assert read_numbers(column_type, layout, numbers) == numbers

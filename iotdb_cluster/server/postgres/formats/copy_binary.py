@@ -31,6 +31,7 @@ HEADER_BYTES = len(SIGNATURE) + 8  # then follow the flags, and the length of an
 TRAILER = b"\xff\xff"
 EPOCH_DAYS = 10_957  # from 1970 to 2000
 _NULL_LENGTH = -1
+_ORDINARY_FLOATS = 1e-9, 1e15
 _PADDING = bytes(8)  # so that a number can be read at any position of the data
 _LAYOUTS = {
     "bool": "u1",
@@ -50,6 +51,7 @@ class BinaryReader(CopyReader):
         super().__init__(names, [kind.name for kind in types])
         self._types = types
         self._awaits_header = True
+        self._plausible: set[str] = set()  # the columns whose first values were checked
 
     def _split(self, data: bytes, is_last: bool) -> tuple[CopyRows, int]:
         start = self._header_size(data) if self._awaits_header else 0
@@ -111,8 +113,34 @@ class BinaryReader(CopyReader):
                 reason = f"incorrect binary data format: {lengths[row]} bytes are not of type {kind.sql_name}"
                 raise PostgresError(SqlState.INVALID_BINARY, f'{reason} (row {self.next_row + row}, column "{name}")')
             values = _at_each_byte(padded, _LAYOUTS[kind.name])[starts]
-            arrays.append(with_nulls(_typed_array(values.astype(values.dtype.newbyteorder("=")), kind), is_null))
+            values = values.astype(values.dtype.newbyteorder("="))
+            if name not in self._plausible:
+                self._check_plausible(name, kind, values[~is_null])
+            arrays.append(with_nulls(_typed_array(values, kind), is_null))
         return arrays
+
+    def _check_plausible(self, name: str, kind: PostgresType, values: NDArray[Any]) -> None:
+        """Raise if a column's first values are numbers of another type with the same size, which the format hides."""
+        values = values[values != 0]
+        if not len(values):
+            return
+        if sent := _mistaken_type(values, kind):
+            reason = f'column "{name}" is of type {kind.sql_name}, but its binary values look like {sent}'
+            raise PostgresError(SqlState.INVALID_BINARY, f"{reason}: convert them before sending, or use FORMAT text")
+        self._plausible.add(name)
+
+
+def _mistaken_type(values: NDArray[Any], kind: PostgresType) -> str:
+    """Return what all of these nonzero values seem to be instead of their declared type, or an empty string."""
+    if kind.name in ("float4", "float8"):  # a small integer reads as a subnormal number, or as an unusual NaN
+        integers = values.view(f"i{values.itemsize}")
+        limit = 1 << (np.finfo(values.dtype).nmant - 1)
+        return "integers" if ((-limit < integers) & (integers < limit)).all() else ""
+    if kind.name == "int8":  # an ordinary float reads as an integer near 4.6e18
+        magnitudes = np.abs(values.view(np.float64))
+        is_ordinary = (magnitudes > _ORDINARY_FLOATS[0]) & (magnitudes < _ORDINARY_FLOATS[1])
+        return "floating-point numbers" if is_ordinary.all() else ""
+    return ""
 
 
 def _at_each_byte(padded: bytes, layout: str) -> NDArray[Any]:
