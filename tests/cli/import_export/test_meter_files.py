@@ -1,7 +1,7 @@
 """The layouts of meter exports: a column per interval, counted hours, intervals, and clocks without summer time."""
 
 from collections.abc import Callable
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
@@ -50,6 +50,43 @@ def test_a_column_per_interval_is_one_series(load: Load, header: Callable, count
     loaded = load(table(["Date", *map(header, range(count))], *days))
     times = {ms("2019-11-13T00:00Z") + (first + n) * 24 * HOUR // count: n + 0.5 for n in range(2 * count)}
     assert loaded.points == {"root.f.value": times}
+
+
+@pytest.mark.parametrize("date", ["%Y-%m-%d", "%d.%m.%Y", "%Y%m%d", "%Y,%m,%d"])
+@pytest.mark.parametrize(("first", "step"), [(6, 1), (2, 1), (6, 8), (12, 2)])
+def test_columns_after_midnight_are_on_the_next_day(load: Load, date: str, first: int, step: int) -> None:
+    hours = range(first, first + 25 if step == 8 else first + 24, step)
+    days = [datetime(2025, 10, day, tzinfo=MADRID["zone"]) for day in (27, 31)]
+    days.insert(0, datetime(2025, 3, 29, tzinfo=MADRID["zone"]))  # the clocks skip hour 26
+    cells = [[hour + 0.5 if (day.month, hour) != (3, 26) else "" for hour in hours] for day in days]
+    header = ["year,month,day" if "," in date else "Date", *(clock(hour % 24 * 60) for hour in hours)]
+    loaded = load(table(header, *([day.strftime(date), *row] for day, row in zip(days, cells, strict=True))), **MADRID)
+    assert loaded.points == {
+        "root.f.value": {
+            round((day + timedelta(hours=hour)).timestamp() * 1_000): cell
+            for day, row in zip(days, cells, strict=True)
+            for hour, cell in zip(hours, row, strict=True)
+            if cell
+        }
+    }
+
+
+@pytest.mark.parametrize("header", ["8:00,10:00,12:00,2:00", "23:00,05:00,11:00,17:00", "10:00,11:00,8:00,9:00"])
+def test_columns_whose_day_is_unclear_are_refused(load: Load, header: str) -> None:
+    with pytest.raises(DataFileError, match="unclear to which day"):
+        load(f"Date,{header}\n2019-11-13,1,2,3,4\n")
+    assert len(load(f"Date,{header}\n2019-11-13,1,2,3,4\n", wide=True).points) == 4
+
+
+@pytest.mark.parametrize("hours", [sorted(range(24), key=str), list(range(23, -1, -1)), [1, 9, 5]])
+def test_shuffled_columns_are_on_the_same_day(load: Load, hours: list[int]) -> None:
+    loaded = load(table(["Date", *(f"{hour}:00" for hour in hours)], ["2019-11-13", *hours]))
+    assert loaded.points == {"root.f.value": {ms("2019-11-13T00Z") + hour * HOUR: hour for hour in hours}}
+
+
+def test_headers_like_times_are_not_examined_in_rows_with_a_time(load: Load) -> None:
+    text = "time,a 1:10,a 1:20,a 1:50,b 1:15,b 1:25,b 1:30\n2019-11-13 10:00,1,2,3,4,5,6\n"
+    assert len(load(text).points) == 6
 
 
 def test_a_days_meter_is_in_every_row_and_its_total_in_one(load: Load) -> None:

@@ -23,6 +23,7 @@ from iotdb_cluster.cli.import_export.files.headers import (
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.paths import is_series_path
+from iotdb_cluster.cli.import_export.files.times import NEXT_DAY
 from iotdb_cluster.tables.catalog import Category
 
 _CLOCK = r"\d{1,2}(?:[:.h]\d{2}|\s?(?:[AaPp]\.?[Mm]|Uhr))(?:[:.]\d{2}(?:[.,]\d+)?)?(?:\s?[AaPp]\.?[Mm]\.?)?"
@@ -37,7 +38,7 @@ _DATE = (
 )
 _DAY_AND_HOUR = rf"{_DAY}(?:[01]\d|2[0-3])"
 _IS_DATE = re.compile(_DATE)
-_IS_CLOCK = re.compile(_CLOCK)
+_IS_CLOCK = re.compile(rf"{_CLOCK}(?:{re.escape(NEXT_DAY)})?")
 _IS_DATETIME = re.compile(rf"{_DATE}(?:[T ,_]+{_CLOCK}|T\d{{1,2}}).*|{_DAY}[T_ -]?\d{{4}}(?:\d\d)?Z?|{_DAY_AND_HOUR}")
 _IS_NUMBER = re.compile(r"-?\d+(?:\.\d*)?(?:[eE][+-]?\d+)?")
 _UNIX_TIME_MIN = 1e8  # 1973 in seconds

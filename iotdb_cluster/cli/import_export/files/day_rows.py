@@ -6,6 +6,7 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -23,11 +24,13 @@ from iotdb_cluster.cli.import_export.files.input_table import InputPart, InputTa
 from iotdb_cluster.cli.import_export.files.layout import SAMPLE_ROWS, FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
 from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings
+from iotdb_cluster.cli.import_export.files.times import NEXT_DAY
 from iotdb_cluster.cli.import_export.files.values import CellFormat, clean_numeric_cells, to_mask
 
 CLOCK_COLUMN, VALUE_COLUMN = "clock", "value"
 CLOCK_HEADERS_MIN = 3
 _DAY_MINUTES = 1_440
+_REPEATED_MINUTES_MAX = 60  # when daylight saving time ends
 _CLOCK = r"(\d{1,2})[:h](\d\d)(?::00)?(?:\s?([AaPp])\.?[Mm]\.?)?"
 _CLOCK_HEADER = re.compile(rf"(\D*?){_CLOCK}(?:\s*(?:to|bis|[-–~])\s*{_CLOCK})?(\D*)")
 _PACKED_HEADER = re.compile(r"(\D*)([0-2]\d)(00|15|30|45)(\D*)")
@@ -97,23 +100,42 @@ def _minutes_by_word(names: Sequence[str]) -> dict[str, list[_Header]]:
     }
 
 
-def _find_intervals(names: Sequence[str]) -> _Intervals | None:
-    groups = _minutes_by_word(names)
-    if not groups:
-        return None
+def _clock(minute: int) -> str:
+    return f"{minute // 60:02}:{minute % 60:02}"
+
+
+def _clocks(minutes: list[int]) -> list[str]:
+    """Return the time of day of each interval. Those of a day that continues past midnight get `NEXT_DAY`."""
+    if minutes[-1] == 0 and 0 < minutes[0] < minutes[-2]:  # the last interval ends at midnight
+        minutes = [*minutes[:-1], _DAY_MINUTES]
+    clocks = list(map(_clock, minutes))
+    steps = [later - earlier for earlier, later in pairwise(minutes)]
+    restarts = [index for index, step in enumerate(steps, 1) if step < -_REPEATED_MINUTES_MAX]
+    if len(restarts) != 1 or minutes[-1] > minutes[0]:
+        return clocks
+    restart = restarts[0]
+    # A day that starts in the evening is often named after its end. After a long gap, the clock may have 12 hours.
+    if minutes[0] > _DAY_MINUTES // 2 or steps[restart - 1] + _DAY_MINUTES > max(steps):
+        raise DataFileError(
+            f"the column for {clocks[restart]} follows that for {clocks[restart - 1]}, so it is unclear to which day "
+            "each belongs: if all are on the row's date, sort them by a 24-hour clock; otherwise use --wide to store "
+            "each column as a series with one value per day"
+        )
+    return [*clocks[:restart], *(clock + NEXT_DAY for clock in clocks[restart:])]
+
+
+def _intervals(groups: dict[str, list[_Header]]) -> _Intervals:
     minutes, *others = ([header.number for header in group] for group in groups.values())
     if any(other != minutes for other in others):
         raise DataFileError(
             f"the columns for {' and '.join(map(repr, groups))} divide the day differently: split the file, or use "
             "--wide to store each column as a series with one value per day"
         )
-    if minutes[-1] == 0 and 0 < minutes[0] < minutes[-2]:  # the last interval ends at midnight
-        minutes[-1] = _DAY_MINUTES
     series = {
         VALUE_COLUMN if _INTERVAL_WORD.fullmatch(word) else word: [header.column for header in group]
         for word, group in groups.items()
     }
-    return _Intervals([f"{minute // 60:02}:{minute % 60:02}" for minute in minutes], series)
+    return _Intervals(_clocks(minutes), series)
 
 
 @dataclass(frozen=True)
@@ -216,14 +238,15 @@ def with_row_per_interval(table: InputTable, options: Options, stored_columns: C
     names = table.layout.names
     if options.wide or table.tags or is_export_header(names) or declared_categories(names):
         return table
-    if (intervals := _find_intervals(names)) is None:
+    if not (groups := _minutes_by_word(names)):
         return table
-    in_series = {index for group in intervals.series.values() for index in group}
+    in_series = {header.column for group in groups.values() for header in group}
     others = [index for index in range(len(names)) if index not in in_series]
     sample = _Sample(table.layout)
     dates = sample.date_columns(others)
     if not dates or any(names[index].lower() in stored_columns for index in in_series):
         return table
+    intervals = _intervals(groups)
     new_names = [*(names[index] for index in others), CLOCK_COLUMN, *intervals.series]
     tag_options = (*options.device_columns, *filter(None, [options.measurement_column]))
     tags = {

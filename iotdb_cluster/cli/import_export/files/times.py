@@ -21,10 +21,13 @@ from iotdb_cluster.common.precision import PER_SECOND
 
 Fields: TypeAlias = dict[str, Any]
 _DAY = 86_400
+NEXT_DAY = " (+1)"  # follows a time of day that is on the day after its date
 _CLOCK = (
     r"(?:(?:[T ,_]+|\b)(?P<H>\d{1,2})(?:(?:[:.h]|\s?Uhr\s?)(?P<M>\d{2})?"
     r"(?:[:.m'](?P<S>\d{2})(?:[.,:](?P<f>\d{1,9})\d*)?s?)?)?"
-    r"(?:\s*(?P<p>[AaPp])\.?\s?[Mm]\.?)?)?(?:\s*(?P<z>[Zz]|UTC|GMT|[+-]\d{2}:?(?:\d{2})?))?(?:\[.*\])?$"
+    r"(?:\s*(?P<p>[AaPp])\.?\s?[Mm]\.?)?"
+    rf"(?P<next>{re.escape(NEXT_DAY)})?)?"
+    r"(?:\s*(?P<z>[Zz]|UTC|GMT|[+-]\d{2}:?(?:\d{2})?))?(?:\[.*\])?$"
 )
 _MONTH = r"(?P<n>\p{L}{3,12})\.?"
 _WEEKDAY = r"^(?:\p{L}{2,12}\.?,? )?"
@@ -392,6 +395,8 @@ def _from_calendar_fields(parts: Fields, rule: TimeRule) -> tuple[Int64Array, Bo
     elif "j" in parts:
         days += _to_integers(parts["j"]) - 1
         valid &= (days >= _days_since_epoch(year, month, day)) & (days < _days_since_epoch(year + 1, month, day))
+    if "next" in parts:
+        days += to_mask(pc.equal(parts["next"], NEXT_DAY))
     if "p" in parts:
         meridiem = pc.utf8_lower(pc.fill_null(parts["p"], ""))
         has_meridiem = to_mask(pc.not_equal(meridiem, ""))
