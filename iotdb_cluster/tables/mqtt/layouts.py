@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from math import hypot
 from operator import call, itemgetter
@@ -33,6 +34,7 @@ _KeptValue: TypeAlias = tuple[str, int, ValueKind]  # the name of its field, its
 ORIGIN_PREFIX = "added by MQTT"  # starts the comment of a field that a rule has added
 TEXT_ONLY_SUFFIX = " (text only)"  # ends it for a text field; those of 0.5.0 also take booleans and quoted numbers
 _ABSENT = -1
+_LIST_POSITION = re.compile(r"\.[0-9]+(?=\.|\Z)")
 _TEXT_OR_LEVEL = frozenset((ValueKind.TEXT, ValueKind.QUOTED_NUMBER, None))
 _NO_VALUE = "the payload has no value: it is empty, null or NaN"
 
@@ -202,15 +204,28 @@ def _kept_values(rule: MqttRule, field_level: str, keys: tuple[str, ...], kinds:
     ]
     if not kept:
         reason = _lacks("value", ", ".join(rule.fields), keys) if rule.fields else _NO_VALUE
-        prefixes = tuple(f"{path.lower()}." for path in rule.fields)
-        if any(f"{key.lower()}.".startswith(prefixes) for key, _, _ in present):
-            raise invalid_payload(f"{reason} (paths are case-sensitive)")
+        if hint := _rule_mistake(rule, [key for key, _, _ in present]):
+            raise invalid_payload(f"{reason} ({hint})")
         raise NoValues(reason)
     if len(kept) > TABLE_COLUMNS_BY_RULES_MAX:
         raise invalid_payload(f"a row has over {TABLE_COLUMNS_BY_RULES_MAX:,} values: select some with 'fields'")
     if len({name.lower() for name, _, _ in kept}) < len(kept):
         kept.sort(reverse=True)  # keys that differ only in case get the same columns in any order
     return kept
+
+
+def _rule_mistake(rule: MqttRule, keys: list[str]) -> str:
+    """Explain why `fields` misses values that it was evidently meant to keep, or return "" if there are none."""
+    prefixes = tuple(f"{path.lower()}." for path in rule.fields)
+    for key in keys:
+        if f"{key.lower()}.".startswith(prefixes):
+            return "paths are case-sensitive"
+        if f"{_LIST_POSITION.sub('', key).lower()}.".startswith(prefixes):
+            path = _LIST_POSITION.split(key)[0]
+            if path != rule.list_path:
+                return f"'{path}' is a list: use list='{path}'; paths are case-sensitive"
+            return "it is in a further list: give the path of the innermost list as 'list'"
+    return ""
 
 
 def _field_name(rule: MqttRule, field_level: str, key: str) -> str | None:

@@ -257,6 +257,21 @@ def test_routine_messages_are_counted_as_ignored(trial: Trial) -> None:
         site.sql(f"PREVIEW MQTT RULE {site.clauses} FOR '{site.name}/a' PAYLOAD '1'")
 
 
+@pytest.mark.parametrize(
+    ("options", "advice"),
+    [
+        ("fields='values.v'", "use list='values'"),
+        ("list='Values', fields='Values.v'", "use list='values'"),
+        ("list='values', fields='values.parts.v'", "innermost list"),
+    ],
+)
+def test_fields_in_a_list_that_the_rule_misses_are_rejected(trial: Trial, options: str, advice: str) -> None:
+    site = Site(trial, options)
+    assert advice in site.publish("a", {"values": [{"v": 1, "parts": [{"v": 2}]}]})[0]
+    assert site.publish("a", {"values": [{"v": None, "q": 0}]}) == [""]
+    assert [site.status()[name] for name in ("stored", "rejected", "ignored")] == [0, 1, 1]
+
+
 def test_rule_ignores_topics_but_takes_none_from_another_rule(trial: Trial) -> None:
     site = Site(trial)
     name = site.name
