@@ -114,10 +114,12 @@ def test_other_times_in_the_same_period_are_accepted(target: Target) -> None:
         ("kind", lambda step: "E" if step > 3 else "A", lambda _: "A"),
         ("kind", lambda _: "estimated", lambda _: "actual"),
         ("status", lambda _: "E", lambda _: "R"),
+        ("REAL/ESTIMADO", lambda _: "E", lambda _: "R"),
+        ("metodoObtencion", lambda _: "E", lambda _: "R"),
         ("exported", lambda _: "2025-04-01 10:00", lambda _: "2025-04-02 11:00"),
         ("ok", lambda _: "false", lambda _: "true"),
     ],
-    ids=["readings", "spike", "estimates", "words", "status", "export time", "boolean"],
+    ids=["readings", "spike", "estimates", "words", "status", "real or estimated", "method", "export time", "boolean"],
 )
 def test_a_corrected_file_is_accepted(target: Target, name: str, before: Callable, after: Callable) -> None:
     header = f"MPRN,kwh,{name}"

@@ -37,7 +37,10 @@ SERIAL_NUMBER_MIN = 10**7  # a whole number of eight digits is rarely a reading
 CONSTANT_ROWS_MIN = 3  # fewer equal readings are often chance
 _NEVER_LABELS = (ClientType.BOOLEAN, ClientType.TIMESTAMP, ClientType.DATE, ClientType.BLOB)
 # A correction often changes these.
-_REMARK_NAME = re.compile(r"(?:.*_)?(?:status|quality|flag|comment|note|remark|message|revision)s?")
+_REMARK_NAME = re.compile(
+    r"(?:.*_)?(?:status|quality|flag|comment|note|remark|message|revision)s?"
+    r"|(?:.*[_/])?estima(?:ted?|d[ao])(?:[_/].*)?|m[eé]todo(?:_?(?:de_)?obtenci[oó]n)?"
+)
 _REMARKS = STATES | {
     *("estimated", "estimate", "estimada", "actual", "real", "measured", "substituted", "corrected", "provisional"),
     *("preliminary", "final", "good", "bad", "uncertain", "valid", "invalid", "run", "stop", "auto", "manual"),
