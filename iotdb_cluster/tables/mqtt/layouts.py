@@ -221,10 +221,8 @@ def _rule_mistake(rule: MqttRule, keys: list[str]) -> str:
         if f"{key.lower()}.".startswith(prefixes):
             return "paths are case-sensitive"
         if f"{_LIST_POSITION.sub('', key).lower()}.".startswith(prefixes):
-            path = _LIST_POSITION.split(key)[0]
-            if path != rule.list_path:
-                return f"'{path}' is a list: use list='{path}'; paths are case-sensitive"
-            return "it is in a further list: give the path of the innermost list as 'list'"
+            path = "".join(_LIST_POSITION.split(key)[:-1])
+            return f"use list='{path}'; paths are case-sensitive"
     return ""
 
 

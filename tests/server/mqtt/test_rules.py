@@ -262,7 +262,7 @@ def test_routine_messages_are_counted_as_ignored(trial: Trial) -> None:
     [
         ("fields='values.v'", "use list='values'"),
         ("list='Values', fields='Values.v'", "use list='values'"),
-        ("list='values', fields='values.parts.v'", "innermost list"),
+        ("list='values', fields='values.parts.v'", "use list='values.parts'"),
     ],
 )
 def test_fields_in_a_list_that_the_rule_misses_are_rejected(trial: Trial, options: str, advice: str) -> None:
