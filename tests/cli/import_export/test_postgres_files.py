@@ -69,6 +69,16 @@ def test_other_backslashes_are_kept_or_asked_about(load: Load) -> None:
     assert load(text, quoting="postgres").values == {"root.f.path": ["C:\new"]}
 
 
+def test_a_windows_network_path_is_not_taken_for_escapes(load: Load) -> None:
+    path, start = r"\\nas\reports", "time\tpath\n2025-01-01 10:00\t"
+    for cell in (path, f"saved to {path}"):
+        with pytest.raises(DataFileError, match="use --quoting postgres or --quoting standard"):
+            load(f"{start}{cell}\n")
+        assert load(f"{start}{cell}\n", quoting="standard").values == {"root.f.path": [cell]}
+    assert load(start + path.replace("\\", "\\\\") + "\n").values == {"root.f.path": [path]}
+    assert load(start + "\\\\x00ff\n").values == {"root.f.path": ["\\x00ff"]}
+
+
 def test_only_columns_of_t_and_f_are_boolean(load: Load) -> None:
     loaded = load("time,ok,alarm,unit,grade\n2025-01-01 10:00,t,f,t,f\n2025-01-01 11:00,f,,t,a\n")
     assert list(loaded.types.values()) == ["BOOLEAN", "BOOLEAN", "TEXT", "TEXT"]

@@ -39,7 +39,8 @@ _NULL = "\\N"
 _ESCAPE = re.compile(r"\\([0-7]{1,3}|x[0-9a-fA-F]{1,2}|.)")
 _CONTROLS = dict(zip("bfnrtv", "\b\f\n\r\t\v", strict=True))
 _WRITTEN_ESCAPE = re.compile(rb"\\[\\bfnrtv]|(?<![^\t\n])\\N(?![^\t\r\n])")  # PostgreSQL writes no others
-_CERTAIN_ESCAPE = re.compile(rb"\\\\|(?<![^\t\n])\\N(?![^\t\r\n])")
+# Two backslashes that start a word can also be a Windows path, such as \\nas\reports.
+_CERTAIN_ESCAPE = re.compile(rb"(?<=[^\s\"'(=])\\\\|\\\\x[0-9a-f]*(?![^\t\r\n])|(?<![^\t\n])\\N(?![^\t\r\n])")
 _ZONED_TIME = re.compile(r"(?m)(?:^|\t)\d{4}-\d\d-\d\d \d\d:\d\d:\d\d(?:\.\d+)?[+-]\d\d(?:\t|\r?$)")
 _QUOTED_FIELD = re.compile(r'(?m)(?:^|\t)"[^\t\n]*"(?:\t|\r?$)')
 _DUMP = re.compile(r"--\r?\n-- PostgreSQL database (?:cluster )?dump|COPY [^\n]+ FROM stdin;")
