@@ -105,6 +105,19 @@ def test_a_days_meter_is_in_every_row_and_its_total_in_one(load: Load) -> None:
     }
 
 
+@pytest.mark.parametrize("meters", [[7], [7, 8]])
+def test_whole_readings_of_a_day_are_stored_once(load: Load, meters: list[int]) -> None:
+    rows = ([m, 2076, f"2019-11-{day}", 1.5, 2.5, 3.5, m * day] for m in meters for day in (13, 14, 15))
+    loaded = load(table(["k", "Account", "Date", "08:00", "16:00", "24:00", "Pieces"], *rows), device_columns=("k",))
+    values = {path.replace("`", ""): cells for path, cells in loaded.values.items()}
+    assert values["root.f.7.Pieces"] == [91, 98, 105]
+    assert values["root.f.7.Account"] == [2076] * 9
+
+
+def test_ratios_are_no_times_of_day(load: Load) -> None:
+    assert len(load("Date,Dilution 1:10,Dilution 1:20,Dilution 1:50\n2019-11-13,1,2,3\n").points) == 3
+
+
 def test_quotes_around_every_cell_of_a_day_do_not_make_strings(load: Load) -> None:
     text = '"Date","08:00","16:00","24:00"\n"2019-11-13 00:00:00","1.5","2.5","3.5"\n'
     assert load(text).values == {"root.f.value": [1.5, 2.5, 3.5]}

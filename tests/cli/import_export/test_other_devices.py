@@ -136,6 +136,14 @@ def test_a_corrected_constant_is_accepted(target: Target) -> None:
     assert [row[2] for row in target.rows()] == [0.3] * 6
 
 
+@pytest.mark.parametrize(("name", "meters"), [("Account", ("11", "12")), ("Max", ("1", "2")), ("k", ("1.1", "1.2"))])
+def test_every_interval_of_a_day_gets_the_tags_of_its_table(db: ImportDatabase, name: str, meters: tuple) -> None:
+    db.create(f'("{name.lower()}" STRING TAG, value DOUBLE)')
+    for meter in meters:
+        db.load_table(write_lines("1.csv", f"{name},Date,08:00,16:00,24:00", f"{meter},2025-03-14,1.5,2.5,3.5"))
+    assert db.select(f'"{name.lower()}", value') == [(meter, value) for meter in meters for value in (1.5, 2.5, 3.5)]
+
+
 def test_files_of_the_same_name_do_not_replace_each_other(db: ImportDatabase) -> None:
     for folder in "ab":
         Path(folder).mkdir()

@@ -17,13 +17,14 @@ from iotdb_cluster.cli.import_export.files.column_roles import (
     CellShape,
     classify_cells,
     is_export_header,
-    resolve_column,
 )
 from iotdb_cluster.cli.import_export.files.headers import date_parts, declared_categories, is_complete_date
 from iotdb_cluster.cli.import_export.files.input_table import InputPart, InputTable, ProgressCallback
 from iotdb_cluster.cli.import_export.files.layout import SAMPLE_ROWS, FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
 from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings
+from iotdb_cluster.cli.import_export.files.rounding import SERIAL_NUMBER_MIN, is_identifier_name
+from iotdb_cluster.cli.import_export.files.tags import is_tag_name
 from iotdb_cluster.cli.import_export.files.times import NEXT_DAY
 from iotdb_cluster.cli.import_export.files.values import CellFormat, clean_numeric_cells, to_mask
 
@@ -40,7 +41,10 @@ _INTERVAL_WORD = re.compile(r"(?i)|h|he|hh|hr|hour|hour ending|hora|heure|ora|st
 _ENERGY_WORD = re.compile(r"(?i)[kmg]?(?:wh?|varh?)")
 _STEP_MINUTES = {count + extra * count // 24: _DAY_MINUTES // count for count in (24, 48, 96) for extra in (0, 1)}
 _MIDNIGHT = r"[ T]0?0:00(?::00(?:\.0+)?)? *$"
-_DAILY_NAME = re.compile(r"(?i)total|sum|min|max|peak|mean|av(?:g|erage)|count")
+_DAILY_NAME = re.compile(
+    r"(?i)total|(?<![a-z])(?:summ?[ae]?|(?:min|max)(?:imum)?|peak|mean|av(?:g|erage)|count)(?![a-z])"
+)
+_RECURRING_DAYS_MIN = 3  # the last day of a sample may be incomplete
 
 
 class _Header(NamedTuple):
@@ -76,10 +80,15 @@ def _by_word(headers: Sequence[_Header | None]) -> dict[str, list[_Header]]:
     return groups
 
 
+def _divides_day(clocks: Sequence[_Header]) -> bool:
+    """Return whether there are enough times of day. Ratios such as 1:10, 1:20 and 1:50 would all be in one hour."""
+    return len(clocks) >= CLOCK_HEADERS_MIN and len({header.number // 60 for header in clocks}) > 1
+
+
 def _minutes_by_word(names: Sequence[str]) -> dict[str, list[_Header]]:
     """Return the groups of headers that divide a day, with the time of each in minutes."""
     clocks = _by_word([_clock_header(index, name) for index, name in enumerate(names)])
-    if groups := {word: group for word, group in clocks.items() if len(group) >= CLOCK_HEADERS_MIN}:
+    if groups := {word: group for word, group in clocks.items() if _divides_day(group)}:
         return groups
     packed = [
         match and _Header(index, _word(match[1], match[4]), int(match[2]) * 60 + int(match[3]))
@@ -223,17 +232,30 @@ class _Sample:
         parts = list(date_parts(self.layout.names))
         return dates or (parts if is_complete_date([self.layout.names[index] for index in parts]) else [])
 
-    def measures_day(self, index: int) -> bool:
+    def measures_day(self, index: int, dates: Sequence[int]) -> bool:
+        """Return whether a column has a reading for the whole day, rather than a label of its intervals."""
+        name = self.layout.names[index]
         cells = [cell for cell in self.columns[index] if cell]
-        is_numeric = all(re.fullmatch(r"[+-]?[\d.,]+", cell) for cell in cells)
-        has_decimals = not all(cell.isdigit() for cell in cells)
-        return is_numeric and (has_decimals or _DAILY_NAME.search(self.layout.names[index]) is not None)
+        if is_identifier_name(name) or is_tag_name(name) or not all(re.fullmatch(r"[+-]?[\d.,]+", c) for c in cells):
+            return False
+        if not all(cell.isdigit() for cell in cells) or _DAILY_NAME.search(re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name)):
+            return True
+        if any(int(cell) >= SERIAL_NUMBER_MIN for cell in cells):
+            return False
+        # A label is constant if the file has one device, and recurs on each day if it has several.
+        days = list(zip(*(self.columns[date] for date in dates), strict=True))
+        if len(set(days)) == len(days):
+            return len(set(cells)) > 1
+        return len(set(days)) >= _RECURRING_DAYS_MIN and 2 * len(set(cells)) > len(cells)
 
 
-def with_row_per_interval(table: InputTable, options: Options, stored_columns: Collection[str]) -> InputTable:
+def with_row_per_interval(
+    table: InputTable, options: Options, stored_columns: Collection[str], tags: Collection[int]
+) -> InputTable:
     """Return the table with a row per interval, if it has a row per day and a column per interval.
 
-    It stays as it is with --wide, and if `stored_columns`, those of the target table, include the intervals.
+    It stays as it is with --wide, and if `stored_columns`, those of the target table, include the intervals. `tags`
+    are columns of the result that every row needs, even if they look like readings of the whole day.
     """
     names = table.layout.names
     if options.wide or table.tags or is_export_header(names) or declared_categories(names):
@@ -248,13 +270,11 @@ def with_row_per_interval(table: InputTable, options: Options, stored_columns: C
         return table
     intervals = _intervals(groups)
     new_names = [*(names[index] for index in others), CLOCK_COLUMN, *intervals.series]
-    tag_options = (*options.device_columns, *filter(None, [options.measurement_column]))
-    tags = {
-        others[index]
-        for text in tag_options
-        if (index := resolve_column(text, new_names, options.tag_option)) < len(others)
+    daily = {
+        index
+        for position, index in enumerate(others)
+        if index not in dates and position not in tags and sample.measures_day(index, dates)
     }
-    daily = {index for index in others if index not in (*dates, *tags) and sample.measures_day(index)}
     layout = _DayLayout(len(names), intervals, others, dates, daily, options.nulls)
 
     def parts(progress: ProgressCallback) -> Iterator[InputPart]:

@@ -23,7 +23,7 @@ from iotdb_cluster.cli.import_export.files.batch import (
 )
 from iotdb_cluster.cli.import_export.files.hashes import device_hashes, mix_hashes, value_hashes
 from iotdb_cluster.cli.import_export.files.headers import mentions_time, normalize_header, parse_header
-from iotdb_cluster.cli.import_export.files.rounding import is_identifier_name
+from iotdb_cluster.cli.import_export.files.rounding import SERIAL_NUMBER_MIN, is_identifier_name
 from iotdb_cluster.cli.import_export.files.table_tags import STATES
 from iotdb_cluster.cli.import_export.files.tags import is_tag_name, is_value_name
 from iotdb_cluster.common.blocks import Tablet
@@ -33,7 +33,6 @@ from iotdb_cluster.common.value_types import ClientType
 COMPARED_BYTES_MAX = 32 << 20  # of the input's rows, held while the stored ones are read
 READINGS_COMPARED_MAX = 3  # columns, besides the possible labels
 DIFFERENCES_EXAMINED_MAX = 1_000  # distinct stored values of one column
-SERIAL_NUMBER_MIN = 10**7  # a whole number of eight digits is rarely a reading
 CONSTANT_ROWS_MIN = 3  # fewer equal readings are often chance
 _NEVER_LABELS = (ClientType.BOOLEAN, ClientType.TIMESTAMP, ClientType.DATE, ClientType.BLOB)
 # A correction often changes these.

@@ -88,14 +88,14 @@ def plan_file(
     """
 
     def plan(file: InputFile) -> ImportPlan:
-        table = with_interval_starts(with_row_per_interval(open_table(file), options, existing or ()), options)
+        table = open_table(file)
         names = shared or ColumnNames()
         starts_table = existing is not None and not existing and names.is_empty
-        planner = _Planner.of(table, options, existing, names)
+        planner = _rewritten_planner(table, options, existing, names)
         if starts_table and (tag := planner.tag_of_first_part(source)):
             names.found_tag = tag
-            planner = _Planner.of(table, options, existing, names)
-        is_kept = table.is_csv and source.size > KEPT_FILE_BYTES_MIN
+            planner = _rewritten_planner(table, options, existing, names)
+        is_kept = planner.table.is_csv and source.size > KEPT_FILE_BYTES_MIN
         return replace(planner, part_file=part_file if is_kept else None).plan(source, progress)
 
     try:
@@ -105,6 +105,20 @@ def plan_file(
             return plan(InputFile(source, options, backslashes=True))
     except (*READ_ERRORS, UnicodeDecodeError) as error:
         raise DataFileError(f"the file cannot be read: {error}") from None
+
+
+def _rewritten_planner(
+    table: InputTable, options: Options, existing: ColumnsByName | None, names: ColumnNames
+) -> _Planner:
+    """Rewrite the intervals of a table as times, and return its planner."""
+
+    def planner_for(tags: tuple[int, ...]) -> _Planner:
+        rows = with_row_per_interval(table, options, existing or (), tags)
+        return _Planner.of(with_interval_starts(rows, options), options, existing, names)
+
+    planner = planner_for(())
+    # The tags of a day's row are known only now, and each of its intervals needs them.
+    return planner if planner.table.clock_column is None else planner_for(planner.tags.indexes)
 
 
 @dataclass(frozen=True)

@@ -26,6 +26,7 @@ from iotdb_cluster.common.columns import BoolArray, Int64Array
 
 _EXACT_DIGITS = 15  # a double keeps every number with this many digits
 _EXACT_INTEGER_MAX = 1 << 53
+SERIAL_NUMBER_MIN = 10**7  # a whole number of eight digits is rarely a reading
 _IDENTIFIER = re.compile(r"(?i:(?:^|[\W_])(?:id|identifier|serial|code|key|number|no|nr))\W*$|[a-z]I[dD]\W*$")
 
 
