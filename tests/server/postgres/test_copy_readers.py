@@ -97,7 +97,12 @@ def read_numbers(column_type: str, layout: str, numbers: list[float]) -> list[fl
 
 @pytest.mark.parametrize(
     ("column_type", "layout", "numbers"),
-    [("float8", "q", [0, 5, -7, 1_772_341_200_000]), ("float4", "i", [230, -1]), ("int8", "d", [0.0, 21.5, -3e9])],
+    [
+        ("float8", "q", [0, 5, -7, 1_772_341_200_000]),
+        ("float4", "i", [230, -1]),
+        *(("int8", "d", numbers) for numbers in ([0.0, 21.5, -3e9], [7.3], [1 / 3, 2 / 3, 1 / 7, 22 / 7])),
+        ("int8", "d", [1_772_341_200_001.0, 1_772_341_200_002.0]),
+    ],
 )
 def test_binary_numbers_of_another_type_are_refused(column_type: str, layout: str, numbers: list[float]) -> None:
     with pytest.raises(PostgresError, match=r'column "v" is of type .* but its binary values look like'):
@@ -113,3 +118,11 @@ def test_binary_numbers_of_another_type_are_refused(column_type: str, layout: st
 )
 def test_unusual_binary_numbers_of_the_right_type_are_read(column_type: str, layout: str, numbers: list[float]) -> None:
     assert read_numbers(column_type, layout, numbers) == numbers
+
+
+def test_binary_hashes_and_ids_are_not_taken_for_floats() -> None:
+    rng = random.Random(0)
+    for _ in range(300):
+        number = rng.getrandbits(64) - 2**63
+        for numbers in ([number], [number] * 5, list(range(number, number + 5))):
+            assert read_numbers("int8", "q", numbers) == numbers

@@ -32,6 +32,9 @@ TRAILER = b"\xff\xff"
 EPOCH_DAYS = 10_957  # from 1970 to 2000
 _NULL_LENGTH = -1
 _ORDINARY_FLOATS = 1e-9, 1e15
+_WHOLE_FLOATS_MAX = 1e13  # above this, too many random bits read as a whole number
+_SAMPLE_VALUES = 100
+_CLEARLY_DIFFERENT_MIN = 4
 _PADDING = bytes(8)  # so that a number can be read at any position of the data
 _LAYOUTS = {
     "bool": "u1",
@@ -136,11 +139,23 @@ def _mistaken_type(values: NDArray[Any], kind: PostgresType) -> str:
         integers = values.view(f"i{values.itemsize}")
         limit = 1 << (np.finfo(values.dtype).nmant - 1)
         return "integers" if ((-limit < integers) & (integers < limit)).all() else ""
-    if kind.name == "int8":  # an ordinary float reads as an integer near 4.6e18
-        magnitudes = np.abs(values.view(np.float64))
-        is_ordinary = (magnitudes > _ORDINARY_FLOATS[0]) & (magnitudes < _ORDINARY_FLOATS[1])
-        return "floating-point numbers" if is_ordinary.all() else ""
-    return ""
+    return "floating-point numbers" if kind.name == "int8" and _are_ordinary_floats(values.view(np.float64)) else ""
+
+
+def _are_ordinary_floats(values: NDArray[np.float64]) -> bool:
+    """Tell measured floats from the bits of large integers, such as hashes and ids.
+
+    One in 25 random integers has the magnitude of an ordinary float, and so have the ids that follow it. The values
+    must therefore also be short decimal numbers, or be several that differ clearly.
+    """
+    magnitudes = np.abs(values)
+    if not ((magnitudes > _ORDINARY_FLOATS[0]) & (magnitudes < _ORDINARY_FLOATS[1])).all():
+        return False
+    sample = magnitudes[:_SAMPLE_VALUES].tolist()
+    is_short = all(
+        float(f"{value:.12g}") == value or (value.is_integer() and value < _WHOLE_FLOATS_MAX) for value in sample
+    )
+    return is_short or len({f"{value:.3g}" for value in sample}) >= _CLEARLY_DIFFERENT_MIN
 
 
 def _at_each_byte(padded: bytes, layout: str) -> NDArray[Any]:
