@@ -116,6 +116,8 @@ _SETTINGS = {
         _Setting("transaction_deferrable", "off", parse_boolean),
         _Setting("transaction_isolation", "read committed", _one_of(*ISOLATION_LEVELS)),
         _Setting("transaction_read_only", "off", parse_boolean),
+        _Setting("transaction_timeout", "0", _one_of("0")),  # in the output of pg_dump 17 and later
+        _Setting("xmloption", "content", _one_of("content", "document")),  # in the output of pg_dump
         # Clients set these to tune PostgreSQL. They cannot change a result, and have no effect here.
         *(_Setting(f"enable_{method}", "on", parse_boolean) for method in _PLANNER_SWITCHES),
         *(_Setting(f"tcp_keepalives_{subject}", "0", str) for subject in ("count", "idle", "interval")),

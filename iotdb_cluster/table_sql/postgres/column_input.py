@@ -204,10 +204,9 @@ def _times(array: pa.Array, kind: ClientType, settings: InputSettings) -> Column
         seconds = ticks // per_second
         nanos = (ticks - seconds * per_second) * (PER_SECOND["ns"] // per_second)
     if is_instant == (kind is ClientType.DATE):
-        refuse_rows(
-            (seconds < FIRST_DAY * DAY_S) | (seconds > LAST_DAY * DAY_S), lambda _: assignments.time_out_of_range()
-        )
-        seconds = _in_zone(seconds, wall_clock_of if is_instant else instant_of, settings.zone)
+        # Python cannot apply a zone on the first and last days of its calendar, so they get the offset of a nearby day.
+        nearby = np.clip(seconds, FIRST_DAY * DAY_S, LAST_DAY * DAY_S)
+        seconds = seconds + (_in_zone(nearby, wall_clock_of if is_instant else instant_of, settings.zone) - nearby)
         seconds = seconds if valid is None else np.where(valid, seconds, 0)
     if kind is ClientType.DATE:
         days = seconds // DAY_S

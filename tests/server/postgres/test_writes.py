@@ -150,6 +150,20 @@ def test_psql_copies_a_file_that_postgres_has_exported(servers: Servers, options
     assert servers.compare(write) == 12_000
 
 
+@pytest.mark.parametrize("options", [[], ["--column-inserts", "--rows-per-insert=20"]])
+def test_psql_restores_the_data_of_pg_dump(servers: Servers, options: list[str]) -> None:
+    ours, reference = servers.urls
+    table = servers.new_table()
+    with session(reference) as connection, connection.cursor().copy(f"COPY {table} FROM STDIN") as copy:
+        for row in random_rows(50):
+            copy.write_row(row)
+    dump = subprocess.check_output(["pg_dump", "--data-only", "--table", table, *options, reference])
+    script = b"SET transaction_timeout = 0;\n" + dump  # as from pg_dump 17
+    command = ["psql", "-X", "--single-transaction", "--set", "ON_ERROR_STOP=1", "-d", ours]
+    subprocess.run(command, input=script, stdout=subprocess.DEVNULL, check=True, timeout=60)
+    assert stored_rows(ours, table) == stored_rows(reference, table)
+
+
 def psycopg_batch(url: str, table: str) -> int:
     with psycopg.connect(url) as connection:
         cursor = connection.cursor()
@@ -205,6 +219,7 @@ TEXTS = {
         *("2025-03-30 02:30", "2025-10-26 02:30:00", "2025-10-26T01:59:59.999", "2025-07-01", "1890-01-01 12:00"),
         *("2025-07-01T12:00:00Z", "2025-07-01 12:00:00.120000000+05:30", "2025-07-01 12:00 Asia/Tokyo", "epoch"),
         *("2025-07-01 24:00", "2025-07-01 25:00", "2025/07/01 1:02 PM", ""),
+        *("9999-12-31 23:59:59", "9999-12-30 12:00", "0001-01-02"),
     ],
 }
 

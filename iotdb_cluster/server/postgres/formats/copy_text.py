@@ -127,7 +127,8 @@ class TextReader(CopyReader):
             )
         if is_wrong.any():
             row = int(is_line_end[: is_wrong.argmax()].sum()) - self._awaits_header
-            raise self._malformed("a line break differs from that of the first line: quote or escape it", row)
+            problem = "all lines must end with LF, or all with CR LF; quote or escape a line break within a value"
+            raise self._malformed(problem, row)
         ends = separators
         if self._has_returns:
             ends = (separators - follows_return)[~is_return]
