@@ -1,12 +1,13 @@
 """Packed names behave like plain lists, and only the files of short-lived devices get them."""
 
+import gc
 import random
-from weakref import WeakKeyDictionary
 
 import msgspec
 import numpy as np
 import pytest
 
+from iotdb_cluster.common.cache import clear_caches
 from iotdb_cluster.storage.chunk import file_names
 from iotdb_cluster.storage.rows.device_names import PackedDeviceNames
 from iotdb_cluster.storage.rows.packed_names import PackedNames, names_at, subset_of
@@ -48,7 +49,8 @@ def test_devices_are_found_among_packed_names(seed, monkeypatch):
 def test_names_are_packed_once_files_have_too_many_different_ones(shift, unpacked, monkeypatch):
     monkeypatch.setattr(file_names, "UNPACKED_NAMES_MAX", 3_500)
     monkeypatch.setattr(file_names, "NAMES_PER_SAMPLE", 1)
-    monkeypatch.setattr(file_names, "_samples", WeakKeyDictionary())
+    clear_caches()  # the files of earlier tests would count too
+    gc.collect()
     lists = []
     for number in range(8):
         text = msgspec.json.encode([f"trip{shift}-{number * shift + offset:05}" for offset in range(1_000)])
