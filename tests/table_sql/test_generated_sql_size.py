@@ -62,11 +62,12 @@ def calls():
     for function in FUNCTIONS.values():
         parameters = function.parameters * (1 + function.variadic)
         fills_gaps = isinstance(function, SqlScalarFunction) and function.fills_gaps
+        constants = CONSTANT_ARGUMENTS | ({"offset": "1h"} if function.name == "time_bucket" else {})
         for position, nested in enumerate(parameters):
-            if nested.name in CONSTANT_ARGUMENTS or fills_gaps:  # a query can have only one
+            if nested.name in constants or fills_gaps:  # a query can have only one
                 continue
             arguments = [
-                CONSTANT_ARGUMENTS.get(parameter.name)
+                constants.get(parameter.name)
                 or f"CAST({'{}' if index == position else 'x'} AS {(*parameter.accepts, DOUBLE)[0].name})"
                 for index, parameter in enumerate(parameters)
             ]

@@ -402,6 +402,7 @@ def test_any_packet_body_is_decoded_or_refused(version: Version, flags: int, kep
         packets.acknowledge_subscription,
     ):
         try:
-            assert read(Packet(8, flags, body), version) is not None
+            decoded = read(Packet(8, flags, body), version)
+            assert decoded is not None or read is packets.read_disconnect  # its Session Expiry Interval is optional
         except ProtocolError as error:
             assert packets.disconnect(Version.V5, error.reason)[2] >= 0x80  # noqa: PT017 - either result is right

@@ -52,6 +52,7 @@ class InputTable:
     is_standard: bool = False  # the format needed no guessing
     is_typed: bool = False  # a string is a string, even if it looks like a number
     is_csv: bool = False  # may contain escaped formulas
+    nan_is_value: bool = False  # the format has another way to write null
     decimal: str | None = None  # if the format defines it
     tags: tuple[str, ...] = ()  # columns that the format defines as identifying the device
     schema_classes: tuple[ValueClass, ...] = ()  # if the format has a schema; types the columns without values

@@ -285,7 +285,7 @@ class _Planner:
 
     def _final_survey(self, progress: ProgressCallback) -> tuple[FileSurvey, TimeReader]:
         """Survey the file with the cell formats that its first part suggests, and again if the rest changes them."""
-        nan_is_value = self.is_export or bool(declared_categories(self.layout.names))
+        nan_is_value = self.is_export or self.table.nan_is_value or bool(declared_categories(self.layout.names))
         cell_format = CellFormat(self._decimal or ".", "", self.options.nulls, nan_is_value, formulas=self.formulas)
         survey = self._new_survey(dict.fromkeys(self.values, cell_format), None).run(progress, sample=True)
         time_reader = None
