@@ -24,6 +24,8 @@ from iotdb_cluster.server.postgres.formats.times import DAY_US
 Piece: TypeAlias = "NDArray[Any] | pa.Array"
 
 EPOCH_DAYS = 10_957  # PostgreSQL counts from the year 2000
+COPY_SIGNATURE = b"PGCOPY\n\xff\r\n\0"
+COPY_TRAILER = b"\xff\xff"
 PADDED_DIGITS_MAX = 4 * MIB  # digits of the numerics that are converted together
 _NUMBERS = {
     # The type in Arrow, the type on the wire, and the difference of their origins.

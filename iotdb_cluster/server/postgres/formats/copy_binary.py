@@ -16,6 +16,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.postgres.types import PostgresType
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
+from iotdb_cluster.server.postgres.formats.binary import COPY_SIGNATURE, COPY_TRAILER, EPOCH_DAYS
 from iotdb_cluster.server.postgres.formats.buffers import arrow_array
 from iotdb_cluster.server.postgres.formats.copy_input import (
     CopyReader,
@@ -25,11 +26,9 @@ from iotdb_cluster.server.postgres.formats.copy_input import (
     utf8_strings,
     with_nulls,
 )
+from iotdb_cluster.server.postgres.formats.times import DAY_US
 
-SIGNATURE = b"PGCOPY\n\xff\r\n\0"
-HEADER_BYTES = len(SIGNATURE) + 8  # then follow the flags, and the length of an extension
-TRAILER = b"\xff\xff"
-EPOCH_DAYS = 10_957  # from 1970 to 2000
+HEADER_BYTES = len(COPY_SIGNATURE) + 8  # then follow the flags, and the length of an extension
 _NULL_LENGTH = -1
 _ORDINARY_FLOATS = 1e-9, 1e15
 _WHOLE_FLOATS_MAX = 1e13  # above this, too many random bits read as a whole number
@@ -66,16 +65,16 @@ class BinaryReader(CopyReader):
         padded = data + _PADDING
         starts, end = _find_rows(padded, start, len(self.names))
         arrays = self._columns(padded, starts) if len(starts) else []
-        if data.startswith(TRAILER, end):
+        if data.startswith(COPY_TRAILER, end):
             self.has_ended = True
-            return CopyRows(arrays), end + len(TRAILER)
+            return CopyRows(arrays), end + len(COPY_TRAILER)
         self._check_incomplete(data[end:], len(starts), is_last)
         return CopyRows(arrays), end
 
     def _header_size(self, data: bytes) -> int:
-        if not SIGNATURE.startswith(data[: len(SIGNATURE)]):
+        if not COPY_SIGNATURE.startswith(data[: len(COPY_SIGNATURE)]):
             raise PostgresError(SqlState.BAD_COPY_FORMAT, "COPY file signature not recognized")
-        if any(data[len(SIGNATURE) : len(SIGNATURE) + 2]):
+        if any(data[len(COPY_SIGNATURE) : len(COPY_SIGNATURE) + 2]):
             raise PostgresError(SqlState.BAD_COPY_FORMAT, "unrecognized critical flags in COPY file header")
         return HEADER_BYTES + int.from_bytes(data[HEADER_BYTES - 4 : HEADER_BYTES])
 
@@ -197,6 +196,6 @@ def _typed_array(values: NDArray[Any], kind: PostgresType) -> pa.Array:
         return arrow_array(values != 0)
     if kind.name not in ("date", "timestamptz"):
         return arrow_array(values)
-    epoch = EPOCH_DAYS if kind.name == "date" else EPOCH_DAYS * 86_400 * 10**6
+    epoch = EPOCH_DAYS if kind.name == "date" else EPOCH_DAYS * DAY_US
     since_1970 = np.minimum(values, np.iinfo(values.dtype).max - epoch) + epoch  # infinity stays out of range
     return arrow_array(since_1970).view(pa.date32() if kind.name == "date" else pa.timestamp("us", "UTC"))

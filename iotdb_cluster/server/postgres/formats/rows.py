@@ -14,11 +14,18 @@ from iotdb_cluster.server.postgres import messages
 from iotdb_cluster.server.postgres.copy_options import ALL_COLUMNS, CopyOptions
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
 from iotdb_cluster.server.postgres.formats import buffers
-from iotdb_cluster.server.postgres.formats.binary import Piece, binary_values, field_pieces, join_pieces, piece_sizes
+from iotdb_cluster.server.postgres.formats.binary import (
+    COPY_SIGNATURE,
+    COPY_TRAILER,
+    Piece,
+    binary_values,
+    field_pieces,
+    join_pieces,
+    piece_sizes,
+)
 from iotdb_cluster.server.postgres.formats.text import text_values
 
-_BINARY_HEADER = b"PGCOPY\n\xff\r\n\0" + bytes(8)
-_BINARY_TRAILER = b"\xff\xff"
+_BINARY_HEADER = COPY_SIGNATURE + bytes(8)
 _TEXT_ESCAPES = {"\\": "\\", "\b": "b", "\f": "f", "\n": "n", "\r": "r", "\t": "t", "\v": "v"}
 
 
@@ -74,7 +81,7 @@ class CopyEncoder:
         return messages.message(b"d", header + data[5:end]) + data[end:]
 
     def finish(self) -> bytes:
-        trailer = messages.message(b"d", self._unsent_header + _BINARY_TRAILER) if self._is_binary else b""
+        trailer = messages.message(b"d", self._unsent_header + COPY_TRAILER) if self._is_binary else b""
         return trailer + messages.COPY_DONE
 
     def _lines(self, batch: pa.RecordBatch) -> memoryview:
