@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from functools import cached_property
+from functools import cache, cached_property
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -38,8 +38,13 @@ STARTS_BYTES = 8  # memory per device and group
 NAME_INDEX_BYTES = 32  # in addition, unless the names are packed; their strings are shared between files
 LOOKUP_BYTES = 32  # in addition, unless the groups list the devices in the order of their numbers
 
-_CONSECUTIVE: Int64Array = np.arange(1 << 19)  # the device numbers that such files share
-_CONSECUTIVE.flags.writeable = False
+
+@cache
+def _consecutive_numbers() -> Int64Array:
+    """Return the read-only device numbers that are shared by all files whose groups list their devices in order."""
+    numbers: Int64Array = np.arange(1 << 19)
+    numbers.flags.writeable = False
+    return numbers
 
 
 class FileIndex(NamedTuple):
@@ -96,8 +101,9 @@ class DeviceDirectory:
         """Split the concatenated device numbers and row counts of all groups. Group i has `sizes[i]` devices."""
         bounds = offsets_of(np.array(sizes, np.int64))
         self.names = names
-        self.is_consecutive = len(devices) == len(names) and np.array_equal(devices, _CONSECUTIVE[: len(devices)])
-        devices = _CONSECUTIVE[: len(devices)] if self.is_consecutive else devices
+        consecutive = _consecutive_numbers()[: len(devices)]
+        self.is_consecutive = len(devices) == len(names) and np.array_equal(devices, consecutive)
+        devices = consecutive if self.is_consecutive else devices
         self.devices = np.split(devices, bounds[1:-1])
         self.starts = [offsets_of(part) for part in np.split(counts, bounds[1:-1])]
         self._all_devices, self._bounds = devices, bounds
