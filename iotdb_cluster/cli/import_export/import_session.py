@@ -141,7 +141,7 @@ class ImportSession(ReconnectingSession):
         return [row for page in pages for row in zip(*(column.cells.tolist() for column in page.columns), strict=True)]
 
     def read(self, statement: str, consume: Callable[[Iterator[ResultPage]], _Result]) -> _Result | None:
-        """Pass the pages of a result to `consume`, anew on each retry. Return None if it is permanently refused."""
+        """Pass the pages of a result to `consume`, again on each retry. Return None if it is permanently refused."""
 
         def attempt(connection: ServerConnection) -> _Result | None:
             try:

@@ -153,7 +153,8 @@ class _Planner:
         else:
             time_columns = find_table_time_columns(layout, renamed, existing, options)
         if table.clock_column is not None:
-            dates = [index for index in time_columns if classify_columns(layout)[index] is not CellShape.TIME_OF_DAY]
+            shapes = classify_columns(layout)
+            dates = [index for index in time_columns if shapes[index] is not CellShape.TIME_OF_DAY]
             time_columns = (*dates, table.clock_column)
         time = time_columns_of(table, time_columns, options)
         check_times(layout, time, options)
