@@ -13,7 +13,7 @@ def shorten(text: str) -> str:
 
 
 def unsupported(construct: str) -> CallerError:
-    return semantic_error(f"{shorten(construct)} is not supported; see docs/table-queries.md")
+    return semantic_error(f"{shorten(construct)} is not supported; see docs/table-select.md")
 
 
 def too_complex() -> CallerError:

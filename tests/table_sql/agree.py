@@ -38,11 +38,11 @@ ZONE = "Europe/Berlin"
 class TableClient:
     """A minimal table-model client that raises `RequestRefused` for a failed request."""
 
-    def __init__(self, port: int, database: str | None = None) -> None:
+    def __init__(self, port: int, database: str | None = None, zone: str = ZONE) -> None:
         self.connection = ServerConnection("127.0.0.1", port)
         self.connection.socket.settimeout(RESPONSE_TIMEOUT_S)
         settings = {"version": "V_1_0", "sql_dialect": "table", **({"db": database} if database else {})}
-        login = client().TSOpenSessionReq(2, zoneId=ZONE, username="root", password="root", configuration=settings)
+        login = client().TSOpenSessionReq(2, zoneId=zone, username="root", password="root", configuration=settings)
         self.session = self.call("openSession", login).sessionId
 
     def call(self, method: str, request: Any) -> Any:

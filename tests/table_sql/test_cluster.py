@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from datetime import UTC, datetime
 from pathlib import Path
 
 import numpy as np
@@ -31,6 +32,12 @@ def connect(cluster: Processes):
             session.insert_doubles("big", [f"d{device}"], np.arange(POINTS), {"v": values})
         session.insert_doubles("small", ["d0", "d1"], np.arange(5), {"v": np.arange(10)})
     return lambda: closing(agree.TableClient(cluster.ports[0], "fleet"))
+
+
+@pytest.fixture
+def utc_session(cluster: Processes):
+    with closing(agree.TableClient(cluster.ports[0], zone="UTC")) as session:
+        yield session
 
 
 @pytest.fixture
@@ -232,12 +239,27 @@ def test_short_statements_are_not_blocked_by_long_queries_of_same_user(
         assert all("was killed" in str(outcome.exception()) for outcome in outcomes)
 
 
-def test_documented_table_query_examples_run(session: agree.TableClient):
-    page = (Path(__file__).parents[2] / "docs" / "table-queries.md").read_text()
-    for statement in "".join(re.findall(r"```sql\n(.*?)```", page, re.DOTALL)).splitlines():
-        header, rows = session.query(statement)
-        assert rows or not header, statement
-    assert "```text\n" + "".join(f"{line}\n" for (line,) in rows) + "```" in page  # the last one is EXPLAIN
+def as_shown(cell: object) -> str:
+    """Write a cell as the manual does. Its only large integers are times."""
+    if isinstance(cell, int) and cell > 10**12:
+        return f"{datetime.fromtimestamp(cell / 1000, UTC):%Y-%m-%d %H:%M}"
+    return "" if cell is None else str(cell)
+
+
+def test_documented_table_query_examples_give_the_results_shown(utc_session: agree.TableClient):
+    docs = Path(__file__).parents[2] / "docs"
+    pages = (docs / "table-queries.md").read_text() + (docs / "table-select.md").read_text()
+    examples = re.findall(r"```sql\n(.*?);\n```\n\n((?:\|[^\n]*\n)*)(?:```text\n(.*?)```)?", pages, re.DOTALL)
+    assert len(examples) == pages.count("```sql")
+    for statements, table, plan in examples:
+        for statement in statements.split(";\n"):
+            header, rows = utc_session.query(statement)
+            assert rows or not header, statement
+        if table:
+            shown = [[cell.strip() for cell in line.split("|")[1:-1]] for line in table.splitlines()[2:]]
+            assert [list(map(as_shown, row)) for row in rows] == shown, statements
+        if plan:
+            assert [line for (line,) in rows] == plan.splitlines()
 
 
 def test_random_queries_agree_on_one_node_and_four(cluster: Processes, new_cluster: Callable[..., Processes]):

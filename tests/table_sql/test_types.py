@@ -105,14 +105,14 @@ def test_local_time_at_dst_change_converts_alike_in_casts_and_literals(db: Memor
 
 def test_documented_counter_and_gap_queries_work_per_device(db: MemoryTables):
     page = (HERE.parents[1] / "docs" / "table-queries.md").read_text()
-    increase, gaps = re.findall(r"```sql\n(.*?)\n```", page.split("### Counters and gaps")[1], re.DOTALL)[:2]
+    increase, gaps = re.findall(r"```sql\n(.*?);\n```", page.split("## Counters and gaps")[1], re.DOTALL)[:2]
     eight = int(datetime(2025, 3, 1, 8, tzinfo=UTC).timestamp()) * 1000
     readings = [(0, "p1", 1, 100), (1, "p1", 2, None), (2, "p1", None, 110), (3, "p1", 4, 3)]
     readings += [(1, "p2", 7, 5000), (3, "p2", 9, 5020)]
     rows = [(eight + hour * HOUR, "north", *rest) for hour, *rest in readings]
     db.create("pumps", "site STRING TAG, unit STRING TAG, flow DOUBLE, starts INT32", rows)
     assert sorted(db.query(increase)[1]) == [("north", "p1", 13), ("north", "p2", 20)]
-    assert [row[-1] for row in db.query(gaps)[1]] == [1, 2, 2, 4, None, 7, 7, 9]
+    assert [row[-1] for row in db.query(gaps)[1]] == [1, 2, 2, None, 7, 7]
 
 
 @pytest.mark.slow

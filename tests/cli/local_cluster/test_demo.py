@@ -22,7 +22,8 @@ from tests.support import processes
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[3]
-TESTED_ELSEWHERE = {ROOT / "docs" / "table-queries.md"}  # its examples share one table session: tests/table_sql
+# Their examples share one table session: tests/table_sql/test_cluster.py
+TESTED_ELSEWHERE = {ROOT / "docs" / "table-queries.md", ROOT / "docs" / "table-select.md"}
 TESTED_ELSEWHERE |= {ROOT / "docs" / "tutorial.md"}  # its queries need its imports: tests/cli/test_tutorial.py
 TESTED_ELSEWHERE |= {ROOT / "docs" / "recipes.md"}  # tests/table_sql/test_recipes.py
 TESTED_ELSEWHERE |= {ROOT / "docs" / "upgrade-notes.md"}  # its queries need a backup: tests/released/test_lost_rows.py

@@ -115,7 +115,7 @@ READING_AGGREGATES = (
 COUNTER_DIFF = SqlScalarFunction(
     "counter_diff", (_VALUE, _TIME), DOUBLE, _counter_diff,
     "The growth of a counter since the device's previous reading among the rows that pass `WHERE`. A decrease is a "
-    "reset to 0. All [copies of a row](table-queries.md#counters-and-gaps) get the same result.",
+    "reset to 0. All [copies of a row](table-select.md#counters-in-joins-and-unions) get the same result.",
     "counter_diff(n) -> null, 0.0, 6.0", fallible=True, is_per_device=True,
     from_neighbors=lambda call, rows: _counter_diff(replace(call, neighbors=rows)))
 # fmt: on
