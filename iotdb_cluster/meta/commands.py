@@ -13,7 +13,9 @@ import msgspec
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.common.link_records import Connection, Link, LinkedTable, LinkOptions, Site, SiteReport
 from iotdb_cluster.common.mqtt_rules import MqttRule
+from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.meta.backups import CompletedBackup
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.meta.mqtt_records import RecordChange
@@ -418,6 +420,138 @@ class ChangeMqttRecords(_Command, tag="change_mqtt_records"):
     changes: tuple[RecordChange, ...]
 
 
+# --- links and sites, since level 8 -----------------------------------------------------------------------------------
+
+
+class CreateLink(_Command, tag="create_link"):
+    link: Link
+    if_not_exists: bool
+
+
+class DropLink(_Command, tag="drop_link"):
+    name: str
+    if_exists: bool
+
+
+class AlterLink(_Command, tag="alter_link"):
+    """Change the address, the password or the options of a link. None keeps the present value."""
+
+    name: str
+    url: str | None
+    secret: str | None
+    options: LinkOptions | None
+
+
+class PauseLink(_Command, tag="pause_link"):
+    """Pause a link for a reason, or resume it if that is None."""
+
+    name: str
+    reason: str | None
+
+
+class OfferConnection(_Command, tag="offer_connection"):
+    """Give a link an identity and the token of its next connection, unless it has them."""
+
+    link: int
+    token: str
+
+
+class ConfirmConnection(_Command, tag="confirm_connection"):
+    """Record that the center has accepted the offered token. Result: whether it was still offered."""
+
+    link: int
+    connection: Connection
+
+
+class RetireIdentity(_Command, tag="retire_identity"):
+    """Pause a link whose history the center does not know, unless it has connected since it offered `token`."""
+
+    link: int
+    token: str
+    reason: str
+
+
+class RecordLinkedTable(_Command, tag="record_linked_table"):
+    link: int
+    table: LinkedTable
+
+
+class RecordLinkProgress(_Command, tag="record_link_progress"):
+    link: int
+    complete_until_ms: int | None
+    verified_ms: int | None
+
+
+class RecordLinkGap(_Command, tag="record_link_gap"):
+    """Record times of a table whose rows expire before they were sent."""
+
+    link: int
+    table: int
+    ranges: Intervals
+
+
+class AcceptLinkGaps(_Command, tag="accept_link_gaps"):
+    name: str
+
+
+class CreateSite(_Command, tag="create_site"):
+    site: Site
+    if_not_exists: bool
+
+
+class DropSite(_Command, tag="drop_site"):
+    name: str
+    if_exists: bool
+
+
+class DecideDeletes(_Command, tag="decide_deletes"):
+    """Accept or reject the held deletes of a site. `now` is in the cluster's precision. Result: their rows."""
+
+    name: str
+    accept: bool
+    now: int
+
+
+class AcceptConnection(_Command, tag="accept_connection"):
+    """Make `token` a site's connection, if it follows `previous`. Result: whether it is that connection now."""
+
+    site: str
+    identity: str
+    previous: Connection | None
+    token: str
+
+
+class RecordSiteSource(_Command, tag="record_site_source"):
+    """Record the source of a site's table. Another source, or one that is new and `has_rows`, is a break at `now`."""
+
+    site: str
+    token: str
+    table: str
+    origin: str
+    has_rows: bool
+    now: int
+
+
+class ChargeDeletes(_Command, tag="charge_deletes"):
+    """Count `rows` that a site is about to remove, or hold all `announced` ones. Result: whether it may proceed."""
+
+    site: str
+    token: str
+    table: str
+    rows: int
+    announced: int
+    newest: int
+    horizon: int
+    day: int
+
+
+class RecordSiteContact(_Command, tag="record_site_contact"):
+    site: str
+    token: str
+    contact_ms: int
+    report: SiteReport
+
+
 # --- backups and restores ---------------------------------------------------------------------------------------------
 
 
@@ -590,6 +724,23 @@ GraceCommand: TypeAlias = AdvanceGrace | EndGrace | RecordErasure | RestoreErasu
 ContinuousCommand: TypeAlias = CreateContinuousQuery | DropContinuousQuery | EndWindow
 TemplateCommand: TypeAlias = CreateTemplate | ExtendTemplate | DropTemplate | AssignTemplate
 DefinitionCommand: TypeAlias = ChangeTables | ContinuousCommand | TemplateCommand | CreateMqttRule | DropMqttRule
+LinkCommand: TypeAlias = (
+    CreateLink
+    | DropLink
+    | AlterLink
+    | PauseLink
+    | OfferConnection
+    | ConfirmConnection
+    | RetireIdentity
+    | RecordLinkedTable
+    | RecordLinkProgress
+    | RecordLinkGap
+    | AcceptLinkGaps
+)
+SiteCommand: TypeAlias = (
+    CreateSite | DropSite | DecideDeletes | AcceptConnection | RecordSiteSource | ChargeDeletes | RecordSiteContact
+)
+ProgressCommand: TypeAlias = ChangeMqttRecords | RecordLinkProgress | RecordSiteContact  # frequent, and in no cache
 FullRestoreCommand: TypeAlias = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore
 PartialRestoreCommand: TypeAlias = BeginPartialRestore | StageTable | PublishTables | PublishTree | AbortPartialRestore
 UserCommand: TypeAlias = CreateUser | DropUser | AlterPassword | GrantUserPrivileges | RevokeUserPrivileges
@@ -606,6 +757,8 @@ Command: TypeAlias = (
     | GraceCommand
     | DefinitionCommand
     | ChangeMqttRecords
+    | LinkCommand
+    | SiteCommand
     | RecordBackup
     | FullRestoreCommand
     | PartialRestoreCommand

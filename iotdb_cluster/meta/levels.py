@@ -9,7 +9,7 @@ Every release supports a level. The level of a cluster is the highest one that a
 6. Release 0.4.0: materialized views, backup repositories, table fragments, cleanup and page statistics.
 7. Release 0.5.0: corrections, MQTT rules, repairs of views, wider fields and the grace period of expiry.
 8. Release 0.6.0: comparisons of replicas, log positions in messages, receipts of corrections, zones in fragments,
-   text patterns in fragments, filters of pages, sparse columns in inserts, and MQTT sessions.
+   text patterns in fragments, filters of pages, sparse columns in inserts, MQTT sessions, links and sites.
 
 `FEATURE_LEVELS` gives each flag its level. A flag at or below `PREVIOUS_LEVEL` is true in every running cluster, and
 remains only if it changes how a meta command is applied, because old logs must replay to the same state.
@@ -41,6 +41,7 @@ class Features(NamedTuple):
     mqtt_rule_extensions: bool  # an MQTT rule can name a list, the rest of a topic, and topics to ignore
     sparse_columns: bool  # an insert stores only the values of a column that is mostly null
     mqtt_records: bool  # the meta group stores MQTT sessions and digests of retained messages
+    links: bool  # the meta group stores links and sites, and data groups track the changes that links have to send
 
 
 FEATURE_LEVELS: Final = {
@@ -58,6 +59,7 @@ FEATURE_LEVELS: Final = {
     "mqtt_rule_extensions": 8,
     "sparse_columns": 8,
     "mqtt_records": 8,
+    "links": 8,
 }
 
 

@@ -19,6 +19,7 @@ from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.grace import ExpiryGrace, apply_grace_command, holding_shortened_ttls
 from iotdb_cluster.meta.levels import LEVEL, Features, features_at
+from iotdb_cluster.meta.links import Links
 from iotdb_cluster.meta.mqtt_records import MqttRecords
 from iotdb_cluster.meta.mqtt_rules import MqttRules
 from iotdb_cluster.meta.partial_restores import PartialRestores
@@ -33,6 +34,7 @@ from iotdb_cluster.meta.records import (
     NodeRecord,
     RestoreAttempt,
 )
+from iotdb_cluster.meta.sites import Sites
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import TemplateRegistry
 from iotdb_cluster.meta.time_units import ACTIVE_TTL_BIT, has_legacy_time_units, mark_ttl_active
@@ -71,6 +73,8 @@ class MetaState:
         self.tables = TableCatalog()
         self.mqtt_rules = MqttRules()
         self.mqtt_records = MqttRecords()
+        self.links = Links()
+        self.sites = Sites()
         self.grace = ExpiryGrace()
         self.backups = BackupHistory()
         self.partial_restores = PartialRestores()
@@ -84,7 +88,7 @@ class MetaState:
 
     @property
     def decided(self) -> int:
-        """A log index after which only MQTT records have changed. Caches depend on it, since those change often."""
+        """A log index after which only frequent records of progress have changed. Caches depend on it."""
         return self._decided
 
     @property
@@ -316,7 +320,7 @@ class MetaState:
             return CommandResult()
         request, command = command_codec.decode(index, payload)
         self._applied = index
-        if not isinstance(command, commands.ChangeMqttRecords):
+        if not isinstance(command, commands.ProgressCommand):
             self._decided = index
         admission = self._window.admit(request)
         if admission is Admission.APPLIED:
@@ -367,6 +371,10 @@ class MetaState:
             return self._change_databases(index, command)
         if isinstance(command, commands.DefinitionCommand):
             return self._change_definitions(index, command)
+        if isinstance(command, commands.LinkCommand):
+            return self.links.apply(index, command, self.tables)
+        if isinstance(command, commands.SiteCommand):
+            return self.sites.apply(command, self.auth)
         if isinstance(command, commands.FullRestoreCommand):
             return self._restore_fully(index, command)
         if isinstance(command, commands.PartialRestoreCommand):
@@ -526,6 +534,7 @@ class MetaState:
             case commands.DropUser(user):
                 auth.drop_user(user)
                 self.mqtt_records.remove_user(user)
+                self.sites.disown(user)
                 self._disown(user)
             case commands.AlterPassword(user):
                 current = auth.password_of(user)
@@ -643,6 +652,8 @@ class MetaState:
                 **({"restore": list(self._restore)} if self._restore else {}),
                 **({"tables": self.tables.dump()} if self.tables else {}),
                 **({"mqtt_rules": self.mqtt_rules.dump()} if self.mqtt_rules else {}),
+                **({"links": self.links.dump()} if self.links else {}),
+                **({"sites": self.sites.dump()} if self.sites else {}),
                 **({"mqtt_records": record_counts} if record_counts else {}),
                 **({"grace": self.grace.dump()} if self.grace else {}),
                 **({"backups": self.backups.dump()} if self.backups.last else {}),
@@ -671,6 +682,8 @@ class MetaState:
         state._restore = RestoreAttempt(*dumped["restore"]) if "restore" in dumped else None
         state.tables = TableCatalog.load(**dumped.get("tables", {}))
         state.mqtt_rules = MqttRules(dumped.get("mqtt_rules", ()))
+        state.links = Links(dumped.get("links", ()))
+        state.sites = Sites(dumped.get("sites", ()))
         state.mqtt_records = MqttRecords.load(dumped.get("mqtt_records", ()), buffers)
         state.grace = ExpiryGrace.load(dumped.get("grace"))
         state.backups = BackupHistory(*dumped.get("backups", ()))

@@ -32,6 +32,7 @@ from iotdb_cluster.common import limits
 from iotdb_cluster.common.cache import NoCaches, ProcessCaches
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.runtime.cancellation import InlineWork, SharedWork, Work, WorkSlots
+from iotdb_cluster.runtime.channels import Channel, Endpoint, no_channel
 from iotdb_cluster.runtime.sockets import check_outgoing
 from iotdb_cluster.runtime.threads import Threads
 from iotdb_cluster.runtime.tls import Tls, TlsServer
@@ -182,6 +183,8 @@ class World:
     """The memory limit of the control group or the machine; 0 if it is unknown."""
     caches: NoCaches = field(default_factory=NoCaches)
     """The caches of the process, if the node has the process to itself."""
+    open_channel: Callable[[Endpoint], Channel] = no_channel
+    """Return a channel from a link to its center. Raises ChannelError."""
 
 
 def disk_is_full(error: BaseException | None) -> bool:

@@ -15,7 +15,7 @@ WORLD = "runtime.world"
 TABLES = {"tables", "tables.catalog", "tables.changes", "tables.errors"}
 BELOW_CLUSTER = {
     *("compat", "rpc", "raft", "meta", "data", "partition", "schema", "sql", "query", "auth", "storage", WORLD),
-    *("table_sql", *TABLES),
+    *("table_sql", "links", *TABLES),
 }
 SHARED = {"common", "dialects", "runtime"}  # any layer may import these; `runtime.world` is a layer of its own
 # What each layer may import besides itself and SHARED. A module belongs to the layer with the longest matching name.
@@ -36,6 +36,7 @@ LAYERS: dict[str, set[str]] = {
     "tables.errors": set(),
     "tables": {"tables.catalog", "tables.changes", "tables.errors", "storage", "schema", "sql", "query", "auth"},
     "table_sql": {*TABLES, "storage", "schema", "sql", "query", "auth"},
+    "links": {*TABLES, "storage", "schema", "query"},
     "meta": {"partition", "schema", "auth", "tables.catalog", "tables.changes", "tables.errors"},
     "compat.schema_digests": {"schema"},
     "data": {"compat.schema_digests", "storage", "schema", "query", WORLD},
@@ -98,7 +99,7 @@ SUBPACKAGES = {
     "storage": "codecs disk rows statistics chunk memory shared shards read latest maintenance",
     "rpc": "codec ingest peers clients",
     "query": "aggregation devices expressions functions operators metadata planner shard_reads",
-    "coordinator": "access schema read write jobs admin tables table_queries views corrections lines mqtt",
+    "coordinator": "access schema read write jobs admin tables table_queries views corrections lines mqtt links",
     "tables": "scans line_protocol mqtt parsing writes pg_catalog",
 }
 # The parts of `table_sql`, with those that each may import besides `errors` and `expressions`.
@@ -116,7 +117,20 @@ QUERY_STAGES: dict[str, set[str]] = {
     "execute": {"functions", "parse", "plan", "bind", "postgres", "optimize", "generate", "planner"},
     "views": {"functions", "parse", "plan", "bind", "planner", "execute"},
 }
-SYNCHRONOUS = ("compat", "raft", "sql", "query", "schema", "partition", "auth", "meta", "data", "tables", "table_sql")
+SYNCHRONOUS = (
+    "compat",
+    "raft",
+    "sql",
+    "query",
+    "schema",
+    "partition",
+    "auth",
+    "meta",
+    "data",
+    "tables",
+    "table_sql",
+    "links",
+)
 USE_THE_SYSTEM = {"common", "runtime", WORLD, "server", "cli", "cli.import_export.files", "tools"}
 # All other layers reach time, randomness, files, sockets and threads only through `world`.
 SYSTEM_MODULES = {

@@ -1,0 +1,129 @@
+"""The definitions of links and sites, as the meta groups of an edge and of a center store them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.time_ranges import Intervals
+
+DELETES_PER_DAY: Final = 100_000  # the default limit for the rows that a site removes from one table
+
+
+class Connection(msgspec.Struct, frozen=True, array_like=True):
+    """One connection of a link. The center assigns ascending numbers, and the edge a random `token`."""
+
+    number: int
+    token: str
+
+
+class LinkOptions(msgspec.Struct, frozen=True):
+    """The options of CREATE LINK. `max_rate` is in bytes per second, and `since` in the cluster's precision."""
+
+    interval_ms: int = 1_000
+    max_rate: int | None = None
+    since: int = INT64_MIN
+    ca_file: str | None = None
+    proxy: str | None = None
+
+
+class LinkedTable(msgspec.Struct, frozen=True):
+    """The names under which a link sends a table and its columns, by id. Renames at the edge do not change them.
+
+    * `breaks` counts the columns that were created under the name of a dropped one.
+    * `center_version` identifies the center's copy. If it changes, all rows are compared again.
+    """
+
+    id: int
+    name: str
+    columns: tuple[tuple[int, str], ...] = ()
+    breaks: int = 0
+    center_version: str = ""
+
+
+class Link(msgspec.Struct, frozen=True):
+    """An edge's link to a center.
+
+    * `selected` names tables of `database`, or is None for all of them. `password` is None after a restore.
+    * `id` is the log index of its creation, and `pause` the reason why it sends nothing.
+    * `identity` names the edge's history. It is cleared by a break, and the next connection draws a new one.
+    * `accepted` is the last connection that the center is known to have accepted, and `offered` the token of the next.
+    * The center had all changes before the wall-clock time `complete_until_ms`.
+    * `gaps` are the times, by table id, whose rows expired before they were sent.
+    """
+
+    name: str
+    database: str
+    selected: tuple[str, ...] | None
+    url: str
+    user: str
+    password: str | None
+    options: LinkOptions = LinkOptions()
+    id: int = 0
+    created_ms: int = 0
+    pause: str | None = None
+    identity: str = ""
+    accepted: Connection | None = None
+    offered: str = ""
+    complete_until_ms: int | None = None
+    verified_ms: int | None = None
+    tables: tuple[LinkedTable, ...] = ()
+    gaps: tuple[tuple[int, Intervals], ...] = ()
+
+    def __repr__(self) -> str:
+        return f"Link({self.name!r})"  # without the password
+
+
+class SiteTable(msgspec.Struct, frozen=True):
+    """A center's record of the rows that one site sends to one table.
+
+    * `source` identifies the history of the edge's table. If it changes, `horizon` moves to the present, and the edge
+      can no longer remove earlier rows.
+    * `removed` rows were removed on `day`, counted from 1970 in UTC. An administrator has `approved` more.
+    * `held` rows, up to the time `held_until`, wait for that approval.
+    """
+
+    name: str
+    source: str
+    horizon: int = INT64_MIN
+    day: int = 0
+    removed: int = 0
+    approved: int = 0
+    held: int = 0
+    held_until: int = INT64_MIN
+
+
+class SiteReport(msgspec.Struct, frozen=True, array_like=True):
+    """What an edge last said about its link. The center had all changes before `complete_until_ms` of its clock."""
+
+    interval_ms: int = 0
+    complete_until_ms: int | None = None
+    problems: tuple[str, ...] = ()
+
+
+class Site(msgspec.Struct, frozen=True):
+    """A center's record of one edge, whose rows have the site's name in the column `tag`.
+
+    * `user` is None once that account has been dropped.
+    * `identity` is that of the edge's link, and `former_identities` those that it has replaced.
+    * `history` changes whenever the center may have lost rows that it had acknowledged.
+    """
+
+    name: str
+    user: str | None
+    database: str
+    tag: str = "site"
+    deletes_per_day: int = DELETES_PER_DAY
+    created_ms: int = 0
+    identity: str = ""
+    former_identities: tuple[str, ...] = ()
+    connection: Connection | None = None
+    history: str = ""
+    contact_ms: int | None = None
+    report: SiteReport = SiteReport()
+    tables: tuple[SiteTable, ...] = ()
+
+    def table(self, name: str) -> SiteTable | None:
+        return next((table for table in self.tables if table.name == name), None)

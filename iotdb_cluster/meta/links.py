@@ -1,0 +1,155 @@
+"""The links of an edge, and the meta commands that change them. See docs/design/links.md."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from iotdb_cluster.common.link_records import Link, LinkedTable
+from iotdb_cluster.common.time_ranges import coarsen, unite
+from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.table_catalog import TableCatalog
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.errors import semantic_error, unknown_database
+
+LINKS_MAX = 16
+DROPPED_TABLES_MAX = 16  # per link, for SHOW LINKS
+GAPS_MAX = 64  # per link and table; beyond that, the closest ones are merged
+
+
+def linked_tables(catalog: TableCatalog, link: Link) -> list[Table]:
+    """Return the tables and views that a link sends. A selected table stays linked when it is renamed."""
+    if catalog.database(link.database) is None:
+        return []
+    known = {table.id for table in link.tables}
+    return [
+        table
+        for table in catalog.tables(link.database)
+        if link.selected is None or table.name in link.selected or table.id in known
+    ]
+
+
+class Links:
+    """The links by name."""
+
+    def __init__(self, dumped: Iterable[Any] = ()) -> None:
+        """Load the values of `dump`. Raises ValueError if they are malformed."""
+        self._by_name = {link.name: link for link in msgspec.convert(list(dumped), list[Link])}
+
+    def __len__(self) -> int:
+        return len(self._by_name)
+
+    def all(self) -> list[Link]:
+        return [link for _, link in sorted(self._by_name.items())]
+
+    def get(self, name: str) -> Link | None:
+        return self._by_name.get(name)
+
+    def by_id(self, link_id: int) -> Link | None:
+        return next((link for link in self._by_name.values() if link.id == link_id), None)
+
+    def named(self, name: str) -> Link:
+        """Return a link. Raises CallerError if it does not exist."""
+        if name not in self._by_name:
+            raise semantic_error(f"the link '{name}' does not exist: see SHOW LINKS")
+        return self._by_name[name]
+
+    def dump(self) -> list[dict[str, Any]]:
+        """Return the links as JSON values, ordered by name. They include the passwords."""
+        return list(msgspec.json.decode(msgspec.json.encode(self.all())))
+
+    def break_histories(self) -> None:
+        """Make every link connect as a new edge, because this cluster may have lost rows that it had sent."""
+        for link in self.all():
+            self._store(_without_identity(link))
+
+    def apply(self, index: int, command: commands.LinkCommand, catalog: TableCatalog) -> bool | None:
+        match command:
+            case commands.CreateLink():
+                self._create(index, command, catalog)
+            case commands.DropLink(name, if_exists):
+                if not if_exists:
+                    self.named(name)
+                self._by_name.pop(name, None)
+            case commands.AlterLink(name, url, secret, options):
+                link = self.named(name)
+                password = link.password if secret is None else secret
+                self._store(replace(link, url=url or link.url, password=password, options=options or link.options))
+            case commands.PauseLink(name, reason):
+                if reason is None and self.named(name).password is None:
+                    raise semantic_error(f"the link '{name}' has no password: run ALTER LINK {name} PASSWORD first")
+                self._store(replace(self.named(name), pause=reason))
+            case commands.AcceptLinkGaps(name):
+                self._store(replace(self.named(name), gaps=()))
+            case commands.ConfirmConnection(link_id, connection):
+                current = self.by_id(link_id)
+                if current is None or current.offered != connection.token:
+                    return False
+                self._store(replace(current, accepted=connection, offered=""))
+                return True
+            case _:
+                if (current := self.by_id(command.link)) is not None:
+                    self._store(_with_progress(current, command, catalog))
+        return None
+
+    def _store(self, link: Link) -> None:
+        self._by_name[link.name] = link
+
+    def _create(self, index: int, command: commands.CreateLink, catalog: TableCatalog) -> None:
+        link = command.link
+        if link.name in self._by_name:
+            if command.if_not_exists:
+                return
+            raise semantic_error(f"the link '{link.name}' already exists: choose another name, or use ALTER LINK")
+        if len(self) >= LINKS_MAX:
+            raise semantic_error(f"the limit of {LINKS_MAX} links is reached: drop one, or link a whole database")
+        if catalog.database(link.database) is None:
+            raise unknown_database(link.database)
+        for other in self.all():
+            if (other.url, other.user) == (link.url, link.user):
+                text = f"the link '{other.name}' already sends as {link.user} to this center"
+                raise semantic_error(f"{text}: create another site and user there for each link")
+        self._store(replace(link, id=index))
+
+
+def _without_identity(link: Link) -> Link:
+    return replace(link, identity="", accepted=None, offered="")
+
+
+def _with_progress(
+    link: Link,
+    command: commands.OfferConnection
+    | commands.RetireIdentity
+    | commands.RecordLinkedTable
+    | commands.RecordLinkProgress
+    | commands.RecordLinkGap,
+    catalog: TableCatalog,
+) -> Link:
+    """Return a link as a command of its sender changes it."""
+    match command:
+        case commands.OfferConnection(token=token):
+            return replace(link, identity=link.identity or token, offered=link.offered or token)
+        case commands.RetireIdentity(token=token, reason=reason):
+            return replace(_without_identity(link), pause=reason) if link.offered == token else link
+        case commands.RecordLinkedTable(table=table):
+            return _with_table(link, table, catalog)
+        case commands.RecordLinkProgress(complete_until_ms=complete_until_ms, verified_ms=verified_ms):
+            complete_until_ms = complete_until_ms or link.complete_until_ms
+            return replace(link, complete_until_ms=complete_until_ms, verified_ms=verified_ms or link.verified_ms)
+        case commands.RecordLinkGap(table=table_id, ranges=ranges):
+            gaps = dict(link.gaps)
+            gaps[table_id] = coarsen(unite([gaps.get(table_id, ()), ranges]), GAPS_MAX)
+            return replace(link, gaps=tuple(sorted(gaps.items())))
+
+
+def _with_table(link: Link, table: LinkedTable, catalog: TableCatalog) -> Link:
+    """Record a table. It replaces a dropped one of the same name, and the oldest of too many dropped ones."""
+    others = [other for other in link.tables if other.id != table.id]
+    existing = [other for other in others if catalog.by_id(link.database, other.id) is not None]
+    dropped = [other for other in others if other not in existing and other.name != table.name]
+    tables = sorted([*existing, *dropped[-DROPPED_TABLES_MAX:], table], key=lambda item: item.id)
+    kept = {item.id for item in tables}
+    return replace(link, tables=tuple(tables), gaps=tuple(gap for gap in link.gaps if gap[0] in kept))

@@ -1,0 +1,179 @@
+"""The sites of a center, and the meta commands that change them. See docs/design/links.md."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from iotdb_cluster.auth import AuthState
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.link_records import Connection, Site, SiteTable
+from iotdb_cluster.meta import commands
+from iotdb_cluster.tables.errors import semantic_error
+
+SITES_MAX = 1_000
+SITE_TABLES_MAX = 1_000
+FORMER_IDENTITIES_MAX = 8
+
+
+class Sites:
+    """The sites by name."""
+
+    def __init__(self, dumped: Iterable[Any] = ()) -> None:
+        """Load the values of `dump`. Raises ValueError if they are malformed."""
+        self._by_name = {site.name: site for site in msgspec.convert(list(dumped), list[Site])}
+
+    def __len__(self) -> int:
+        return len(self._by_name)
+
+    def all(self) -> list[Site]:
+        return [site for _, site in sorted(self._by_name.items())]
+
+    def get(self, name: str) -> Site | None:
+        return self._by_name.get(name)
+
+    def of_user(self, user: str) -> Site | None:
+        return next((site for site in self._by_name.values() if site.user == user), None)
+
+    def named(self, name: str) -> Site:
+        """Return a site. Raises CallerError if it does not exist."""
+        if name not in self._by_name:
+            raise semantic_error(f"the site '{name}' does not exist: see SHOW SITES")
+        return self._by_name[name]
+
+    def receives(self, database: str, table: str) -> bool:
+        """Return whether any site sends rows to this table."""
+        return any(site.database == database and site.table(table) for site in self._by_name.values())
+
+    def dump(self) -> list[dict[str, Any]]:
+        """Return the sites as JSON values, ordered by name."""
+        return list(msgspec.json.decode(msgspec.json.encode(self.all())))
+
+    def disown(self, user: str) -> None:
+        """Keep a later account of the same name from sending as the site of a dropped one."""
+        if (site := self.of_user(user)) is not None:
+            self._store(replace(site, user=None))
+
+    def break_histories(self) -> None:
+        """Make every site compare all of its rows, because this cluster may have lost some."""
+        for site in self.all():
+            self._store(replace(site, connection=None, history=""))
+
+    def apply(self, command: commands.SiteCommand, auth: AuthState) -> int | None:
+        match command:
+            case commands.CreateSite():
+                self._create(command, auth)
+            case commands.DropSite(name, if_exists):
+                if not if_exists:
+                    self.named(name)
+                self._by_name.pop(name, None)
+            case commands.DecideDeletes():
+                return self._decide(command)
+            case commands.AcceptConnection():
+                return self._accept(command)
+            case _:
+                site = self.get(command.site)
+                if site is None or site.connection is None or site.connection.token != command.token:
+                    return False
+                if isinstance(command, commands.ChargeDeletes):
+                    return self._charge(site, command)
+                if isinstance(command, commands.RecordSiteSource):
+                    self._record_source(site, command)
+                else:
+                    self._store(replace(site, contact_ms=command.contact_ms, report=command.report))
+                return True
+        return None
+
+    def _store(self, site: Site) -> None:
+        self._by_name[site.name] = site
+
+    def _store_table(self, site: Site, table: SiteTable) -> None:
+        tables = {**{other.name: other for other in site.tables}, table.name: table}
+        self._store(replace(site, tables=tuple(tables[name] for name in sorted(tables))))
+
+    def _create(self, command: commands.CreateSite, auth: AuthState) -> None:
+        site = command.site
+        if site.name in self._by_name:
+            if command.if_not_exists:
+                return
+            raise semantic_error(f"the site '{site.name}' already exists: choose another name, or drop it")
+        if len(self) >= SITES_MAX:
+            raise semantic_error(f"the limit of {SITES_MAX} sites is reached: drop some, or use another center")
+        if site.user is None or auth.password_of(site.user) is None:
+            raise semantic_error(f"the user {site.user} does not exist: run CREATE USER first")
+        if site.user == auth.administrator:
+            raise semantic_error("a site cannot use the administrator's account: create a user for it")
+        if (other := self.of_user(site.user)) is not None:
+            raise semantic_error(f"the user {site.user} belongs to the site '{other.name}': create one for each site")
+        self._store(site)
+
+    def _accept(self, command: commands.AcceptConnection) -> bool:
+        site = self.named(command.site)
+        current = site.connection
+        previous = command.previous
+        if current is not None and current.token == command.token:
+            return True  # the first response was lost
+        known = (site.identity, *site.former_identities)
+        is_new_edge = previous is None and command.identity not in known
+        lacks_rows = current is None or (previous is not None and previous.number > current.number)
+        if not (is_new_edge or lacks_rows or previous == current):
+            return False
+        number = 1 + max(connection.number for connection in (Connection(0, ""), current, previous) if connection)
+        former = tuple(identity for identity in known if identity and identity != command.identity)
+        self._store(
+            replace(
+                site,
+                identity=command.identity,
+                former_identities=former[:FORMER_IDENTITIES_MAX],
+                connection=Connection(number, command.token),
+                history=command.token if lacks_rows else site.history,
+            )
+        )
+        return True
+
+    def _record_source(self, site: Site, command: commands.RecordSiteSource) -> None:
+        table = site.table(command.table)
+        if table is None:
+            if len(site.tables) >= SITE_TABLES_MAX:
+                raise semantic_error(f"a site can send at most {SITE_TABLES_MAX} tables: link fewer of them")
+            horizon = command.now if command.has_rows else INT64_MIN
+            self._store_table(site, SiteTable(command.table, command.origin, horizon))
+        elif table.source != command.origin:
+            self._store_table(site, replace(_with_break(table, command.now), source=command.origin))
+
+    def _charge(self, site: Site, command: commands.ChargeDeletes) -> bool:
+        table = site.table(command.table)
+        if table is None or table.horizon != command.horizon:  # the rows were counted before a break
+            return False
+        if command.day > table.day:
+            table = replace(table, day=command.day, removed=0)
+        needed = max(command.rows, command.announced)
+        # Deletes that are held wait for a decision, also on the next day.
+        allowed = 0 if table.held and needed >= table.held else max(0, site.deletes_per_day - table.removed)
+        if needed > table.approved + allowed:
+            self._store_table(site, replace(table, held=needed, held_until=max(table.held_until, command.newest)))
+            return False
+        approved = min(table.approved, command.rows)
+        removed = table.removed + command.rows - approved
+        self._store_table(
+            site, replace(table, removed=removed, approved=table.approved - approved, held=0, held_until=INT64_MIN)
+        )
+        return True
+
+    def _decide(self, command: commands.DecideDeletes) -> int:
+        held = [table for table in self.named(command.name).tables if table.held]
+        if not held:
+            raise semantic_error(f"the site '{command.name}' has no held deletes: see SHOW SITES")
+        for table in held:
+            accepted = replace(table, approved=table.held, held=0, held_until=INT64_MIN)
+            self._store_table(self.named(command.name), accepted if command.accept else _with_break(table, command.now))
+        return sum(table.held for table in held)
+
+
+def _with_break(table: SiteTable, now: int) -> SiteTable:
+    """Return the record with a horizon that protects all present rows, including those whose deletion is held."""
+    horizon = max(table.horizon, now, min(table.held_until + 1, INT64_MAX))
+    return replace(table, horizon=horizon, approved=0, held=0, held_until=INT64_MIN)
