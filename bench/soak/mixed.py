@@ -48,9 +48,11 @@ LASTING_ACCOUNTS = ("memtables", "caches", "log")
 ACCOUNT_METRIC = 'iotdb_memory_account_bytes{account="'
 FAILURES_MAX = 30  # the run ends early after this many
 GROWTH_MAX = 0.15
-# What each measurement may grow by in addition. Devices are removed about once a minute, and directories come and go
-# with each flush; in a third of 20 minutes, a leak would add 200,000 devices or hundreds of directories.
-ALLOWANCES = {"other_mib": 25, "devices": 25_000, "shards": 5, "directories": 100, "open_files": 20, "tasks": 20}
+# Rows expire after two minutes and are cleaned up about once a minute. A shorter run is still filling up.
+GROWTH_MINUTES_MIN = 10
+# What each measurement may grow by in addition. The devices swing by the 30,000 that one cleanup removes, whereas a
+# leak would add 200,000 in a third of 20 minutes. `other_mib` omits memtables and caches, so 15 % of it is little.
+ALLOWANCES = {"other_mib": 25, "devices": 25_000, "shards": 5, "directories": 5, "open_files": 10, "tasks": 10}
 METRICS = {"devices": "iotdb_devices", "shards": "iotdb_listed_shards", "tasks": "iotdb_event_loop_tasks"}
 
 Start = Callable[[], clients.Client]
@@ -209,7 +211,7 @@ class MixedSoak:
             )
         return {name: max(node[name] for node in nodes) for name in nodes[0]}
 
-    def report(self) -> dict[str, Any]:
+    def report(self, minutes: float) -> dict[str, Any]:
         third = len(self._quiet_samples) // 3
         parts = self._quiet_samples[third : 2 * third], self._quiet_samples[2 * third :]
         medians = {
@@ -219,7 +221,7 @@ class MixedSoak:
         grown = [name for name, (middle, end) in medians.items() if end > middle * (1 + GROWTH_MAX) + ALLOWANCES[name]]
         failures = self._failures + self._cluster.complaints()
         return {
-            "ok": not (grown or failures),
+            "ok": not failures and (not grown or minutes < GROWTH_MINUTES_MIN),
             "grown": grown,
             "second_and_last_third": medians,
             "peak_mib": round(max((sample["peak_mib"] for sample in self._samples), default=0)),
@@ -251,7 +253,8 @@ def main() -> int:
         ports = [mixed_ports.configure_ports(member, stack) for member in cluster.members]
         soak = MixedSoak(stack.enter_context(cluster))
         soak.run(ports, options.minutes, options.seed)
-    return finish_run("soak-mixed", directory, soak.report(), seed=options.seed, began=began, keep=options.keep)
+    report = soak.report(options.minutes)
+    return finish_run("soak-mixed", directory, report, seed=options.seed, began=began, keep=options.keep)
 
 
 if __name__ == "__main__":
