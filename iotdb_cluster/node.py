@@ -41,7 +41,6 @@ from iotdb_cluster.meta import META_GROUP, MetaState
 from iotdb_cluster.operations.admin_port import AdminPort
 from iotdb_cluster.operations.assembly import Operations
 from iotdb_cluster.operations.metrics import Metric, not_serving_metrics
-from iotdb_cluster.operations.readiness import unready_reason
 from iotdb_cluster.raft import EntriesLost
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session
@@ -115,7 +114,7 @@ class ClusterNode:
 
     async def unready_reason(self) -> str:
         """Return why reads and writes would fail now, or an empty string."""
-        return await unready_reason(self.context) if self.serving else "the node is starting or stopping"
+        return await self._operations.readiness.unready_reason() if self.serving else "the node is starting or stopping"
 
     async def overview(self, session: Session, requests: Sequence[nodetool.Request[Any]]) -> list[nodetool.Response]:
         """Run read-only nodetool commands for the console. Raises 602 unless the user may maintain the cluster."""

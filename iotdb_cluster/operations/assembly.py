@@ -19,6 +19,7 @@ from iotdb_cluster.operations.dispatch import Dispatcher
 from iotdb_cluster.operations.load import LoadReporter
 from iotdb_cluster.operations.metrics import MetricsCollector
 from iotdb_cluster.operations.pending_expiry import PendingExpiry
+from iotdb_cluster.operations.readiness import Readiness
 from iotdb_cluster.operations.security_warnings import SecurityWarnings
 from iotdb_cluster.operations.sickness_report import SicknessReport
 from iotdb_cluster.operations.status import PROBE_MS, StatusCommands
@@ -70,6 +71,7 @@ class Operations:
             node, maintenance.sender.progress, membership.reconfiguration.wait_reason, status_warnings
         )
         self.metrics = MetricsCollector(node, maintenance, coordinator, peers, version)
+        self.readiness = Readiness(node, maintenance.links)
         load = LoadReporter(node, coordinator, usage)
         checkup = Checkup(
             node,

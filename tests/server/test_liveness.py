@@ -3,6 +3,7 @@
 import pytest
 
 from iotdb_cluster.server.processes.supervisor import Watchdog
+from iotdb_cluster.simulation.nodes import node_name
 from tests.support.simulated_cluster import Trial
 
 
@@ -38,3 +39,26 @@ def test_node_is_ready_only_while_it_reaches_all_quorums(replication: int, after
         trial.restart(3)
         trial.until_serving()
         assert reason() == ""
+
+
+@pytest.mark.parametrize("sync_ms", [1_000, 10**6])
+def test_node_stays_ready_while_writes_would_wait_for_an_election(sync_ms: int) -> None:
+    """A leader stalls, and the election needs a vote from a node with a slow or a hung disk."""
+    with Trial(1, write_timeout_ms=20_000) as trial:
+        stalled = trial.leader(1)
+        healthy, slow = (number for number in trial.numbers if number != stalled)
+
+        def is_ready() -> bool:
+            trial.simulation.run_until(500)
+            return not trial.run(trial.nodes[healthy].unready_reason(), 2_100)
+
+        assert is_ready()
+        trial.simulation.set_pace(node_name(slow), (sync_ms, sync_ms))
+        trial.simulation.pause(node_name(stalled))
+        began_ms = trial.simulation.now_ms
+        while trial.simulation.now_ms < began_ms + 19_000:
+            assert is_ready()
+        trial.simulation.run_until(4_000)
+        assert is_ready() == (sync_ms < 20_000)
+        trial.simulation.set_pace(node_name(slow), None)
+        trial.simulation.resume(node_name(stalled))
