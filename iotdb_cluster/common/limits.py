@@ -77,6 +77,7 @@ CHECKUP_SYNC_MS_MAX = 1_000  # ... for at most this long
 # --- web port ---------------------------------------------------------------------------------------------------------
 WEB_CONNECTIONS_MAX = 10_000  # default of web_max_connections
 WEB_IDLE_MS_MAX = 30_000  # a connection without a complete request for this long is closed
+LINK_IDLE_MS_MAX = 3_900_000  # the same after a request of a link, which may send only once an hour
 WEB_METRICS_MS_MAX = 5_000  # a node that does not report its metrics within this time is shown as down
 WEB_CALLS_MAX = 32  # default of web_max_requests
 WEB_BODY_BYTES_MAX = 32 * MIB  # before and after decompression

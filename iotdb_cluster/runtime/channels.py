@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Protocol
 
+LINK_PATH = "/link"  # of the center's web port
+LINK_CONTENT_TYPE = "application/x-iotdb-link"  # of requests and responses
 REQUEST_BYTES_MAX = 16 * 1024 * 1024
 RESPONSE_BYTES_MAX = 4 * 1024 * 1024
 
@@ -35,7 +37,10 @@ class Channel(Protocol):
     """A connection to a center, which is opened on demand."""
 
     async def post(self, body: bytes, timeout_ms: float) -> bytes:
-        """Send one request, without repeating it, and return the response. Raises ChannelError."""
+        """Send one request, without repeating it, and return the response.
+
+        Raises ChannelError, also if no byte moves in either direction for `timeout_ms`.
+        """
         ...
 
     async def close(self) -> None: ...

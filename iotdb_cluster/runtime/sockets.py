@@ -8,10 +8,13 @@ socket to itself.
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import socket
 import ssl
 import struct
+import sys
+import termios
 from contextlib import ExitStack
 
 _VALIDITY_ERRORS = (9, 10)  # OpenSSL's codes for a certificate that is not valid yet, and for one that has expired
@@ -39,6 +42,13 @@ def connect(host: str, port: int, timeout_s: float) -> socket.socket:
     return connection
 
 
+def unacknowledged_bytes(descriptor: int) -> int:
+    """Return how much of the data written to a socket the other machine has not confirmed; 0 if that is unknown."""
+    if sys.platform != "linux":
+        return 0
+    return int.from_bytes(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+
+
 def create_context(purpose: ssl.Purpose, authority: str) -> ssl.SSLContext:
     """Create an SSL context that trusts the authorities in the file `authority`, or the system's if that is empty.
 
@@ -53,6 +63,16 @@ def create_context(purpose: ssl.Purpose, authority: str) -> ssl.SSLContext:
     return context
 
 
+def certificate_problem(error: ssl.SSLCertVerificationError, authority_advice: str) -> str:
+    """Return why a server's certificate was refused, with advice. `authority_advice` is for an unknown issuer."""
+    advice = authority_advice
+    if error.verify_code in _VALIDITY_ERRORS:
+        advice = "check this machine's clock, or renew it: docs/security.md, Renewing certificates"
+    elif error.verify_code in _NAME_ERRORS:
+        advice = "connect to a name or address in its subjectAltName: docs/security.md, TLS"
+    return f"{error.verify_message.rstrip('.')} ({advice})"
+
+
 def wrap_client_socket(plain: socket.socket, context: ssl.SSLContext | None, host: str) -> socket.socket:
     """Wrap a client socket in TLS, unless `context` is None. Raises TlsRefused with advice for the user."""
     if context is None:
@@ -60,13 +80,8 @@ def wrap_client_socket(plain: socket.socket, context: ssl.SSLContext | None, hos
     try:
         return context.wrap_socket(plain, server_hostname=host)
     except ssl.SSLCertVerificationError as error:
-        reason = error.verify_message.rstrip(".")
-        advice = "--ca FILE specifies the certificate authority"
-        if error.verify_code in _VALIDITY_ERRORS:
-            advice = "check this machine's clock, or renew it: docs/security.md, Renewing certificates"
-        elif error.verify_code in _NAME_ERRORS:
-            advice = "connect to a name or address in its subjectAltName: docs/security.md, TLS"
-        raise TlsRefused(f"its certificate is not accepted: {reason} ({advice})") from None
+        problem = certificate_problem(error, "--ca FILE specifies the certificate authority")
+        raise TlsRefused(f"its certificate is not accepted: {problem}") from None
     except ssl.SSLError as error:
         advice = "check the port number, or connect without --ca and --tls"
         raise TlsRefused(f"this port does not use TLS; {advice}: {error.reason}") from None

@@ -17,7 +17,6 @@ import resource
 import socket
 import ssl
 import sys
-import termios
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
@@ -33,7 +32,7 @@ from iotdb_cluster.common.cache import NoCaches, ProcessCaches
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.runtime.cancellation import InlineWork, SharedWork, Work, WorkSlots
 from iotdb_cluster.runtime.channels import Channel, Endpoint, no_channel
-from iotdb_cluster.runtime.sockets import check_outgoing
+from iotdb_cluster.runtime.sockets import check_outgoing, unacknowledged_bytes
 from iotdb_cluster.runtime.threads import Threads
 from iotdb_cluster.runtime.tls import Tls, TlsServer
 
@@ -429,9 +428,7 @@ class _RealNetwork:
             return False
         if transport.get_write_buffer_size():
             return True
-        if sys.platform != "linux":
-            return False
-        return any(fcntl.ioctl(transport.get_extra_info("socket").fileno(), termios.TIOCOUTQ, bytes(4)))
+        return unacknowledged_bytes(transport.get_extra_info("socket").fileno()) > 0
 
     async def listen(
         self, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol], tls: Tls | None = None

@@ -28,6 +28,7 @@ from iotdb_cluster.server.arguments import NodeArguments, read_settings
 from iotdb_cluster.server.certificate_watch import CertificateWatch
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, DONE, REFUSED, UNREACHABLE
 from iotdb_cluster.server.homes import REMOVED_FILE
+from iotdb_cluster.server.http.link_channel import HttpChannel
 from iotdb_cluster.server.http.listener import start_influx, start_web
 from iotdb_cluster.server.http.machine_metrics import MachineMetrics
 from iotdb_cluster.server.launch import run_in_home
@@ -150,6 +151,7 @@ def _run(configuration: _Configuration) -> int:
 async def _serve(configuration: _Configuration) -> str:
     """Run the node until a stop is requested, and return the reason for the stop."""
     world, settings, link = real_world(usable_bytes()), configuration.loaded.settings, configuration.link
+    world = replace(world, open_channel=lambda endpoint: HttpChannel(node.settings, world.workers, endpoint))
     facts = ProcessFacts(os.getpid(), iotdb_cluster.__version__)
     own_addresses = [(host, port) for _, host, port in own_ports(settings)]
     addresses = list(dict.fromkeys([*own_addresses, *shared_ports(configuration.machine).values()]))
@@ -157,7 +159,7 @@ async def _serve(configuration: _Configuration) -> str:
         world = replace(world, network=SupervisedNetwork(world.network, link))
         facts.supervisor_pid = os.getppid()
     machine = partial(machine_stats, [port for _, port in addresses])
-    node = ClusterNode(world, settings, facts, configuration.read_again, process_usage, machine)
+    node: ClusterNode = ClusterNode(world, settings, facts, configuration.read_again, process_usage, machine)
     loop = asyncio.get_running_loop()
     stop_requested: asyncio.Future[str] = loop.create_future()
     opened: list[PortThread] = []

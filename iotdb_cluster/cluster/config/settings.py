@@ -9,6 +9,7 @@ import ipaddress
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
+from urllib.parse import urlsplit
 
 from iotdb_cluster.cluster.config.credentials import Credentials
 from iotdb_cluster.common import limits
@@ -220,6 +221,14 @@ class Settings:
             "admin_name": self.admin_name,
             "seed_nodes": sorted(seed.name for seed in self.seeds),
         }
+
+
+def clear_password_problem(settings: Settings, url: str, proxy: str | None) -> str:
+    """Return why a link must not send its password to `url`, or an empty string. Raises ValueError for a bad URL."""
+    is_local = all(is_loopback(urlsplit(hop).hostname or "") for hop in (url, proxy) if hop)
+    if urlsplit(url).scheme == "https" or is_local or settings.web_plain_passwords:
+        return ""
+    return f"{url} would send the password to another machine in clear text: use https (or set web_plain_passwords)"
 
 
 def seed_ids(seeds: tuple[NodeAddress, ...]) -> dict[str, int]:

@@ -1,0 +1,81 @@
+"""A TCP relay on loopback that stands for the network between two sites."""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+
+from iotdb_cluster.runtime.sockets import connect
+
+PIECE_BYTES = 16_384
+CONNECT_S_MAX = 5
+
+
+class Relay:
+    """Forwards each connection to the first of `targets` that accepts it, at up to `bytes_per_s` in each direction."""
+
+    def __init__(self, targets: Sequence[int], bytes_per_s: float = float("inf")) -> None:
+        self.targets = list(targets)
+        self.bytes_per_s = bytes_per_s
+        self.is_cut = False  # new connections are closed at once
+        self.drops_responses = False  # requests take effect, but their connections end instead of a response
+        self.connections = 0
+        self.forwarded_bytes = 0
+        self._sockets: set[socket.socket] = set()
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, PIECE_BYTES)
+        self.port: int = self._listener.getsockname()[1]
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def cut(self) -> None:
+        """End all connections, and refuse new ones until `is_cut` is cleared."""
+        self.is_cut = True
+        _shut_down(*self._sockets.copy())
+
+    def close(self) -> None:
+        self.cut()
+        _shut_down(self._listener)
+        self._listener.close()
+
+    def _accept(self) -> None:
+        with suppress(OSError):  # closed
+            while True:
+                threading.Thread(target=self._serve, args=self._listener.accept()[:1], daemon=True).start()
+
+    def _connect(self) -> socket.socket | None:
+        for port in self.targets:
+            with suppress(OSError):  # that node is down
+                return connect("127.0.0.1", port, CONNECT_S_MAX)
+        return None
+
+    def _serve(self, client: socket.socket) -> None:
+        with client:
+            if self.is_cut or (server := self._connect()) is None:
+                return
+            with server:
+                server.settimeout(None)
+                self.connections += 1
+                self._sockets.update((client, server))
+                responses = threading.Thread(target=self._forward, args=(server, client, True), daemon=True)
+                responses.start()
+                self._forward(client, server, False)
+                responses.join()
+                self._sockets.difference_update((client, server))
+
+    def _forward(self, source: socket.socket, target: socket.socket, is_response: bool) -> None:
+        with suppress(OSError):  # either end is gone
+            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while (piece := source.recv(PIECE_BYTES)) and not (self.is_cut or (is_response and self.drops_responses)):
+                time.sleep(len(piece) / self.bytes_per_s)
+                self.forwarded_bytes += len(piece)
+                target.sendall(piece)
+        _shut_down(source, target)
+
+
+def _shut_down(*sockets: socket.socket) -> None:
+    for item in sockets:
+        with suppress(OSError):  # already closed
+            item.shutdown(socket.SHUT_RDWR)
