@@ -16,6 +16,15 @@ def normalize_host(text: str) -> str:
         return host
 
 
+def is_loopback(host: str) -> bool:
+    """Return whether a listen address is reachable only from this machine. "" means all addresses."""
+    try:
+        address = ipaddress.ip_address(normalize_host(host))
+        return (getattr(address, "ipv4_mapped", None) or address).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
 def format_host_ports(host: str, *ports: int) -> str:
     """Format an address as `host:port:...`, with brackets around an IPv6 host."""
     return ":".join((f"[{host}]" if ":" in host else host, *map(str, ports)))

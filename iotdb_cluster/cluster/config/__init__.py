@@ -5,8 +5,9 @@ from __future__ import annotations
 from iotdb_cluster.cluster.config.keys import RELOADABLE_SETTINGS
 from iotdb_cluster.cluster.config.memory import NodeMemory, default_query_bytes
 from iotdb_cluster.cluster.config.property_files import BadConfiguration, LoadedSettings
-from iotdb_cluster.cluster.config.settings import Settings, is_loopback, seed_addresses, seed_ids
+from iotdb_cluster.cluster.config.settings import Settings, seed_addresses, seed_ids
 from iotdb_cluster.cluster.config.values import comparable_values, honoured_keys, value_of
+from iotdb_cluster.common.addresses import is_loopback
 from iotdb_cluster.meta import NodeAddress
 
 __all__ = [

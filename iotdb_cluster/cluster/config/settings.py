@@ -5,15 +5,13 @@ The keys themselves, with their files and defaults, are in `keys`.
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
-from urllib.parse import urlsplit
 
 from iotdb_cluster.cluster.config.credentials import Credentials
 from iotdb_cluster.common import limits
-from iotdb_cluster.common.addresses import normalize_host, parse_host_ports
+from iotdb_cluster.common.addresses import parse_host_ports
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.meta import UNIT_KEY, NodeAddress
 from iotdb_cluster.partition.domains import Domain
@@ -37,15 +35,6 @@ def parse_seed(text: str) -> NodeAddress:
     if len(ports) == 1:
         return NodeAddress(host, ports[0], 0, 0)
     return NodeAddress(host, *ports)
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether a listen address is reachable only from this machine. "" means all addresses."""
-    try:
-        address = ipaddress.ip_address(normalize_host(host))
-        return (getattr(address, "ipv4_mapped", None) or address).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 @dataclass
@@ -221,14 +210,6 @@ class Settings:
             "admin_name": self.admin_name,
             "seed_nodes": sorted(seed.name for seed in self.seeds),
         }
-
-
-def clear_password_problem(settings: Settings, url: str, proxy: str | None) -> str:
-    """Return why a link must not send its password to `url`, or an empty string. Raises ValueError for a bad URL."""
-    is_local = all(is_loopback(urlsplit(hop).hostname or "") for hop in (url, proxy) if hop)
-    if urlsplit(url).scheme == "https" or is_local or settings.web_plain_passwords:
-        return ""
-    return f"{url} would send the password to another machine in clear text: use https (or set web_plain_passwords)"
 
 
 def seed_ids(seeds: tuple[NodeAddress, ...]) -> dict[str, int]:

@@ -14,8 +14,9 @@ from urllib.parse import urlsplit
 import aiohttp
 import msgspec
 
-from iotdb_cluster.cluster.config.settings import Settings, clear_password_problem
+from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.common.limits import KIB, LINK_IDLE_MS_MAX, MIB
+from iotdb_cluster.common.link_addresses import check_address
 from iotdb_cluster.runtime.channels import LINK_CONTENT_TYPE, LINK_PATH, RESPONSE_BYTES_MAX, ChannelError, Endpoint
 from iotdb_cluster.runtime.sockets import certificate_problem, create_context, unacknowledged_bytes
 from iotdb_cluster.runtime.turns import next_turn
@@ -58,8 +59,10 @@ class HttpChannel:
         self._moved_bytes = 0  # passed to the connection, or read from it
 
     async def post(self, body: bytes, timeout_ms: float) -> bytes:
-        if problem := clear_password_problem(self._settings, self._endpoint.url, self._endpoint.proxy):
-            raise ChannelError(problem, is_lasting=True)
+        try:  # the setting may differ between nodes, or have changed since CREATE LINK
+            check_address(self._endpoint.url, self._endpoint.proxy, allows_plain=self._settings.web_plain_passwords)
+        except ValueError as error:
+            raise ChannelError(str(error), is_lasting=True) from None
         session = self._session = self._session or await self._open_session()
         try:
             async with asyncio.timeout(timeout_ms / 1000) as deadline:

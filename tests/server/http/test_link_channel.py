@@ -236,7 +236,7 @@ async def test_passwords_travel_in_clear_only_where_that_is_allowed(
     loopback: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Passwords travel in clear only where that is allowed. The test treats `localhost` as another machine."""
-    monkeypatch.setattr("iotdb_cluster.cluster.config.settings.is_loopback", lambda host: host != "localhost")
+    monkeypatch.setattr("iotdb_cluster.common.link_addresses.is_loopback", lambda host: host != "localhost")
     port = await loopback.http()
     direct = loopback.channel(f"http://localhost:{port}")
     for channel in (direct, loopback.channel(f"http://127.0.0.1:{port}", proxy=f"http://localhost:{port}")):
@@ -277,4 +277,4 @@ async def test_a_proxy_tunnels_tls_and_sees_only_its_own_password(
     assert "Proxy-Authorization" not in loopback.requests[0].headers
     await expect_error(through(f"other:hidden@127.0.0.1:{proxy_port}"), "407: add USER", is_lasting=True)
     await expect_error(through(f"me:hidden@127.0.0.1:{loopback.closed_port()}"), "to the proxy", is_lasting=False)
-    await expect_error(through("me:hidden@127.0.0.1:port"), "not a valid URL", is_lasting=True)
+    await expect_error(through("me:hidden@127.0.0.1:port"), "write the proxy like", is_lasting=True)
