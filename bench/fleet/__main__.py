@@ -3,7 +3,7 @@
 Runs a tidy and an untidy fleet on one server after another: this one, VictoriaMetrics if it is on the PATH, QuestDB if
 QUESTDB_JAR names its jar, and Apache IoTDB 2.0 if IOTDB_HOME names its directory. Every result is compared with
 numpy's, and no query is sent twice. This server also gets the tidy fleet as a table: once in tablets, and once as the
-line protocol requests that VictoriaMetrics gets. docs/performance.md describes the method.
+line protocol requests that VictoriaMetrics gets. bench/README.md describes the method.
 
 Prints each phase, tables with ratios and targets, and a line of JSON. Exits with 1 if this server returned a wrong
 result or failed a request. Wrong results of other servers and missed targets are listed, but do not change the exit

@@ -11,7 +11,7 @@ Parts:
   billion      the queries and reports on --billion-points; runs only if named
 
 If QUESTDB_JAR is set, `history` and `analytics` also run on QuestDB. The last line is JSON. Exits with 1 if a request
-fails, a result is wrong or, at the default sizes, a target is missed. docs/performance.md describes the method.
+fails, a result is wrong or, at the default sizes, a target is missed. bench/README.md describes the method.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Runs the shell commands of docs/tutorial.md in order, and compares their output with the page."""
+"""Runs the shell commands of each tutorial in order, and compares their output with the page."""
 
 import os
 import re
@@ -44,10 +44,11 @@ def output_pattern(shown: str, offset: int) -> str:
     return "(?s:.*)".join(lines)
 
 
-def test_the_tutorial_runs_as_written(tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "tutorial.md").read_text()
+@pytest.mark.parametrize(("name", "steps_min"), [("tutorial.md", 8), ("tree-tutorial.md", 4)])
+def test_the_tutorial_runs_as_written(tmp_path: Path, name: str, steps_min: int) -> None:
+    page = (ROOT / "docs" / name).read_text()
     steps = STEP.findall(page)
-    assert len(steps) >= 8
+    assert len(steps) >= steps_min
     assert sum(bool(shown) for _, shown in steps) == page.count("```text")
     offset = processes.free_offset()
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTHON": sys.executable, "OFFSET": str(offset)}

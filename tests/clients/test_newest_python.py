@@ -54,7 +54,7 @@ def run_example(python: str, example: Path, ports: list[int], *switches: str) ->
 def test_newest_python_client_passes_api_checks_and_documented_examples(cluster: Processes, newest: str) -> None:
     outcome = run.run([newest, "-m", "tests.clients.newest_python", run.HOST, run.ports(cluster)], cluster)
     assert outcome["ok"], "\n".join(outcome["said"])
-    for program in programs("python", cluster.ports[0], "README.md", "docs/clients.md", "docs/tutorial.md"):
+    for program in programs("python", cluster.ports[0], "README.md", "docs/clients.md", "docs/tree-tutorial.md"):
         assert run.differences(program, [newest, "-c", program.text]) == []
 
 

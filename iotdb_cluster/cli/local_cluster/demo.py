@@ -34,8 +34,8 @@ from iotdb_cluster.server.ports import port_taken
 MARKER = "demo.txt"  # the demo writes only to a directory that has this file, or is empty
 PORT_OFFSETS = range(0, PORT_OFFSET_RANGE[1] + 1, 100)
 QUERY = (
-    "SELECT count(temperature) AS readings, round(avg(temperature), 1) AS avg_temperature, "
-    f"max_value(pressure) AS max_pressure FROM {demo_data.DATABASE}.* ALIGN BY DEVICE"
+    "SELECT site, count(DISTINCT meter) AS meters, round(avg(power), 1) AS avg_kw, max(power) AS max_kw "
+    f"FROM {demo_data.TABLE} GROUP BY site ORDER BY site"
 )
 
 
@@ -85,8 +85,8 @@ def _run(cluster: LoopbackCluster, data: Path) -> None:
         ) from None
     click.echo(f"\nConsole:    http://127.0.0.1:{node.web_port}  (user root, password root)")
     shell = name_of("sql") + node.port_option
-    click.echo(f"SQL shell:  {shell}")
     click.echo(f"Table SQL:  {shell} --database {demo_data.TABLE_DATABASE}")
+    click.echo(f"Tree SQL:   {shell}")
     click.echo(f"Stop:       {stop}")
 
 
@@ -136,22 +136,22 @@ def choose_ports(cluster: LoopbackCluster, offsets: Sequence[int]) -> None:
 
 def _load_and_query(node: LoopbackNode) -> None:
     login = LoginOptions("127.0.0.1", node.client_port, "root", "root", machine_zone())
-    with closing(Shell(login.connect, sys.stdout, sys.stderr, dialect=CURRENT_DIALECT, fallback=False)) as shell:
-        connection = shell.connection
-        existing = _sample_series(connection)
+    with closing(login.connect(CURRENT_DIALECT)) as tree:
+        existing = _sample_series(tree)
         for path, statement in demo_data.create_statements():
             if path not in existing:
-                connection.execute(statement)
+                tree.execute(statement)
         for statement in demo_data.insert_statements(time.time_ns() // 1_000_000):
-            connection.execute(statement)
-        with closing(login.connect(CURRENT_DIALECT, tables=True)) as tables:
-            for statement in demo_data.table_statements(time.time_ns() // 1_000_000):
-                tables.execute(statement)
+            tree.execute(statement)
+    shell = Shell(login.connect, sys.stdout, sys.stderr, dialect=CURRENT_DIALECT, fallback=False, tables=True)
+    with closing(shell):
+        for statement in demo_data.table_statements(time.time_ns() // 1_000_000):
+            shell.connection.execute(statement)
         series = len(demo_data.DEVICES) * len(demo_data.SERIES)
         points = series * demo_data.ROWS_PER_DEVICE
         shell.print_lines(
-            f"Loaded {points:,} points into {series} series under {demo_data.DATABASE} (the last 24 hours)",
-            f"Loaded the readings of {demo_data.METERS} meters into the table {demo_data.TABLE}",
+            f"Loaded the readings of {demo_data.METERS} meters into the table {demo_data.TABLE} (the last 24 hours)",
+            f"Loaded {points:,} points into {series} series under {demo_data.DATABASE}",
         )
         shell.print_lines("", PROMPT + QUERY)
         if not shell.run(QUERY):

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[3]
 # Their examples share one table session: tests/table_sql/test_cluster.py
 TESTED_ELSEWHERE = {ROOT / "docs" / "table-queries.md", ROOT / "docs" / "table-select.md"}
-TESTED_ELSEWHERE |= {ROOT / "docs" / "tutorial.md"}  # its queries need its imports: tests/cli/test_tutorial.py
+TESTED_ELSEWHERE |= {*(ROOT / "docs").glob("*tutorial.md")}  # they need their imports: tests/cli/test_tutorial.py
 TESTED_ELSEWHERE |= {ROOT / "docs" / "recipes.md"}  # tests/table_sql/test_recipes.py
 TESTED_ELSEWHERE |= {ROOT / "docs" / "upgrade-notes.md"}  # its queries need a backup: tests/released/test_lost_rows.py
 # tests/server/postgres/test_manual.py
@@ -77,9 +77,11 @@ def first_column(port: int, statement: str) -> list[object]:
 
 
 def test_demo_loads_data_runs_a_query_and_prints_next_steps(started: Demo) -> None:
-    assert re.findall(r"^\|(root\.demo\.press\d)\| +(\d+)\|", started.output, re.MULTILINE) == [
-        (f"root.demo.press{number}", str(24 * 120)) for number in (1, 2, 3)
-    ]
+    sites = re.findall(r"^\| *(\w+)\| +(\d+)\|", started.output, re.MULTILINE)
+    assert sites == [("harbor", "8"), ("mill", "8"), ("office", "8")]
+    for number in (1, 2, 3):
+        count = f"SELECT count(temperature) FROM root.demo.press{number}"
+        assert first_column(started.node.client_port, count) == [24 * 120]
     assert f"http://127.0.0.1:{started.node.web_port} " in started.output
     assert f"iotdb sql --port {started.node.client_port}\n" in started.output
     assert "iotdb stop --data iotdb-demo\n" in started.output
