@@ -9,9 +9,8 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
-from iotdb_cluster.cluster.config.settings import is_loopback
 from iotdb_cluster.cluster.transport.messages import SignalBackend
-from iotdb_cluster.common.addresses import client_host
+from iotdb_cluster.common.addresses import client_host, is_loopback
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import POSTGRES_LOGIN_MS_MAX, POSTGRES_STARTUP_BYTES_MAX
 from iotdb_cluster.common.postgres.queries import BackendActivity
