@@ -727,6 +727,7 @@ class RestoreResult(Struct, kw_only=True):
     databases: int | UnsetType = UNSET
     restored: list[str] | UnsetType = UNSET
     stopped_views: Sequence[str] = ()
+    broken_views: list[str] | UnsetType = UNSET  # saved queries that lack a source or their owner
     snapshot: str | UnsetType = UNSET
     warnings: list[str] | UnsetType = UNSET
 

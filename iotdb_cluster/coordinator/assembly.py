@@ -48,6 +48,7 @@ from iotdb_cluster.coordinator.tree_statements import TreeStatements
 from iotdb_cluster.coordinator.views.creation import RollupStatements
 from iotdb_cluster.coordinator.views.history import HistoryStatements
 from iotdb_cluster.coordinator.views.jobs import RollupJobs
+from iotdb_cluster.coordinator.views.saved_queries import SavedQueryStatements
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.coordinator.views.source_changes import SourceChangeGuard, view_field_types
 from iotdb_cluster.coordinator.views.source_deletes import tree_delete_warning
@@ -156,12 +157,14 @@ class Coordinator:
             node, scheduler, self.queries, queries, services.catalog, self.changes, writes, self._next_query_id
         )
         self.rollup_jobs = RollupJobs(refreshing)
+        saved_queries = SavedQueryStatements(node, queries)
         definitions = DefinitionStatements(
             services,
             writer.widenings,
             self._dropped_columns,
             guard.before_table_change,
             partial(view_field_types, node, queries),
+            saved_queries.review_readers,
             statements.update,
         )
         return TableExecutors(
@@ -171,7 +174,8 @@ class Coordinator:
             writer=writer,
             devices=DeviceStatements(services, self.changes, queries, self.privileges),
             definitions=definitions,
-            views=RollupStatements(refreshing),
+            views=RollupStatements(refreshing, saved_queries),
+            saved_queries=saved_queries,
             history=HistoryStatements(refreshing),
             mqtt=MqttStatements(node, self.privileges, lambda: self.port.service.published),
             influx=InfluxStatements(node, self.privileges, self.audit),

@@ -30,6 +30,7 @@ from iotdb_cluster.coordinator.tables.writer import AutoCreate, TableWriter
 from iotdb_cluster.coordinator.tree_statements import TreeStatements
 from iotdb_cluster.coordinator.views.creation import RollupStatements
 from iotdb_cluster.coordinator.views.history import HistoryStatements
+from iotdb_cluster.coordinator.views.saved_queries import SavedQueryStatements
 from iotdb_cluster.coordinator.views.source_deletes import table_delete_warning
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.rpc.clients.replies import EXECUTED
@@ -59,6 +60,7 @@ class TableExecutors:
     devices: DeviceStatements
     definitions: DefinitionStatements
     views: RollupStatements
+    saved_queries: SavedQueryStatements
     history: HistoryStatements
     mqtt: MqttStatements
     influx: InfluxStatements
@@ -168,6 +170,8 @@ class TableStatements:
                 await self._run_audited(call, statement, executors.devices.forget_corrections)
             case st.Define():
                 return await self._run_audited(call, statement, executors.definitions.define)
+            case st.CreateView():
+                return await self._run_audited(call, statement, executors.saved_queries.create, context)
             case st.CreateMaterializedView():
                 return await self._run_audited(call, statement, executors.views.create, context)
             case st.RefreshMaterializedView():

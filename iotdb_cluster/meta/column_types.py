@@ -16,6 +16,8 @@ def with_column_type(table: Table, name: str, kind: ClientType) -> Table:
     if table.rollup is not None:
         advice = "widen the column of its source, or use CREATE OR REPLACE MATERIALIZED VIEW"
         raise semantic_error(f"'{table.full_name}' is a materialized view, whose query determines its types: {advice}")
+    if table.query is not None:
+        raise semantic_error(f"'{table.full_name}' is a view, whose query determines its types: widen its source")
     if table.view is not None:
         raise semantic_error(f"'{table.full_name}' is a view: drop the column, and add it again with the other type")
     if (column := table.by_name.get(name)) is None:

@@ -16,6 +16,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.rollups import NO_SOURCE
+from iotdb_cluster.meta.saved_queries import with_sources_moved, without_unset_query
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import Template, TemplateRegistry
 from iotdb_cluster.meta.ttls import TtlRules
@@ -51,7 +52,7 @@ class PartialRestore(msgspec.Struct):
     def storage_paths(self) -> list[str]:
         if self.subject.tree_path:
             return [self.subject.tree_path]
-        return [f"{TABLE_PATH_PREFIX}{new_id}" for new_id, table in self.tables.items() if table.view is None]
+        return [f"{TABLE_PATH_PREFIX}{new_id}" for new_id, table in self.tables.items() if table.has_storage]
 
 
 class TreeDefinitions(msgspec.Struct, frozen=True):
@@ -86,7 +87,10 @@ class PartialRestores:
         self.pending = msgspec.convert(list(dumped), list[PartialRestore], str_keys=True)
 
     def dump(self) -> Any:
-        return msgspec.to_builtins(self.pending, str_keys=True)
+        dumped = msgspec.to_builtins(self.pending, str_keys=True)
+        for restore in dumped:
+            restore["tables"] = {new_id: without_unset_query(fields) for new_id, fields in restore["tables"].items()}
+        return dumped
 
     def by_attempt(self, attempt: int) -> PartialRestore:
         """Return the restore that an attempt is running. Raises CallerError if it may no longer do so."""
@@ -113,7 +117,7 @@ class PartialRestores:
         new_id = next((new_id for new_id, old in restore.tables.items() if old.id == table.id), 0) or catalog.take_id()
         restore.tables[new_id] = table
         path = f"{TABLE_PATH_PREFIX}{new_id}"
-        if table.view is None and databases.by_path(path) is None:
+        if table.has_storage and databases.by_path(path) is None:
             databases.create_hidden(path, index, staged=True)
         return {"path": path}
 
@@ -126,13 +130,15 @@ class PartialRestores:
         database: Database,
         stored_ttl: Callable[[int | None], int | None],
     ) -> None:
-        stored_ids = {table.id: new_id for new_id, table in restore.tables.items() if table.view is None}
+        stored_ids = {table.id: new_id for new_id, table in restore.tables.items() if table.has_storage}
+        new_ids = {table.id: new_id for new_id, table in restore.tables.items()}
         tables = [
-            _relocate(table, new_id, database.name, stored_ids) for new_id, table in sorted(restore.tables.items())
+            with_sources_moved(_relocate(table, new_id, database.name, stored_ids), database.name, new_ids, NO_SOURCE)
+            for new_id, table in sorted(restore.tables.items())
         ]
         catalog.add_restored(database, tables)
         for table in tables:
-            if table.view is None:
+            if table.has_storage:
                 databases.publish(table.storage_path, stored_ttl(table.ttl_ms), index)
         self.pending.remove(restore)
 

@@ -17,7 +17,7 @@ from iotdb_cluster.common.limits import (
     TABLES_MAX,
 )
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.meta import rollups
+from iotdb_cluster.meta import rollups, saved_queries
 from iotdb_cluster.meta.column_types import with_column_type, with_wider_fields
 from iotdb_cluster.meta.records import NO_OWNER
 from iotdb_cluster.tables import changes
@@ -90,13 +90,31 @@ class TableCatalog:
         views = [table for tables in self._tables.values() for table in tables.values() if table.rollup is not None]
         return sorted(views, key=lambda view: view.id)
 
+    def saved_queries(self) -> list[Table]:
+        """Return the saved queries of all databases."""
+        return [table for tables in self._tables.values() for table in tables.values() if table.query is not None]
+
+    def saved_queries_over(self, source: Table) -> list[Table]:
+        """Return the saved queries that depend on a table, directly or through views of any kind."""
+        readers: dict[int, list[Table]] = {}
+        for view in self.all_tables():
+            for source_id in view.source_ids:
+                readers.setdefault(source_id, []).append(view)
+        dependents: dict[int, Table] = {}
+        pending = [source]
+        while pending:
+            added = [view for view in readers.get(pending.pop().id, ()) if view.id not in dependents]
+            dependents.update((view.id, view) for view in added)
+            pending += added
+        return [view for view in dependents.values() if view.query is not None]
+
     def source_of(self, table: Table) -> Table | None:
         """Return the source of a materialized view, or None if it was dropped or the table is not such a view."""
         return None if table.rollup is None else self.by_id(table.rollup.source_database, table.rollup.source_id)
 
     def ttl_for(self, table: Table, ttl_ms: int | None) -> int | None:
         """Return the TTL that a table gets if it is set to `ttl_ms`, which may be `DEFAULT_TTL`."""
-        return self._ttl(table.database, ttl_ms, table.view is not None or table.rollup is not None)
+        return self._ttl(table.database, ttl_ms, not table.is_base_table)
 
     # --- changing -----------------------------------------------------------------------------------------------------
 
@@ -108,6 +126,12 @@ class TableCatalog:
             return self._create_table(change, keeps_backslashes)
         if isinstance(change, changes.DefineRollup):
             return self._define_rollup(change)
+        if isinstance(change, changes.DefineView):
+            return self._define_view(change)
+        if isinstance(change, changes.SetViewTypes):
+            if (view := self.by_id(change.database, change.table_id)) is not None:
+                self._store(saved_queries.with_result_types(view, change))
+            return [], None
         if isinstance(change, changes.RollupStateChange):
             if (view := self.by_id(change.database, change.table_id)) is not None and view.rollup is not None:
                 self._store(structs.replace(view, rollup=rollups.record_state(view.rollup, change)))
@@ -205,8 +229,7 @@ class TableCatalog:
             raise _table_exists_error(old)
         _check_name(change.table, "table")
         _check_comment(change.comment)
-        if old is None and sum(map(len, self._tables.values())) >= TABLES_MAX:
-            raise semantic_error(f"the limit of {TABLES_MAX} tables and views is reached: drop some")
+        self._check_table_count(int(old is None))
         columns = change.columns
         if len({column.name for column in columns}) < len(columns):
             raise semantic_error("the columns of a table must have different names")
@@ -235,10 +258,35 @@ class TableCatalog:
         _, new = self._create_table(changes.CreateTable(*fields, if_not_exists=change.if_not_exists), True)
         return [], None if new is None else self._store(structs.replace(new, rollup=change.rollup))
 
+    def _define_view(self, change: changes.DefineView) -> tuple[list[Table], Table | None]:
+        if change.database not in self._databases:
+            raise unknown_database(change.database)
+        old = self.get(change.database, change.table)
+        if old is not None and change.if_not_exists:
+            return [], None
+        if old is not None and not (change.replace and old.query is not None):
+            raise _table_exists_error(old)
+        _check_name(change.table, "view")
+        _check_comment(change.comment)
+        for column in change.columns:
+            _check_name(column.name, "column")
+            _check_comment(column.comment)
+        if len(change.columns) > TABLE_COLUMNS_MAX:
+            raise semantic_error(f"a view may have at most {TABLE_COLUMNS_MAX} columns")
+        self._check_table_count(int(old is None))
+        self._check_saved_query_count(int(old is None))
+        view = saved_queries.defined_view(old or Table(change.database, change.table, (), self._last_id + 1), change)
+        saved_queries.check_nesting(view, self.saved_queries())
+        self._last_id = max(self._last_id, view.id)
+        return [] if old is None else [old], self._store(view)
+
     def disown(self, user: str) -> None:
-        """Detach a dropped user's materialized views from that name, so that a new account cannot inherit them."""
+        """Detach a dropped user's views from that name, so that a new account cannot inherit them."""
         for view in rollups.with_owner_replaced(self.materialized_views(), user, NO_OWNER):
             self._store(view)
+        for view in self.saved_queries():
+            if view.query is not None and view.query.owner == user:
+                self._store(saved_queries.with_owner(view, NO_OWNER))
 
     def _ttl(self, database: str, ttl_ms: int | None, is_view: bool) -> int | None:
         if ttl_ms != changes.DEFAULT_TTL:
@@ -255,7 +303,7 @@ class TableCatalog:
             raise unknown_table(change.database, change.table)
         if change.only_view and old.rollup is not None:
             raise semantic_error(f"'{old.full_name}' is a materialized view: write MATERIALIZED VIEW instead of VIEW")
-        if change.only_view and old.view is None:
+        if change.only_view and old.has_storage:
             raise semantic_error(f"'{old.full_name}' is a table, not a view")
         new = None if isinstance(change, changes.DropTable) else self._alter_table(old, change)
         del self._tables[old.database][old.name]
@@ -270,6 +318,9 @@ class TableCatalog:
         match change:
             case changes.AddColumns() | changes.DropColumn() if table.rollup is not None:
                 raise semantic_error(f"'{table.full_name}' is a materialized view: its query determines its columns")
+            case changes.AddColumns() | changes.DropColumn() | changes.SetTableTtl() if table.query is not None:
+                text = "its query determines its columns and rows, so use CREATE OR REPLACE VIEW"
+                raise semantic_error(f"'{table.full_name}' is a view: {text}")
             case changes.RenameTable(new_name=name):
                 if (other := self.get(table.database, name)) is not None:
                     raise _table_exists_error(other)
@@ -309,9 +360,17 @@ class TableCatalog:
             if (existing := self.get(database, table.name)) is not None:
                 text = f"'{existing.full_name}' already exists: restore into another database with --as"
                 raise table_error(TableStatus.TABLE_ALREADY_EXISTS, text)
-        if sum(map(len, self._tables.values())) + len(tables) > TABLES_MAX:
-            raise semantic_error(f"the limit of {TABLES_MAX} tables and views is reached: drop some")
+        self._check_table_count(len(tables))
         self._check_view_count(sum(table.rollup is not None for table in tables))
+        self._check_saved_query_count(sum(table.query is not None for table in tables))
+
+    def _check_table_count(self, added: int) -> None:
+        if added and sum(map(len, self._tables.values())) + added > TABLES_MAX:
+            raise semantic_error(f"the limit of {TABLES_MAX} tables and views is reached: drop some")
+
+    def _check_saved_query_count(self, added: int) -> None:
+        if added and len(self.saved_queries()) + added > (limit := saved_queries.SAVED_QUERIES_MAX):
+            raise semantic_error(f"the limit of {limit} views with a query is reached: drop some")
 
     def _check_view_count(self, added: int) -> None:
         if added and len(self.materialized_views()) + added > MATERIALIZED_VIEWS_MAX:
@@ -329,7 +388,7 @@ class TableCatalog:
     def update_columns(self, newer: Mapping[int, Table]) -> None:
         """Update the columns from newer versions of the tables, by id. Used on the copy of the catalog in a backup."""
         for old in self.all_tables():
-            if old.view is None and (new := newer.get(old.id)) is not None:
+            if old.has_storage and (new := newer.get(old.id)) is not None:
                 named = new if new.name == old.name else old
                 self._tables[old.database][old.name] = structs.replace(
                     new,
@@ -349,9 +408,10 @@ class TableCatalog:
         for database in dumped["databases"]:
             _trim(database, [[]])
         for table in dumped["tables"]:
-            if (rollup := table[-1]) is not None and not rollup["missed"]:  # level 6 does not have this field
+            if (rollup := table[-2]) is not None and not rollup["missed"]:  # level 6 does not have this field
                 del rollup["missed"]
-            _trim(table, [None])
+            _trim(table, [None])  # the saved query
+            _trim(table, [None])  # the materialized view
             _trim(table, [None, False, ""])
             for column in table[2]:
                 _trim(column, [[]])
@@ -381,7 +441,7 @@ def _trim(fields: list[Any], defaults: list[Any]) -> None:
 
 
 def _table_exists_error(table: Table) -> Exception:
-    kind = "materialized view" if table.rollup else "table" if table.view is None else "view"
+    kind = "materialized view" if table.rollup else "table" if table.has_storage else "view"
     return table_error(TableStatus.TABLE_ALREADY_EXISTS, f"{kind} '{table.full_name}' already exists")
 
 
@@ -402,6 +462,8 @@ def _check_comment(comment: str | None) -> None:
 def _check_column(table: Table, column: TableColumn) -> None:
     _check_name(column.name, "column")
     _check_comment(column.comment)
+    if table.query is not None:  # its categories only describe its results
+        return
     category = column.category
     required = {Category.FIELD: column.type, Category.TIME: ClientType.TIMESTAMP}.get(category, ClientType.STRING)
     if column.type is not required:

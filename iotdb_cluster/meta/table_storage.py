@@ -43,7 +43,7 @@ def change_tables(
         return {"refused": [error.detailed_code, error.message]}
     dropped = [table.storage_path for table in removed if stored is None or stored.id != table.id]
     databases.begin_drop([path for path in dropped if databases.by_path(path)], index, hidden=True)
-    if stored is not None and stored.view is None:
+    if stored is not None and stored.has_storage:
         if not removed:
             databases.create_hidden(stored.storage_path, index)
         if not removed or removed[0].ttl_ms != stored.ttl_ms:

@@ -46,7 +46,7 @@ def resolve_path(state: MetaState, name: str) -> tuple[DatabaseRecord | None, st
         return database, name
     spellings = {name.lower(), name.lower().replace('"', "")}
     table = next((table for table in state.tables.all_tables() if table.full_name in spellings), None)
-    if table is None:
+    if table is None or table.query is not None:
         return None, name
     if table.view is not None:
         return state.database_of(table.view.prefix), table.view.prefix

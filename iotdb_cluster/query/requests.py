@@ -94,10 +94,12 @@ class MeasurementInfo(msgspec.Struct, frozen=True, array_like=True):
 class MatchSets:
     """Requests the devices in which groups of `schema.Glob`s match readable series. Response: a `DeviceSelection`.
 
-    Devices share a set if each group of patterns matches the same measurements in them.
+    Devices share a set if each group of patterns matches the same measurements in them. `reader` is the user whose
+    privileges apply, if that is not the user of the statement.
     """
 
     groups: tuple[tuple[str, ...], ...]
+    reader: str = ""
 
     @property
     def patterns(self) -> tuple[str, ...]:

@@ -107,9 +107,10 @@ def _generate(
     sql = query_sql(plan)
     used = plan.used_columns()
     types = [value.type for value in plan.results]
+    views = workspace.statement.views
     return late_record(
         Translation,
-        statement=executed,
+        statement=late_record(_with_views, executed=executed, views=views) if views else executed,
         calendar=workspace.calendar,
         sql=sql.text,
         code_chars=sql.code_chars,
@@ -130,6 +131,10 @@ def _generate(
         is_reusable=not (workspace.uses_session or workspace.rules.system.is_used),
         python_functions=workspace.rules.system.functions,
     )
+
+
+def _with_views(executed: QueryText, views: tuple[QueryText, ...]) -> QueryText:
+    return replace(executed, views=views)
 
 
 def _finished_scan(scan: ScanPlan, used: Collection[str], workspace: Workspace) -> Late[ScanPlan]:

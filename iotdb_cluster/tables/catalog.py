@@ -117,8 +117,37 @@ class Rollup(msgspec.Struct, frozen=True):
         return Cutoffs({(): self.expired_before, **dict(self.expired_by_path)})
 
 
+class QuerySource(msgspec.Struct, frozen=True, array_like=True):
+    """A table or view that a saved query names. It is bound by id, so renames have no effect.
+
+    `written_database` is empty if the query omits it. `columns` has the name and id of each column that the source had
+    when the query was saved, and `used_ids` are those that the query reads.
+    """
+
+    written_database: str
+    written_name: str
+    database: str
+    table_id: int
+    columns: tuple[tuple[str, int], ...]
+    used_ids: tuple[int, ...]
+
+
+class SavedQuery(msgspec.Struct, frozen=True):
+    """The definition of a view whose columns are the results of `text`, a query in the dialect of table sessions.
+
+    It runs in the time `zone`, with the privileges of its `owner`, which is None for the administrator. `revision`
+    counts its replacements.
+    """
+
+    text: str
+    zone: str
+    owner: str | None
+    sources: tuple[QuerySource, ...]
+    revision: int = 0
+
+
 class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
-    """A table, a view over the tree (`view` is set), or a table of information_schema.
+    """A table, a view over the tree (`view` is set), a saved query (`query` is set), or a table of information_schema.
 
     * `id` is never reused. It names the hidden tree database that stores the rows.
     * `ttl_ms` is None for no limit.
@@ -145,6 +174,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     keeps_backslashes: bool = False
     imported_from: str = ""
     rollup: Rollup | None = None
+    query: SavedQuery | None = None
 
     @property
     def full_name(self) -> str:
@@ -159,6 +189,23 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return self.database == INFORMATION_SCHEMA
 
     @property
+    def has_storage(self) -> bool:
+        """Whether it has a hidden database, as tables and materialized views do."""
+        return self.view is None and self.query is None
+
+    @property
+    def is_base_table(self) -> bool:
+        """Whether it is not a view of any kind."""
+        return self.has_storage and self.rollup is None
+
+    @property
+    def source_ids(self) -> set[int]:
+        """The ids of the tables that the query of a view names."""
+        if self.query is not None:
+            return {source.table_id for source in self.query.sources}
+        return set() if self.rollup is None else {self.rollup.source_id}
+
+    @property
     def is_widened(self) -> bool:
         return any(column.earlier_types for column in self.columns)
 
@@ -167,12 +214,16 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return {column.name: column for column in self.columns}
 
     @cached_property
+    def column_ids(self) -> frozenset[int]:
+        return frozenset(column.id for column in self.columns)
+
+    @cached_property
     def spellings(self) -> frozenset[str | None]:
         return frozenset(column.spelling for column in self.columns)
 
     @cached_property
     def time(self) -> TableColumn:
-        """The TIME column, which can have any name. Tables of information_schema have none."""
+        """The TIME column, which can have any name. Tables of information_schema and some saved queries have none."""
         return self._columns_of(Category.TIME)[0]
 
     @cached_property

@@ -9,7 +9,7 @@ import msgspec
 from iotdb_cluster.common.cutoffs import TagPath
 from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.tables.catalog import DefaultPolicy, LineSource, Rollup, TableColumn, TreeSource
+from iotdb_cluster.tables.catalog import DefaultPolicy, LineSource, Rollup, SavedQuery, TableColumn, TreeSource
 
 DEFAULT_TTL = -1  # in place of a TTL: the current TTL of the table's database
 
@@ -157,6 +157,25 @@ class DefineRollup(CatalogChange, frozen=True):
     may_add_fields: bool = False
 
 
+class DefineView(CatalogChange, frozen=True):
+    """Create a saved query, or `replace` an existing one. Since level 8."""
+
+    table: str
+    columns: tuple[TableColumn, ...]
+    query: SavedQuery
+    comment: str | None
+    if_not_exists: bool
+    replace: bool
+
+
+class SetViewTypes(CatalogChange, frozen=True):
+    """Record the types of a saved query with this `revision`, after a source has changed. Since level 8."""
+
+    table_id: int
+    revision: int
+    types: tuple[ClientType, ...]
+
+
 class RecordRefresh(CatalogChange, frozen=True):
     """Store the refresh state of a materialized view; see `Rollup`. Since level 6."""
 
@@ -210,5 +229,7 @@ AnyChange: TypeAlias = (
     | CreateLineDatabase
     | DeclareLines
     | DefineRollup
+    | DefineView
+    | SetViewTypes
     | RollupStateChange
 )

@@ -51,6 +51,8 @@ def table_row(table: Table) -> Row:
     kind = "SYSTEM VIEW" if table.is_system else "BASE TABLE" if table.view is None else "VIEW FROM TREE"
     if table.rollup is not None:
         kind = "MATERIALIZED VIEW"
+    if table.query is not None:
+        kind = "VIEW"
     return table.database, table.name, ttl_text(table.ttl_ms), STATUS, table.comment, kind
 
 
@@ -66,7 +68,7 @@ def rows_about(name: str, tables: Iterable[Table]) -> list[Row]:
     if name == "columns":
         return [row for table in tables for row in column_rows(table)]
     if name == "views":
-        return [(table.database, table.name, definition(table)) for table in tables if table.view is not None]
+        return [(table.database, table.name, definition(table)) for table in tables if not table.has_storage]
     return list(map(table_row, tables))
 
 
@@ -85,6 +87,10 @@ def definition(table: Table) -> str:
         properties = ttl_clause(table.ttl_ms, f"time_zone='{table.rollup.zone}'")
         head = f"{quote_name(table.name)}{_comment(table.comment)} {properties}"
         return f"CREATE MATERIALIZED VIEW {head} AS {table.rollup.query}"
+    if table.query is not None:
+        names = ", ".join(quote_name(column.name) + _comment(column.comment) for column in table.columns)
+        head = f"{quote_name(table.name)} ({names}){_comment(table.comment)} WITH (time_zone='{table.query.zone}')"
+        return f"CREATE VIEW {head} AS {table.query.text}"
     columns = ",".join(
         f"{quote_name(column.name)} {column.type.name} {column.category.name}"
         + ("" if column.source in (None, column.name) else f" FROM {display_path(column.source or '')}")

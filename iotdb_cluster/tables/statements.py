@@ -42,10 +42,10 @@ class RelationKind(Enum):
 
 
 def check_kind(table: Table, kind: RelationKind | None) -> None:
-    """Raise CallerError unless `kind` is None or fits the table. TABLE also fits a view over the tree."""
+    """Raise CallerError unless `kind` is None or fits the table. TABLE fits all but materialized views."""
     if kind is RelationKind.MATERIALIZED_VIEW and table.rollup is None:
         raise semantic_error(f"'{table.full_name}' is not a materialized view")
-    if kind is RelationKind.VIEW and table.view is None and table.rollup is None:
+    if kind is RelationKind.VIEW and table.is_base_table:
         raise semantic_error(f"'{table.full_name}' is a table, not a view")
     if kind is RelationKind.TABLE and table.rollup is not None:
         raise semantic_error(f"'{table.full_name}' is a materialized view: write MATERIALIZED VIEW instead of TABLE")
@@ -58,6 +58,18 @@ class Define(TableStatement, frozen=True):
     columns: tuple[ColumnSpec, ...] = ()
     partition_interval: int | None = None  # the TIME_PARTITION_INTERVAL property of a database
     kind: RelationKind | None = None  # what the changed table must be
+
+
+class CreateView(TableStatement, frozen=True):
+    """A CREATE VIEW with a query. `columns` has the name and comment of each column, if the statement lists them."""
+
+    table: GrantScope
+    columns: tuple[tuple[str, str | None], ...]
+    query: str
+    comment: str | None
+    if_not_exists: bool
+    replace: bool
+    zone: str | None  # None for that of the session
 
 
 class CreateMaterializedView(TableStatement, frozen=True):

@@ -17,7 +17,16 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta import MetaState, commands, portable
 from iotdb_cluster.meta.command_codec import encode
 from iotdb_cluster.tables import changes
-from iotdb_cluster.tables.catalog import Category, DefaultPolicy, LineSource, Rollup, TableColumn, TreeSource
+from iotdb_cluster.tables.catalog import (
+    Category,
+    DefaultPolicy,
+    LineSource,
+    QuerySource,
+    Rollup,
+    SavedQuery,
+    TableColumn,
+    TreeSource,
+)
 from tests.support.meta_model import apply
 
 # To add a field to the meta state: carry it in `meta/portable.py`, give it a value in `populated` and list it here; or
@@ -32,7 +41,9 @@ RESTORED = {
     "DefaultPolicy": "database name ttl_ms",
     "LineSource": "database policy measurement",
     "Table": "database name columns id ttl_ms comment view next_column_id spelling has_truncated_times "
-    "line_source keeps_backslashes imported_from rollup",
+    "line_source keeps_backslashes imported_from rollup query",
+    "SavedQuery": "text zone owner sources revision",
+    "QuerySource": "written_database written_name database table_id columns used_ids",
     "Rollup": "query zone windows owner source_database source_id source_columns revision expired_before "
     "stale_since_ms expired_by_path missed",
     "TableColumn": "name type category id comment source spelling typed_weeks earlier_types",
@@ -57,6 +68,7 @@ LINE_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, spelling="Fl
 ROLLUP = Rollup(
     "SELECT ...", "Europe/Rome", (60, 5), "anna", "plant", 1, (("flow", 1),), 2, 300, 400, ((("a", None), 500),)
 )
+SAVED_QUERY = SavedQuery("SELECT ...", "Z", "anna", (QuerySource("plant", "pumps", "plant", 1, (("flow", 1),), (1,)),))
 TABLE_CHANGES = (
     changes.CreateDatabase("plant", 7_000),
     changes.CreateTable("plant", "pumps", (FIELD,), comment="all pumps"),
@@ -68,6 +80,7 @@ TABLE_CHANGES = (
     changes.RecordMissed("plant", 4, ((10, 19),), ()),
     changes.AddColumns("plant", table="pumps", columns=(TableColumn("starts", ClientType.INT32, Category.FIELD),)),
     changes.SetColumnType("plant", table="pumps", column="starts", new_type=ClientType.INT64),
+    *[changes.DefineView("plant", "saved", (FIELD,), SAVED_QUERY, None, False, True)] * 2,
 )
 MQTT_RULE = MqttRule(
     "plugs", "tele/{id}", "plant", "plugs", "ts", "s", "Z", (("a.b", "b"),), ("c",), 9, 1, "c", ("tele/x",)

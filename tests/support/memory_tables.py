@@ -9,16 +9,19 @@ from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC
 from functools import cache
-from itertools import compress, cycle, groupby, islice
+from itertools import compress, count, cycle, groupby, islice
 
 import numpy as np
 import pyarrow as pa
+from msgspec import structs
 
 from iotdb_cluster.common.columns import Column, TextColumn, decode_blobs
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresSession
 from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.meta.saved_queries import defined_view
 from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.storage.read.value_bounds import TextFilter
 from iotdb_cluster.table_sql.execute.engine import Engine, EngineInput, EngineLimits
@@ -28,9 +31,12 @@ from iotdb_cluster.table_sql.execute.postgres import PostgresExecution, result_c
 from iotdb_cluster.table_sql.execute.string_bytes import built_string_bytes
 from iotdb_cluster.table_sql.optimize.rules import RULES
 from iotdb_cluster.table_sql.postgres.dialect import POSTGRES_DIALECT
+from iotdb_cluster.table_sql.views.saved_queries import plan_view
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE
-from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.catalog import Category, SavedQuery, Table, TableColumn
+from iotdb_cluster.tables.changes import DefineView
 from iotdb_cluster.tables.errors import unknown_table
+from iotdb_cluster.tables.saved_queries import expand_view
 from iotdb_cluster.tables.scans.fragments import FragmentDeclinedError
 from iotdb_cluster.tables.scans.interface import AggregateScan, DeviceList, FragmentScan, LatestScan
 from iotdb_cluster.tables.scans.value_tests import filter_batch
@@ -95,6 +101,7 @@ class MemoryTables:
     def __init__(self):
         self.tables, self.rows, self.requests = {}, {}, []
         self.now = NOW_MS
+        self._ids = count(1)
 
     def create(self, name, definition, rows=()):
         """Create a table from "name TYPE [CATEGORY], ...". A row is a dict, or a tuple that starts with the time."""
@@ -106,11 +113,24 @@ class MemoryTables:
         self.rows[name] = [row if isinstance(row, dict) else dict(zip(names, row, strict=True)) for row in rows]
         return self
 
+    def create_view(self, name, query, *, zone="UTC", precision="ms"):
+        """Create or replace a saved query, as CREATE OR REPLACE VIEW does."""
+        for table in [table for table in self.tables.values() if not table.id]:  # a view refers to its sources by id
+            columns = tuple(structs.replace(column, id=number) for number, column in enumerate(table.columns))
+            self.tables[table.name] = structs.replace(table, columns=columns, id=next(self._ids))
+        plan = plan_view(query, (), ParseContext(zone_info(zone), self.now, precision), self.table)
+        change = DefineView("db", name, plan.columns, SavedQuery(query, zone, None, plan.sources), None, False, True)
+        self.tables[name] = defined_view(self.tables.get(name) or Table("db", name, (), next(self._ids)), change)
+        return self
+
+    def _by_id(self, _database, table_id):
+        return next((table for table in self.tables.values() if table.id == table_id), None)
+
     def table(self, database, name):
         name = name.lower()
         if name not in self.tables or database not in (None, "db"):
             raise unknown_table(database or "db", name)
-        return self.tables[name]
+        return expand_view(self.tables[name], self._by_id, lambda *_: "root", zone_info)
 
     def devices(self, table, _tags):
         devices = {}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from msgspec import structs
+from msgspec import UNSET, structs
 
 from iotdb_cluster.auth.passwords import account_id
 from iotdb_cluster.backup.restore.data import DataRestore
@@ -15,6 +15,7 @@ from iotdb_cluster.common.nodetool import AbortedRestores, RestoreResult
 from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
 from iotdb_cluster.meta.partial_restores import PartialRestore, RestoreSubject, TreeDefinitions
 from iotdb_cluster.meta.records import NO_OWNER
+from iotdb_cluster.meta.saved_queries import require_saved_queries, with_owner
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX
 from iotdb_cluster.tables.catalog import Database, Table
 
@@ -93,7 +94,8 @@ class SelectiveRestore:
             raise self._selection.not_found(self._backup)
         await self._node.meta.settle(self._node.deadline(COMMAND_MS))
         result = await self._data.summary()
-        return structs.replace(result, restored=restored, stopped_views=self._stopped_views(restored))
+        stopped, broken = self._stopped_views(restored), self._broken_views(restored)
+        return structs.replace(result, restored=restored, stopped_views=stopped, broken_views=broken or UNSET)
 
     def _stopped_views(self, restored: list[str]) -> list[str]:
         """Return the materialized views without a source or owner that were restored, or whose source was."""
@@ -104,6 +106,18 @@ class SelectiveRestore:
             if is_affected and (state.tables.source_of(view) is None or owner == NO_OWNER):
                 stopped.append(view.full_name)
         return stopped
+
+    def _broken_views(self, restored: list[str]) -> list[str]:
+        """Return the saved queries without a source or owner that were restored, or whose source was."""
+        catalog, names = self._node.meta.state.tables, set(restored)
+        old_ids = {table.id for table in self._backup.tables.all_tables() if table.full_name in names}
+        ids = {table.id for table in catalog.all_tables()}
+        return [
+            view.full_name
+            for view in catalog.saved_queries()
+            if (view.full_name in names or view.source_ids & old_ids)
+            and (view.source_ids - ids or (view.query is not None and view.query.owner == NO_OWNER))
+        ]
 
     async def _begin(self, sources: list[DatabaseRecord], database: str, table: str = "", tree_path: str = "") -> None:
         await self._data.prepare(sources)
@@ -123,6 +137,8 @@ class SelectiveRestore:
         if self._data.options.without_ttl:
             database = structs.replace(database, ttl_ms=None)
             tables = [structs.replace(table, ttl_ms=None) for table in tables]
+        if any(table.query is not None for table in tables):
+            require_saved_queries(self._node.meta.state.features)
         self._node.meta.state.tables.check_restorable(target, tables, is_renamed=target != source.name)
         storages = [self._backup.table_storage(table.storage_path) for table in tables]
         await self._begin(list(filter(None, storages)), source.name, name)
@@ -135,12 +151,14 @@ class SelectiveRestore:
         return [f"{target}.{table.name}" for table in tables]
 
     def _with_valid_owner(self, table: Table) -> Table:
-        """Stop a materialized view if its owner's account is not in this cluster."""
-        if table.rollup is None or table.rollup.owner is None:
+        """Stop a materialized view or a saved query if its owner's account is not in this cluster."""
+        if (definition := table.rollup or table.query) is None or definition.owner is None:
             return table
-        old, new = (state.auth.password_of(table.rollup.owner) for state in (self._backup, self._node.meta.state))
+        old, new = (state.auth.password_of(definition.owner) for state in (self._backup, self._node.meta.state))
         if old and new and account_id(old) == account_id(new):
             return table
+        if table.rollup is None:
+            return with_owner(table, NO_OWNER)
         return structs.replace(table, rollup=structs.replace(table.rollup, owner=NO_OWNER))
 
     async def _restore_tree(self, source: DatabaseRecord) -> list[str]:

@@ -175,6 +175,8 @@ def restore_report(result: nodetool.RestoreResult, request: nodetool.Restore) ->
         names = ", ".join(result.left_out) + (f" and {more} more" if more > 0 else "")
         lines.append(f"skipped because they were created or deleted during the backup: {names}")
         lines.append("everything else written before the backup began is restored; send later writes again")
+    if result.broken_views:
+        lines.append(f"not readable until you run CREATE OR REPLACE VIEW: {', '.join(result.broken_views)}")
     if result.stopped_views:
         lines.append(
             f"not refreshed until you run CREATE OR REPLACE MATERIALIZED VIEW: {', '.join(result.stopped_views)}"

@@ -92,7 +92,7 @@ class DeviceStatements:
         )
 
     async def _load_listing_module(self, table: Table) -> Any:
-        if table.is_system:
+        if table.is_system or table.query is not None:
             raise semantic_error(f"'{table.full_name}' has no devices: use SELECT")
         return await self._node.world.workers.run(import_module, _LISTING_MODULE, pool=Pool.LONG)  # loads Arrow
 

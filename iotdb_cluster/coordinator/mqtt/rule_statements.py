@@ -84,7 +84,7 @@ class MqttStatements:
         catalog = self._node.meta.state.tables
         catalog.check_restorable(rule.database, (), is_renamed=True)  # the database exists or can be created
         table = catalog.get(rule.database, rule.table)
-        if table is not None and (table.view is not None or table.rollup is not None):
+        if table is not None and not table.is_base_table:
             raise semantic_error(f"'{table.full_name}' is a view and cannot be written: choose a table")
         try:
             zone = canonical_zone(rule.time_zone or session.zone) if rule.time else ""

@@ -63,7 +63,10 @@ async def match_series(routing: RoutingContext, request: requests.MatchSeries) -
 
 
 async def match_sets(routing: RoutingContext, request: requests.MatchSets) -> DeviceSelection:
-    choice, node = SeriesFilter(readable=routing.readable(schema=False)), routing.node
+    node = routing.node
+    auth = node.meta.state.auth
+    readable = auth.readable(request.reader, schema=False) if request.reader else routing.readable(schema=False)
+    choice = SeriesFilter(readable=readable)
     results = await routing.read_schemas(schema_reads.FindSets(request.groups, choice, node.settings.float_precision))
     rules = [path for path, _ in node.meta.state.ttl_rules]
     databases = [

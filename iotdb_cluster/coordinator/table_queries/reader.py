@@ -6,7 +6,7 @@ from collections import Counter
 
 import pyarrow as pa
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.messages import StatementTotals
 from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
@@ -19,6 +19,7 @@ from iotdb_cluster.tables.arrays import array_of
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import no_database_selected, semantic_error, unknown_table
 from iotdb_cluster.tables.information_schema import Row, rows_about
+from iotdb_cluster.tables.saved_queries import ExpandedView
 from iotdb_cluster.tables.scans.devices import table_devices, view_devices
 from iotdb_cluster.tables.scans.fragment_scans import FragmentCursor
 from iotdb_cluster.tables.scans.interface import (
@@ -49,7 +50,7 @@ class ClusterTableReader:
         database = database or self._database
         if database is None:
             raise no_database_selected()
-        return self._access.table(GrantScope(database, name), TablePrivilege.SELECT)
+        return self._access.readable_table(GrantScope(database, name))
 
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
         visible_from = max(INT64_MIN, self._node.valid_from(self._now_ms, table.ttl_ms))
@@ -104,10 +105,13 @@ class PostgresReader(ClusterTableReader):
     def table(self, database: str | None, name: str) -> Table:
         """Return a table. `database` is the name of its schema, if the query has one. `name` may have capitals."""
         scope = postgres_scope(self._access, self._database, database, name)
-        table = self._access.table(scope, TablePrivilege.SELECT)
+        table = self._access.readable_table(scope)
         if table.id in self._waiting_tables:
             text = f"cannot read {table.name}, because rows of this transaction wait to be written to it: COMMIT first"
             raise semantic_error(text)
+        if isinstance(table, ExpandedView) and not self._waiting_tables.isdisjoint(table.expanded_ids):
+            text = f"cannot read {table.name}, because rows of this transaction wait to be written to its source"
+            raise semantic_error(f"{text}: COMMIT first")
         return table
 
 

@@ -6,9 +6,11 @@ from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Database, Table
+from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Database, SavedQuery, Table
 from iotdb_cluster.tables.errors import semantic_error, unknown_database, unknown_table
 from iotdb_cluster.tables.information_schema import SYSTEM_TABLES, Row, database_row
+from iotdb_cluster.tables.saved_queries import REPLACE_ADVICE, denied_view, expand_view
 
 
 def denial_message(privilege: str, scope: GrantScope) -> str:
@@ -72,6 +74,23 @@ class TableAccess:
             raise unknown_table(*scope)
         return table
 
+    def readable_table(self, scope: GrantScope) -> Table:
+        """Return a table or view for a query. A saved query is expanded, with the privileges of the views' owners."""
+        table = self.table(scope, TablePrivilege.SELECT)
+        if table.query is None:
+            return table
+        return expand_view(table, self._node.meta.state.tables.by_id, self._owner, zone_info)
+
+    def _owner(self, view: Table, query: SavedQuery, source: Table) -> str:
+        """Return the owner of a view. Raises CallerError unless the owner may read the source."""
+        auth = self._node.meta.state.auth
+        owner = query.owner or auth.administrator
+        if auth.password_of(owner) is None:
+            raise denied_view(view, f"its owner was dropped: {REPLACE_ADVICE}")
+        if not auth.permits_table(owner, TablePrivilege.SELECT, GrantScope(source.database, source.name)):
+            raise denied_view(view, f"its owner {owner} lacks the SELECT privilege on a source: grant it again")
+        return owner
+
     def stored_table(self, scope: GrantScope, privilege: TablePrivilege) -> Table:
         """Return a table whose rows the user may change with this privilege. Raises for a view."""
         table = self.table(scope, privilege)
@@ -79,6 +98,8 @@ class TableAccess:
             raise semantic_error(
                 f"'{table.full_name}' is a view and can only be queried: change its data through the tree model"
             )
+        if table.query is not None:
+            raise semantic_error(f"'{table.full_name}' is a view and can only be queried: change its source")
         if table.rollup is not None:
             raise semantic_error(f"'{table.full_name}' is a materialized view and cannot be written: change its source")
         return table

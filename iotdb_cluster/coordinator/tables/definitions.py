@@ -31,6 +31,7 @@ from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
 from iotdb_cluster.tables.views import view_columns
 
 _NO_PERMISSION_TO_GRANT = 817
+_AFFECTS_READERS = (changes.DropTable, changes.DropColumn, changes.SetColumnType, changes.CreateTable)
 
 
 @dataclass(eq=False, repr=False)
@@ -39,6 +40,7 @@ class DefinitionStatements:
 
     `before_change` prepares the materialized views of a table for its change, and returns a warning or "".
     `view_field_types` returns the fields of those views that are widened together with a field of the table.
+    `review_readers` updates the saved queries over a table after its change, and returns a warning or "".
     """
 
     _services: ReadServices
@@ -46,6 +48,7 @@ class DefinitionStatements:
     _dropped_columns: DroppedColumnPurger
     _before_change: Callable[[StatementCall, Table, changes.AnyChange], Awaitable[str]]
     _view_field_types: Callable[[TableAccess, Table], Awaitable[tuple[changes.ViewFieldType, ...]]]
+    _review_readers: Callable[[Table], Awaitable[str]]
     _update_tree: Callable[[Session, tree.ChangePrivileges], Awaitable[object]]
 
     def __post_init__(self) -> None:
@@ -83,6 +86,8 @@ class DefinitionStatements:
         await node.meta.settle(deadline)  # writes use their node's catalog without a barrier
         if isinstance(change, changes.DropColumn) and before and not before.view:
             await self._dropped_columns.purge(before, deadline)
+        if before is not None and isinstance(change, _AFFECTS_READERS):
+            warning = f"{warning} {await self._review_readers(before)}".strip()
         return notice.completion(warning)
 
     async def _columns(

@@ -76,7 +76,7 @@ class DroppedColumnPurger:
             tables = {
                 table.id: table
                 for table in node.meta.state.tables.all_tables()
-                if table.view is None and table.next_column_id > len(table.columns)
+                if table.has_storage and table.next_column_id > len(table.columns)
             }
             self._checked = {table_id: version for table_id, version in self._checked.items() if table_id in tables}
             for table in tables.values():

@@ -66,7 +66,7 @@ def catalog_result(
     if table.is_system:
         raise semantic_error(f"'{table.full_name}' is built in")
     st.check_kind(table, statement.kind)
-    kind = "Table" if table.view is None and table.rollup is None else "View"
+    kind = "Table" if table.is_base_table else "View"
     return rows_result((kind, f"Create {kind}"), [(table.name, system.definition(table))])
 
 

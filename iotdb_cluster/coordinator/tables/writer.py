@@ -121,7 +121,7 @@ class TableWriter:
     def _current_plan(self, rows: TableRows) -> WritePlan | None:
         """Return the cached write plan, or None unless the rows fit the table in this node's catalog unchanged."""
         table = self._node.meta.state.tables.get(*rows.table)
-        if table is None or table.view is not None or table.rollup is not None:
+        if table is None or not table.is_base_table:
             return None
         plan = self._plans.get((id(table), rows.shape, rows.categories))
         return None if plan is None or plan.missing or plan.error else plan

@@ -9,17 +9,17 @@ from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.maintenance import SourceTtls
-from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before, hidden_before
 from iotdb_cluster.coordinator.views.health import time_text
+from iotdb_cluster.coordinator.views.saved_queries import QUERY_CHARS_MAX, SavedQueryStatements, checked_zone
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.coordinator.views.source_changes import short_ttl_warning
 from iotdb_cluster.rpc.handler import Completion
-from iotdb_cluster.rpc.zones import canonical_zone, zone_info
+from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.tables import changes
@@ -30,21 +30,13 @@ from iotdb_cluster.tables.errors import semantic_error
 if TYPE_CHECKING:
     from iotdb_cluster.table_sql.views.analysis import RollupPlan
 
-QUERY_CHARS_MAX = 64 * KIB
-
-
-def _checked_zone(name: str) -> str:
-    try:
-        return canonical_zone(name)
-    except ValueError as error:
-        raise semantic_error(f"time_zone must be a name such as 'Europe/Berlin', or an offset: {error}") from None
-
 
 class RollupStatements:
     """Creates and replaces materialized views. The caller must first bring the meta replica up to date."""
 
-    def __init__(self, services: RefreshServices) -> None:
+    def __init__(self, services: RefreshServices, saved_queries: SavedQueryStatements) -> None:
         self._services, self._node = services, services.node
+        self._saved_queries = saved_queries
 
     async def create(
         self, call: StatementCall, statement: st.CreateMaterializedView, context: ParseContext
@@ -58,12 +50,16 @@ class RollupStatements:
 
         def lookup(database: str | None, name: str) -> Table:
             scope = GrantScope(database or session.database or statement.table.database, name)
-            return access.table(scope, TablePrivilege.SELECT)
+            source = access.table(scope, TablePrivilege.SELECT)
+            if source.query is not None:
+                text = f"the view '{source.full_name}' is a query and cannot be the source of a materialized view"
+                raise semantic_error(f"{text}: select from its table, and define a view over the result if needed")
+            return source
 
         def analyze() -> tuple[RollupPlan, str]:
             from iotdb_cluster.table_sql.views.analysis import plan_rollup
 
-            zone = session.zone if statement.zone is None else _checked_zone(statement.zone)
+            zone = session.zone if statement.zone is None else checked_zone(statement.zone)
             return plan_rollup(statement.query, replace(context, zone=zone_info(zone)), lookup), zone
 
         await self._services.queries.load()
@@ -91,6 +87,8 @@ class RollupStatements:
         warning = short_ttl_warning(rollup, ttls_ms, node.settings.timestamp_precision)
         if old is None and (view := node.meta.state.tables.get(database, name)) is not None:
             warning = warning or self._erasure_warning(view, plan.source)
+        if old is not None:
+            warning = f"{warning} {await self._saved_queries.review_readers(old)}".strip()
         return Completion(warning) if warning else None
 
     def _erasure_warning(self, view: Table, source: Table) -> str:

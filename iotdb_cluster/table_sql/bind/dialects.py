@@ -24,7 +24,6 @@ class ClauseRules:
     schema: str = ""  # that of all tables, between the names of the database and the table
     values_prefix: str = ""  # with a number, it names the columns of VALUES
     plan_titles: tuple[str, str] = ("distribution plan", "Explain Analyze")
-    has_recursion: bool = False
     has_ties: bool = False  # FETCH ... WITH TIES
     has_limit_expressions: bool = False
     has_partial_aliases: bool = False  # an alias may name only the first columns

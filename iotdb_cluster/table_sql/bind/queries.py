@@ -11,20 +11,24 @@ from typing import NamedTuple
 
 from sqlglot import exp
 
+from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.joins import cross_join, join
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, Workspace
 from iotdb_cluster.table_sql.bind.selects import SelectBinder
+from iotdb_cluster.table_sql.bind.views import view_fields, view_workspace, with_client_types, with_written_names
 from iotdb_cluster.table_sql.bind.window_tables import window_table
 from iotdb_cluster.table_sql.errors import shorten, too_complex, unsupported
 from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction, Volatility
+from iotdb_cluster.table_sql.expressions.conventions import Conventions
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.table_sql.expressions.types import (
     MICRO_TIMESTAMP,
     NUMERIC,
     STRING,
+    TEXT,
     TIMESTAMP,
     ArrayType,
     Type,
@@ -32,7 +36,7 @@ from iotdb_cluster.table_sql.expressions.types import (
 )
 from iotdb_cluster.table_sql.expressions.values import SqlValue, check_comparable, comparison_key
 from iotdb_cluster.table_sql.parse.names import decode_names
-from iotdb_cluster.table_sql.parse.parser import Fill, WindowTable, allow_only, unsupported_node
+from iotdb_cluster.table_sql.parse.parser import Fill, WindowTable, allow_only, parse_as_subquery, unsupported_node
 from iotdb_cluster.table_sql.plan.nodes import (
     PlanNode,
     Recursion,
@@ -44,10 +48,11 @@ from iotdb_cluster.table_sql.plan.nodes import (
     With,
 )
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.tables.catalog import UNNAMED_PREFIX, Category, Table
+from iotdb_cluster.tables.catalog import UNNAMED_PREFIX, Category, QuerySource, SavedQuery, Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.saved_queries import ExpandedView
 
-QUERIES_MAX = 1_000  # subqueries in one query, with its CTEs expanded
+QUERIES_MAX = 1_000  # subqueries in one query, with its CTEs and views expanded
 
 _MODIFIERS = ("fill", "order", "limit", "offset")
 _SELECT_PARTS = ("expressions", "distinct", "from_", "joins", "where", "group", "having", "windows", "qualify")
@@ -85,13 +90,48 @@ class _Context:
     ctes: Mapping[str, _Cte | SharedCte]
 
 
+class BoundViewQuery(NamedTuple):
+    """The results of a view's query, the tables that it names, and the ids of the columns that it reads in each."""
+
+    fields: Sequence[RelationField]
+    tables: Mapping[TableName, Table]
+    used_ids: Mapping[TableName, Collection[int]]
+
+
+@dataclass(frozen=True, slots=True)
+class _EnclosingView:
+    """What the binder of a saved query inherits. `sources` are by the names in the query."""
+
+    expanded: ExpandedView
+    sources: Mapping[TableName, QuerySource]
+    needs_order: bool
+
+
 def bind_query(workspace: Workspace, tree: exp.Expr, lookup: Callable[[str | None, str], Table]) -> BoundQuery:
     """Resolve the names and types of a parsed query, and build its plan. Raises CallerError."""
     binder = _Binder(workspace, lookup, tree)
     result = binder.query(tree, _Context(ColumnScope(()), {}), derived=False)
+    labels = [f"_col{index}" if field.label is None else field.label for index, field in enumerate(result.fields)]
+    return BoundQuery(_plan_of(workspace, result), labels, binder.tables)
+
+
+def bind_view_query(workspace: Workspace, lookup: Callable[[str | None, str], Table]) -> BoundViewQuery:
+    """Bind the workspace's statement as the query of a new view. Raises CallerError."""
+    tree = parse_as_subquery(workspace.statement)
+    binder = _Binder(workspace, lookup, tree)
+    result = with_client_types(workspace, binder.query(tree, _Context(ColumnScope(()), {}), derived=True))
+    used = _plan_of(workspace, result).used_columns()
+    used_ids = {
+        name: {field.stored.id for field in fields if field.stored and field.value.name in used}
+        for name, fields in binder.table_fields.items()
+    }
+    return BoundViewQuery(result.fields, binder.tables, used_ids)
+
+
+def _plan_of(workspace: Workspace, result: Relation) -> QueryPlan:
     values = [field.value for field in result.fields]
     outputs = [workspace.rules.output(value) for value in values]
-    plan = QueryPlan(
+    return QueryPlan(
         root=result.node,
         results=outputs,
         converts_results=outputs != values,
@@ -101,26 +141,32 @@ def bind_query(workspace: Workspace, tree: exp.Expr, lookup: Callable[[str | Non
         calendar=workspace.calendar,
         now=workspace.now,
     )
-    labels = [f"_col{index}" if field.label is None else field.label for index, field in enumerate(result.fields)]
-    return BoundQuery(plan, labels, binder.tables)
 
 
 class _Binder:
-    def __init__(self, workspace: Workspace, lookup: Callable[[str | None, str], Table], tree: exp.Expr) -> None:
+    def __init__(
+        self,
+        workspace: Workspace,
+        lookup: Callable[[str | None, str], Table],
+        tree: exp.Expr,
+        view: _EnclosingView | None = None,
+    ) -> None:
         self.tables: dict[TableName, Table] = {}
+        self.table_fields: dict[TableName, list[RelationField]] = {}  # of all references
+        self._view = view
         self._workspace, self._lookup = workspace, lookup
         self._tree = tree
-        self._queries = 0
 
     @cached_property
     def _needs_order(self) -> bool:
         """Whether the statement has FILL or a function that sees the row order or the devices of subqueries."""
+        if self._view is not None and self._view.needs_order:
+            return True
         is_per_device = any(function.is_per_device for function in self._workspace.functions)
         return is_per_device or self._workspace.has_diff or bool(self._tree.find(Fill))
 
     def query(self, node: exp.Expr, context: _Context, *, derived: bool) -> Relation:
-        self._queries += 1
-        if self._queries > QUERIES_MAX:
+        if next(self._workspace.query_numbers) >= QUERIES_MAX:
             raise too_complex()
         context, shared = self._with_ctes(node, context)
         has_modifiers = any(node.args.get(clause) for clause in _MODIFIERS)
@@ -162,7 +208,7 @@ class _Binder:
         clause, dialect = node.args.get("with_"), self._workspace.dialect
         if clause is None:
             return context, []
-        allow_only(clause, "expressions", *(("recursive",) if dialect.clauses.has_recursion else ()))
+        allow_only(clause, "expressions", "recursive")
         names = [cte.alias.lower() for cte in clause.expressions]
         if len(set(names)) < len(names):
             raise semantic_error("two queries in WITH have the same name", "42712")
@@ -253,7 +299,28 @@ class _Binder:
         written = name[0], decode_names(name[1])
         if written not in self.tables:
             self.tables[written] = self._lookup(*written)
-        return self._scan(self.tables[written], name[1])
+        table = self.tables[written]
+        schema = self._workspace.dialect.clauses.schema
+        qualifier = schema if schema and not table.is_system else table.database, name[1]
+        if self._view is not None:  # a restore may have moved the table to another database
+            qualifier = name[0] or table.database, name[1]
+        relation = self._scan(table, qualifier) if table.query is None else self._expand(table, table.query, qualifier)
+        self.table_fields.setdefault(written, []).extend(relation.fields)
+        return relation if self._view is None else with_written_names(relation, self._view.sources[written])
+
+    def _expand(self, view: Table, query: SavedQuery, qualifier: tuple[str, ...]) -> Relation:
+        """Bind a saved query as a subquery that sees neither the columns nor the CTEs around it."""
+        expanded = view if self._view is None else self._view.expanded
+        if not isinstance(expanded, ExpandedView):
+            raise InvariantViolation(f"the sources of the view {view.full_name} were not resolved")
+        names = [(source.written_database or None, source.written_name) for source in query.sources]
+        tables = dict(zip(names, expanded.sources[view.id], strict=True))
+        enclosing = _EnclosingView(expanded, dict(zip(names, query.sources, strict=True)), self._needs_order)
+        with view_workspace(self._workspace, view, query, expanded.zones[query.zone]) as workspace:
+            tree = parse_as_subquery(workspace.statement)
+            binder = _Binder(workspace, lambda database, name: tables[database, name], tree, enclosing)
+            result = with_client_types(workspace, binder.query(tree, _Context(ColumnScope(()), {}), derived=True))
+        return replace(result, fields=view_fields(view, result.fields, qualifier))
 
     def _apply_alias(self, relation: Relation, node: exp.Expr) -> Relation:
         """Apply the node's table alias, which may also name the columns."""
@@ -283,10 +350,8 @@ class _Binder:
         fields += [replace(field, qualifier=qualifier) for field in relation.fields if field.is_system]
         return replace(relation, fields=fields)
 
-    def _scan(self, table: Table, label: str) -> Relation:
+    def _scan(self, table: Table, qualifier: tuple[str, ...]) -> Relation:
         workspace = self._workspace
-        schema = workspace.dialect.clauses.schema
-        qualifier = schema if schema and not table.is_system else table.database, label
         fields = [
             RelationField(
                 column.name,
@@ -441,11 +506,13 @@ def may_vary(query: exp.Expr, dialect: SqlDialect, varying_ctes: Collection[str]
     return chooses_rows or any(name in varying_ctes for name in table_references(query))
 
 
-def _general_type(kind: Type) -> Type:
-    """Return the representation that holds every value of the same PostgreSQL type."""
+def _general_type(kind: Type, conventions: Conventions) -> Type:
+    """Return the representation that holds every value of what the dialect treats as one type."""
     if isinstance(kind, ArrayType):
-        return ArrayType(_general_type(kind.element))
-    return NUMERIC if is_numeric(kind) else MICRO_TIMESTAMP if kind is TIMESTAMP else STRING if kind is None else kind
+        return ArrayType(_general_type(kind.element, conventions))
+    if kind is TIMESTAMP and conventions.computes_in_micros:
+        return MICRO_TIMESTAMP
+    return NUMERIC if is_numeric(kind) else STRING if kind in (None, TEXT) else kind
 
 
 def recursive_union(
@@ -455,7 +522,10 @@ def recursive_union(
     rules = workspace.rules
     fields = [
         RelationField(
-            field.label, workspace.new_column(_general_type(field.value.type)), field.qualifier, stored=field.stored
+            field.label,
+            workspace.new_column(_general_type(field.value.type, rules.conventions)),
+            field.qualifier,
+            stored=field.stored,
         )
         for field in start.fields
     ]

@@ -34,7 +34,7 @@ from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_co
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
 from iotdb_cluster.tables.spellings import stored_name
 
-SCANS_MAX = 100  # table references in one query, with its CTEs expanded
+SCANS_MAX = 100  # table references in one query, with its CTEs and views expanded
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,6 +200,7 @@ class Workspace:
     functions: Sequence[TableSqlFunction] = field(init=False)  # those that the statement may call
     has_diff: bool = field(init=False)  # one of them reads the previous row
     call_numbers: Iterator[int] = field(default_factory=count)  # tell the calls of random() apart
+    query_numbers: Iterator[int] = field(default_factory=count)  # count the subqueries
     names: ColumnNames = field(default_factory=ColumnNames)
     subqueries: Subqueries = field(default_factory=Subqueries)
 
@@ -233,6 +234,8 @@ class Workspace:
 
     def add_scan(self, table: Table, columns: dict[str, TableColumn]) -> ScanPlan:
         if len(self.scans) >= SCANS_MAX:
-            raise semantic_error(f"a query may mention tables at most {SCANS_MAX} times, with its CTEs expanded")
+            raise semantic_error(
+                f"a query may mention tables at most {SCANS_MAX} times, with its CTEs and views expanded"
+            )
         self.scans.append(ScanPlan(len(self.scans), table, columns, SystemRows() if table.is_system else AllRows()))
         return self.scans[-1]

@@ -6,6 +6,7 @@ from functools import partial
 
 from sqlglot import exp
 
+from iotdb_cluster.table_sql.bind import buckets
 from iotdb_cluster.table_sql.bind.arrays.syntax import with_arrays
 from iotdb_cluster.table_sql.bind.column_patterns import matched_column
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
@@ -72,6 +73,7 @@ _OWN = (
     *(bound_function(f"{name}(time)", named_field) for name in _FIELDS),
     bound_function("columns(pattern)", matched_column, expands_columns=True),
     bound_function("date(time)", _date),
+    buckets.WIDTH_BUCKET,
 )
 _SCALAR_DIALECT = SqlDialect(
     lexer=split_statement,

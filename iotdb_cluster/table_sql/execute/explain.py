@@ -14,7 +14,7 @@ from iotdb_cluster.table_sql.errors import shorten
 from iotdb_cluster.table_sql.execute.inputs import OpenInput
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.variables import pinned
-from iotdb_cluster.table_sql.parse.parser import to_sql
+from iotdb_cluster.table_sql.parse.parser import statement_of, to_sql
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.scans import (
     AllRows,
@@ -64,7 +64,8 @@ def explanation(
 
 
 def _spelled(conditions: Iterable[Condition], query: Translation) -> list[str]:
-    return [f"({query.statement.restore(to_sql(each.node))})" for each in conditions if each.node is not None]
+    nodes = (each.node for each in conditions if each.node is not None)
+    return [f"({statement_of(node, query.statement).restore(to_sql(node))})" for node in nodes]
 
 
 def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[str]:

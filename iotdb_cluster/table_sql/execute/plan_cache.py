@@ -131,7 +131,8 @@ class _Request:
             chars = len(query.sql) + sum(map(len, (*query.probes.values(), *query.formulas)))
             chars += 2 * len(query.sql) if query.staged else 0
             chars += sum(len(scan.fragment.sql) for scan in query.scans if scan.fragment)
-            size = 100 * length + 4 * chars + SCAN_BYTES * len(query.scans) + STEP_BYTES * len(replay.steps)
+            parsed_chars = length + sum(len(view.shape) for view in query.statement.views)
+            size = 100 * parsed_chars + 4 * chars + SCAN_BYTES * len(query.scans) + STEP_BYTES * len(replay.steps)
             pins = tuple(index for index in range(len(self._inputs)) if trace.pins >> index & 1)
             self._store(pins, _CachedPlan(replay, size), length)
         return query

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 
 from sqlglot import exp
@@ -33,14 +34,15 @@ class StringSizes:
     """
 
     def __init__(self, statement: QueryText, columns: int) -> None:
+        self._views = [StringSizes(view, columns) for view in statement.views]
         self._copies = 1
         self._functions = statement.functions
         self._literals = statement.literals
         self._literal_bytes = [_literal_bytes(literal, statement) for literal in statement.literals]
         self._nodes: list[exp.Expr] = []  # operands come before their users, and subqueries before their readers
         self._has_positional_names = False
-        self.constant_rows = 1
-        self.has_subquery = False
+        self.constant_rows: int = math.prod(view.constant_rows for view in self._views)
+        self.has_subquery = bool(self._views)
         pending = [parse(statement)]
         while pending:
             node = pending.pop()
@@ -58,11 +60,21 @@ class StringSizes:
 
     def per_row(self, column_bytes: Mapping[str, int]) -> tuple[int, int]:
         """Return the bytes built for one row, and its longest string, given the lengths of the columns by name."""
+        built, longest = 0, max(column_bytes.values(), default=0)
+        for part in (*self._views, self):
+            # A view knows its sources' columns by their earlier names, and renames its results.
+            part_built, longest = part._own_bytes(column_bytes, longest, by_position=bool(self._views))
+            built += part_built
+        return built, longest
+
+    def _own_bytes(self, column_bytes: Mapping[str, int], longest: int, *, by_position: bool) -> tuple[int, int]:
+        """Return the same as `per_row` without the views, whose strings have at most `longest` bytes."""
         named, lengths = dict(column_bytes), dict[int, int]()
-        built, longest = 0, max(named.values(), default=0)
+        built = 0
+        by_position |= self._has_positional_names
         for node in self._nodes:
             if isinstance(node, exp.Column):
-                length = longest if self._has_positional_names else named.get(node.name.lower(), 0)
+                length = longest if by_position else named.get(node.name.lower(), 0)
             elif isinstance(node, exp.Literal):
                 length = self._literal_bytes[int(node.this)]
             elif isinstance(node, exp.Star) or self._expands_columns(node):

@@ -81,6 +81,7 @@ class QueryText:
     """A query split into its literals and its `shape`, the remaining text without the EXPLAIN prefix.
 
     `pushdown` is False if it has the hint NO_PUSHDOWN. `grammar` parses the shape; None is that of table sessions.
+    `views` are the saved queries that binding has expanded in it, each before its reader.
     """
 
     shape: str
@@ -90,6 +91,7 @@ class QueryText:
     pushdown: bool
     grammar: Dialect | None = None
     parameter_bytes: int = 0  # the size of the longest parameter value
+    views: tuple[QueryText, ...] = ()
     functions: Mapping[str, TableSqlFunction] = field(default_factory=dict, compare=False)  # those of its dialect
     # Given the number of characters from a token to the end of the shape, returns the token's offset in the query.
     locate: Callable[[int], int | None] | None = field(default=None, compare=False)

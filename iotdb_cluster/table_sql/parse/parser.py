@@ -393,6 +393,7 @@ class TableGrammar(Dialect):
     Generator = _Generator
 
 
+_STATEMENT = "statement"
 _TABLE_GRAMMAR = TableGrammar()
 _trees: Cache[tuple[type, str], exp.Expr] = Cache("table_query_trees", bytes_max=PARSE_CACHE_CHARS)
 
@@ -407,6 +408,19 @@ def parse(statement: QueryText) -> exp.Expr:
         if len(shape) <= STATEMENT_CACHE_CHARS_MAX:
             _trees.put(key, tree, len(shape))
     return tree
+
+
+def parse_as_subquery(statement: QueryText) -> exp.Expr:
+    """Parse the query of a view, which is bound like a subquery. Its nodes remember the statement."""
+    subquery = exp.Subquery(this=parse(statement).copy())
+    subquery.meta[_STATEMENT] = statement
+    return subquery
+
+
+def statement_of(node: exp.Expr, outermost: QueryText) -> QueryText:
+    """Return the query that has the literals of a node: that of a view, or else the `outermost` one."""
+    statement: QueryText = node.root().meta_get(_STATEMENT) or outermost
+    return statement
 
 
 def _parse(statement: QueryText) -> exp.Expr:
@@ -454,7 +468,6 @@ _CONSTRUCTS = {
     "into": "SELECT INTO",
     "sample": "TABLESAMPLE",
     "laterals": "LATERAL",
-    "recursive": "WITH RECURSIVE",
     "on": "DISTINCT ON in a call",
     "kwarg": "a named argument of this function",
     "except_": "* EXCEPT",

@@ -68,7 +68,6 @@ _CLAUSES = ClauseRules(
     schema="public",
     values_prefix="column",
     plan_titles=("QUERY PLAN", "QUERY PLAN"),
-    has_recursion=True,
     has_ties=True,
     has_limit_expressions=True,
     has_partial_aliases=True,

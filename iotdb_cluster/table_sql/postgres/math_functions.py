@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from decimal import Decimal
 from functools import partial
 from typing import Any, NamedTuple
 
 from sqlglot import exp
 
+from iotdb_cluster.table_sql.bind import buckets
 from iotdb_cluster.table_sql.bind.expressions import BoundFunction, SqlCompiler, value_function
 from iotdb_cluster.table_sql.errors import unsupported
-from iotdb_cluster.table_sql.expressions.arrays import constant_elements
 from iotdb_cluster.table_sql.expressions.calls import Parameter
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
-from iotdb_cluster.table_sql.expressions.tree import Sql, SqlText, joined
+from iotdb_cluster.table_sql.expressions.tree import Sql, SqlText
 from iotdb_cluster.table_sql.expressions.types import (
     DOUBLE,
     INT16,
@@ -28,7 +26,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     Type,
     is_numeric,
 )
-from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, computed_value, constant, evaluate_once, failure
+from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, computed_value, constant, failure
 from iotdb_cluster.table_sql.functions.registry import postgres_functions
 from iotdb_cluster.table_sql.postgres.casts import is_number
 from iotdb_cluster.table_sql.postgres.numerics import numeric_operation, numeric_text, scale_sql
@@ -144,68 +142,18 @@ def _scale(rules: TypeRules, value: SqlValue) -> SqlValue:
     return computed_value(bind(body, t=numeric_text(rules.cast(value, NUMERIC))), INT32)
 
 
-def _threshold_bucket(rules: PostgresRules, value: SqlValue, thresholds: SqlValue) -> SqlValue:
-    """Translate width_bucket with an array of the buckets' lower bounds."""
-    if is_unknown(thresholds):
-        thresholds = rules.cast(thresholds, ArrayType(NUMERIC if is_numeric(value.type) else value.type))
-    bounds = thresholds.constant
-    if (
-        not isinstance(thresholds.type, ArrayType)
-        or bounds is None
-        or not all(isinstance(bound, int | float | Decimal) and not math.isnan(bound) for bound in bounds)
-        or list(bounds) != sorted(bounds)
-    ):
-        raise unsupported("width_bucket with anything but a sorted array of constant numbers")
-
-    def bucket(x: SqlValue, *lows: SqlValue) -> Sql:
-        cases = joined(
-            (Sql("WHEN {} THEN {}", rules.compare("<", x, low), index) for index, low in enumerate(lows)), " "
-        )
-        return Sql("CASE {} WHEN {} IS NOT NULL THEN {} END", cases, x, len(lows))
-
-    return computed_value(
-        evaluate_once(rules.unify([value, *constant_elements(thresholds)], "width_bucket"), bucket), INT32
-    )
-
-
 def _width_bucket(rules: PostgresRules, *values: SqlValue) -> SqlValue:
     if len(values) == 2:
-        return _threshold_bucket(rules, *values)
+        value, thresholds = values
+        if is_unknown(thresholds):
+            thresholds = rules.cast(thresholds, ArrayType(NUMERIC if is_numeric(value.type) else value.type))
+        return buckets.threshold_bucket(rules, value, thresholds)
     if len(values) != 4 or not all(map(converts_implicitly, values, (DOUBLE, DOUBLE, DOUBLE, INT32))):
         raise no_function("width_bucket", values)
     is_exact = is_numeric(shared_type([value.type for value in values if not is_unknown(value)] or [DOUBLE]))
-
-    def bucket(x: SqlValue, low: SqlValue, high: SqlValue, count: SqlValue) -> Sql:
-        def test(left: SqlValue, symbol: str, right: SqlValue) -> Sql:
-            return rules.compare(symbol, left, right).sql
-
-        offset, width = rules.arithmetic("*", count, rules.arithmetic("-", x, low)), rules.arithmetic("-", high, low)
-        index = (
-            numeric_operation("div", offset, width)
-            if is_exact
-            else computed_value(Sql("floor({} / {})", offset, width), DOUBLE)
-        )
-        number, span = (rules.cast(value, DOUBLE).sql for value in (x, width))
-        invalid = failure("width_bucket needs a number, different finite bounds and a positive count", sqlstate="2201G")
-        return Sql(
-            "CASE WHEN {number} + {span} + {count} IS NULL THEN NULL "
-            "WHEN isnan({number}) OR {span} = 0 OR NOT isfinite({span}) OR {count} <= 0 THEN {invalid} "
-            "WHEN if({span} > 0, {}, {}) THEN 0 "
-            "WHEN if({span} > 0, {}, {}) THEN {count} + 1 "
-            "ELSE least({} + 1, {count}) END",
-            number,
-            span,
-            count,
-            invalid,
-            test(x, "<", low),
-            test(x, ">", low),
-            test(x, ">=", high),
-            test(x, "<=", high),
-            rules.cast(index, INT32),
-        )
-
     numbers = [rules.adapt(value, NUMERIC if is_exact else DOUBLE) for value in values[:3]]
-    return computed_value(evaluate_once([*numbers, rules.cast(values[3], INT32)], bucket), INT32)
+    divide = partial(numeric_operation, "div") if is_exact else buckets.floored_quotient
+    return buckets.equal_bucket(rules, numbers, values[3], divide)
 
 
 def _bitwise(symbol: str, rules: PostgresRules, left: SqlValue, right: SqlValue) -> SqlValue:
@@ -274,7 +222,7 @@ MATH_FUNCTIONS = postgres_functions(
     value_function("abs(x)", _abs, "Absolute value."),
     value_function("gcd(x, y)", partial(_gcd_or_lcm, "gcd"), "Greatest common divisor of two integers."),
     value_function("lcm(x, y)", partial(_gcd_or_lcm, "lcm"), "Least common multiple of two integers."),
-    value_function("width_bucket(x, low [, high] [, count])", _width_bucket,
+    value_function(buckets.SIGNATURE, _width_bucket,
         "The bucket of x among equal buckets, or among a constant array of lower bounds."),
 )
 # fmt: on

@@ -22,7 +22,7 @@ from iotdb_cluster.tables.columns import ColumnSpec
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.parsing.lexer import QUERY_START, QUOTED_NAME, SPACE
 from iotdb_cluster.tables.parsing.names import fold_name, resolve_table
-from iotdb_cluster.tables.statements import CreateMaterializedView, Define, RelationKind
+from iotdb_cluster.tables.statements import CreateMaterializedView, CreateView, Define, RelationKind
 
 Properties: TypeAlias = dict[str, str]
 Alteration: TypeAlias = tuple[Callable[..., changes.AnyChange], tuple[ColumnSpec, ...]]
@@ -78,19 +78,28 @@ def _type_named(name: str) -> ClientType:
 
 
 def _tree_source(text: str, restrict: bool) -> TreeSource:
-    if QUERY_START.match(text):
-        raise semantic_error(
-            "CREATE VIEW ... AS SELECT is not supported: a view presents a path of the tree (AS root.plant.**). "
-            "For aggregates by time window, use CREATE MATERIALIZED VIEW"
-        )
     match = _VIEW_SOURCE.fullmatch(text)
     if match is None:
         raise semantic_error(
-            f"a view must be defined as a path without wildcards, followed by .** (AS root.plant.**), not as "
-            f"{abbreviate(text.strip())}"
+            "a view must be defined as a SELECT, or as a path without wildcards, followed by .** (AS root.plant.**), "
+            f"not as {abbreviate(text.strip())}"
         )
     nodes = [node_named(unquote(node)) for node in _NODE.findall(match["nodes"])]
     return TreeSource(join_path(split_path(join_path(["root", *nodes]))), restrict)
+
+
+def _query_text(query: str) -> str:
+    return query.strip().rstrip(";").rstrip()
+
+
+def _result_names(columns: tuple[ColumnSpec, ...], restrict: bool) -> tuple[tuple[str, str | None], ...]:
+    """Return the names and comments in the column list of a view with a query."""
+    if restrict:
+        raise semantic_error("RESTRICT applies only to a view over the tree: remove it")
+    for column in columns:
+        if column.type or column.source or column.category in (Category.TAG, Category.ATTRIBUTE):
+            raise semantic_error(f"the query of the view determines the column '{column.name}': list only its name")
+    return tuple((column.name, column.comment) for column in columns)
 
 
 class DefinitionRules:
@@ -168,7 +177,11 @@ class DefinitionRules:
         restrict: bool,
         properties: Properties,
         source: Token,
-    ) -> Define:
+    ) -> Define | CreateView:
+        if QUERY_START.match(source):
+            _check_names(properties, (_ZONE,))
+            names, query = _result_names(columns, restrict), _query_text(source)
+            return CreateView(table, names, query, comment, if_not_exists, replace, properties.get(_ZONE))
         view, ttl_ms = _tree_source(source, restrict), _table_ttl(properties)
         return Define(changes.CreateTable(*table, (), ttl_ms, comment, view, if_not_exists, replace), columns)
 
@@ -178,9 +191,19 @@ class DefinitionRules:
             "INSERT INTO ... SELECT. For aggregates that stay current, use CREATE MATERIALIZED VIEW"
         )
 
-    def create_view_as(self, *clauses: object) -> NoReturn:
-        _tree_source(str(clauses[-1]), restrict=False)
-        raise syntax_error("a view needs a column list after its name, such as (site TAG, flow FIELD)")
+    def create_view_as(
+        self,
+        replace: bool,
+        if_not_exists: bool,
+        table: GrantScope,
+        comment: str | None,
+        properties: Properties,
+        source: Token,
+    ) -> Define | CreateView:
+        if not QUERY_START.match(source):
+            _tree_source(source, restrict=False)
+            raise syntax_error("a view needs a column list after its name, such as (site TAG, flow FIELD)")
+        return self.create_view(replace, if_not_exists, table, (), comment, False, properties, source)
 
     def create_rollup(
         self,
@@ -193,7 +216,7 @@ class DefinitionRules:
     ) -> CreateMaterializedView:
         if not QUERY_START.match(query):
             raise syntax_error(f"expected SELECT after AS, not: {abbreviate(query.strip()) or 'the end'}")
-        text = query.strip().rstrip(";").rstrip()
+        text = _query_text(query)
         _check_names(properties, ("ttl", _ZONE))
         ttl_ms = _ttl(properties, changes.DEFAULT_TTL)
         return CreateMaterializedView(table, text, ttl_ms, comment, if_not_exists, replace, properties.get(_ZONE))

@@ -50,6 +50,8 @@ class CatalogRelation(NamedTuple):
         """The definition of a user's view, in the SQL of table sessions."""
         if self.table is None or self.kind == "r":
             return None
+        if self.table.query is not None:
+            return self.table.query.text
         return definition(self.table) if self.table.rollup is None else self.table.rollup.query
 
     def column(self, number: int) -> CatalogColumn:
@@ -66,7 +68,7 @@ class CatalogRelation(NamedTuple):
 
 def user_relation(table: Table) -> CatalogRelation:
     """Describe a table or view. Its OID comes from its id, so it is the same on all nodes and survives a rename."""
-    kind = "v" if table.view is not None else "m" if table.rollup is not None else "r"
+    kind = "v" if not table.has_storage else "m" if table.rollup is not None else "r"
     return CatalogRelation(FIRST_TABLE_OID + table.id, PUBLIC, table.name, kind, table)
 
 

@@ -32,6 +32,7 @@ from iotdb_cluster.tables.layout import (
     field_series,
     tag_node,
 )
+from iotdb_cluster.tables.saved_queries import OwnedTreeView
 from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList
 from iotdb_cluster.tables.scans.schema_reads import DEVICES_INLINE_MAX
 from iotdb_cluster.tables.views import device_patterns, node_value, source_types
@@ -202,7 +203,7 @@ def view_devices(
         source.prefix, view, tags, lambda value: value if _PLAIN_VALUE.fullmatch(value) else None, VIEW_PREFIXES_MAX
     )
     patterns = device_patterns(prefixes, len(view.tags) - depth, source.restrict)
-    selection: DeviceSelection = yield MatchSets((patterns,))
+    selection: DeviceSelection = yield MatchSets((patterns,), view.reader if isinstance(view, OwnedTreeView) else "")
     Reservation("the devices of a view", DEVICE_BYTES * len(selection) + 2 * sum(map(len, selection.devices)))
     wanted = {(field.source, kind.name) for field in view.fields for kind in source_types(field)}
     numbers: dict[MatchedMeasurementSet, int] = {}

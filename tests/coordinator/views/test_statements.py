@@ -54,7 +54,7 @@ REFUSED = {
 def test_queries_that_cannot_be_maintained_are_refused_with_a_reason(sql: SqlSession) -> None:
     for query, reason in REFUSED.items():
         refuses(sql, f"CREATE MATERIALIZED VIEW v AS {query}", reason)
-    for head in ("TABLE t", "TABLE t (a, b)", "VIEW v", "OR REPLACE VIEW v (a, b)"):
+    for head in ("TABLE t", "TABLE t (a, b)"):
         refuses(sql, f"CREATE {head} AS {HOURLY_QUERY}", "not supported.*CREATE MATERIALIZED VIEW")
     assert sql("SHOW MATERIALIZED VIEWS") == []
     sql("SET SQL_DIALECT = TREE")

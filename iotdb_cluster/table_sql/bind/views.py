@@ -1,0 +1,67 @@
+"""Adapts a saved query to the statement that reads it: it keeps its own dialect, time zone and column names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from datetime import tzinfo
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.table_sql.bind.scopes import Relation, RelationField, Workspace
+from iotdb_cluster.table_sql.bind.table_dialect import TABLE_DIALECT
+from iotdb_cluster.table_sql.expressions.times import Calendar
+from iotdb_cluster.table_sql.expressions.tree import Sql
+from iotdb_cluster.table_sql.expressions.types import client_type
+from iotdb_cluster.table_sql.expressions.values import widen
+from iotdb_cluster.table_sql.plan.nodes import Compute
+from iotdb_cluster.tables.catalog import Category, QuerySource, SavedQuery, Table
+
+
+@contextmanager
+def view_workspace(outer: Workspace, view: Table, query: SavedQuery, zone: tzinfo) -> Iterator[Workspace]:
+    """Provide the workspace for a view's query. It shares the scans, column names and clock of the outer one."""
+    needs_exact_ranges = outer.time_keys.needs_exact_ranges
+    calendar = Calendar(zone, outer.calendar.precision, is_portable=outer.calendar.is_portable)
+    try:
+        inner = replace(outer, dialect=TABLE_DIALECT, statement=TABLE_DIALECT.split(query.text), calendar=calendar)
+        inner.time_keys.needs_exact_ranges |= needs_exact_ranges
+        yield inner
+    except CallerError as error:
+        error.message = f"in the view '{view.full_name}': {error.message}"
+        raise
+    outer.time_keys.needs_exact_ranges = needs_exact_ranges
+    outer.computing_selects = inner.computing_selects
+    views = *outer.statement.views, *inner.statement.views, replace(inner.statement, views=())
+    outer.statement = replace(outer.statement, views=views)
+
+
+def with_written_names(relation: Relation, source: QuerySource) -> Relation:
+    """Return a source of a view with the columns that it had when the view was defined, under their names then."""
+    by_id = {field.stored.id: field for field in relation.fields if field.stored is not None}
+    fields = [replace(by_id[number], label=name) for name, number in source.columns if number in by_id]
+    return replace(relation, fields=fields)
+
+
+def with_client_types(workspace: Workspace, relation: Relation) -> Relation:
+    """Convert the results of a view's query to the types that a client would get, which both dialects have."""
+    computed: dict[str, Sql] = {}
+    fields = []
+    for field in relation.fields:
+        value = workspace.rules.output(field.value)
+        value = widen(value, client_type(value.type))
+        if value.sql != field.value.sql:
+            column = workspace.new_column(value.type)
+            workspace.device_keys[column.name] = workspace.device_of(value.sql)
+            computed[column.name] = value.sql
+            value = column
+        fields.append(replace(field, value=value))
+    return replace(relation, node=Compute(relation.node, computed) if computed else relation.node, fields=fields)
+
+
+def view_fields(view: Table, results: Sequence[RelationField], qualifier: tuple[str, ...]) -> list[RelationField]:
+    """Name the results of a view's query after its columns."""
+    return [
+        RelationField(column.name, result.value, qualifier, is_time=column.category is Category.TIME, stored=column)
+        for column, result in zip(view.columns, results, strict=True)
+    ]
