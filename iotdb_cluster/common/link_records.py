@@ -12,6 +12,11 @@ from iotdb_cluster.common.time_ranges import Intervals
 DELETES_PER_DAY: Final = 100_000  # the default limit for the rows that a site removes from one table
 
 
+def sql_name(name: str) -> str:
+    """Return the name of a link or site as a statement needs it."""
+    return name if name.isidentifier() else f'"{name}"'
+
+
 class Connection(msgspec.Struct, frozen=True, array_like=True):
     """One connection of a link. The center assigns ascending numbers, and the edge a random `token`."""
 
@@ -27,6 +32,9 @@ class LinkOptions(msgspec.Struct, frozen=True):
     since: int = INT64_MIN
     ca_file: str | None = None
     proxy: str | None = None
+
+    def __repr__(self) -> str:
+        return "LinkOptions(...)"  # the proxy may have a password
 
 
 class LinkedTable(msgspec.Struct, frozen=True):

@@ -28,6 +28,7 @@ from iotdb_cluster.coordinator.jobs.continuous import ContinuousQueryRunner
 from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
 from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
 from iotdb_cluster.coordinator.lines.writer import LineWriter
+from iotdb_cluster.coordinator.links.statements import LinkStatements
 from iotdb_cluster.coordinator.mqtt.clients import MqttClients
 from iotdb_cluster.coordinator.mqtt.rule_statements import MqttStatements
 from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
@@ -179,6 +180,7 @@ class Coordinator:
             history=HistoryStatements(refreshing),
             mqtt=MqttStatements(node, self.privileges, lambda: self.port.service.published),
             influx=InfluxStatements(node, self.privileges, self.audit),
+            links=LinkStatements(node, self.queries, self.privileges, self.audit),
         )
 
     async def postgres_writer(self) -> PostgresWriter:

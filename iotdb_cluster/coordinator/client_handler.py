@@ -19,6 +19,7 @@ from iotdb_cluster.coordinator.lines.catalog import LineCatalog
 from iotdb_cluster.coordinator.lines.check import LineCheck
 from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
 from iotdb_cluster.coordinator.lines.writer import LineWriter
+from iotdb_cluster.coordinator.links.statements import AWAIT_TIMEOUT_MS
 from iotdb_cluster.coordinator.mqtt.clients import MqttClients
 from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
 from iotdb_cluster.coordinator.read.fetch_metadata import MetadataFetcher
@@ -54,7 +55,7 @@ from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Pa
 from iotdb_cluster.sql.ast.queries import Query, SelectItem
 from iotdb_cluster.sql.ast.statements import Delete, DeleteStorageGroups, DeleteTimeseries, SetStorageGroup
 from iotdb_cluster.sql.request_names import parse_path, parse_series_path
-from iotdb_cluster.tables.parsing.parser import is_allowed_in_tree_session
+from iotdb_cluster.tables.parsing.parser import is_allowed_in_tree_session, is_verification
 
 
 @dataclass(eq=False, repr=False)
@@ -86,8 +87,8 @@ class CoordinatorHandler:
             default_dialect=DIALECTS_BY_NAME[settings.default_dialect],
         )
 
-    def query_timeout_ms(self) -> int:
-        return self._node.settings.query_timeout_ms
+    def query_timeout_ms(self, statement: str = "") -> int:
+        return AWAIT_TIMEOUT_MS if is_verification(statement) else self._node.settings.query_timeout_ms
 
     def cancel(self, query_id: int) -> None:
         self._queries.kill(query_id)

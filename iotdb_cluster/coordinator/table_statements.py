@@ -19,6 +19,7 @@ from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.access.statement_clock import confirm_clock_for
 from iotdb_cluster.coordinator.corrections.device_statements import DeviceStatements
 from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
+from iotdb_cluster.coordinator.links.statements import LinkStatements
 from iotdb_cluster.coordinator.mqtt.rule_statements import MqttStatements
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
@@ -43,6 +44,7 @@ from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.errors import no_database_selected, semantic_error
 from iotdb_cluster.tables.line_protocol import requests as line_requests
+from iotdb_cluster.tables.link_statements import LinkStatement
 from iotdb_cluster.tables.parsing.parser import is_query, needs_warm_up, parse_statement
 from iotdb_cluster.tables.rows import TableRows
 
@@ -64,6 +66,7 @@ class TableExecutors:
     history: HistoryStatements
     mqtt: MqttStatements
     influx: InfluxStatements
+    links: LinkStatements
 
 
 @dataclass(eq=False, repr=False)
@@ -184,6 +187,8 @@ class TableStatements:
                 return await self._run_audited(call, statement, executors.mqtt.change)
             case st.ShowMqttRules() | st.ShowMqttRejections() | st.PreviewMqttRule():
                 return await executors.mqtt.show(session, statement)
+            case LinkStatement():
+                return await executors.links.execute(call, statement, context)
             case st.Grant():
                 await self._run_audited(call, statement, executors.definitions.grant)
         return None

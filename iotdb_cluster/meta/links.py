@@ -8,7 +8,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from iotdb_cluster.common.link_records import Link, LinkedTable
+from iotdb_cluster.common.link_addresses import without_password
+from iotdb_cluster.common.link_records import Link, LinkedTable, sql_name
 from iotdb_cluster.common.time_ranges import coarsen, unite
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.table_catalog import TableCatalog
@@ -21,14 +22,17 @@ GAPS_MAX = 64  # per link and table; beyond that, the closest ones are merged
 
 
 def linked_tables(catalog: TableCatalog, link: Link) -> list[Table]:
-    """Return the tables and views that a link sends. A selected table stays linked when it is renamed."""
+    """Return the tables and views that a link sends. A selected table stays linked when it is renamed.
+
+    A view with a query stores no rows, and is never sent.
+    """
     if catalog.database(link.database) is None:
         return []
     known = {table.id for table in link.tables}
     return [
         table
         for table in catalog.tables(link.database)
-        if link.selected is None or table.name in link.selected or table.id in known
+        if table.query is None and (link.selected is None or table.name in link.selected or table.id in known)
     ]
 
 
@@ -61,6 +65,13 @@ class Links:
         """Return the links as JSON values, ordered by name. They include the passwords."""
         return list(msgspec.json.decode(msgspec.json.encode(self.all())))
 
+    def for_backup(self) -> Links:
+        """Return the links as a restore installs them: paused, and without passwords or identities."""
+        copy = Links()
+        for link in self.all():
+            copy._store(_for_backup(link))
+        return copy
+
     def break_histories(self) -> None:
         """Make every link connect as a new edge, because this cluster may have lost rows that it had sent."""
         for link in self.all():
@@ -77,10 +88,12 @@ class Links:
             case commands.AlterLink(name, url, secret, options):
                 link = self.named(name)
                 password = link.password if secret is None else secret
+                self._check_login(replace(link, url=url or link.url))
                 self._store(replace(link, url=url or link.url, password=password, options=options or link.options))
             case commands.PauseLink(name, reason):
                 if reason is None and self.named(name).password is None:
-                    raise semantic_error(f"the link '{name}' has no password: run ALTER LINK {name} PASSWORD first")
+                    advice = f"run ALTER LINK {sql_name(name)} PASSWORD '...' first"
+                    raise semantic_error(f"the link '{name}' has no password: {advice}")
                 self._store(replace(self.named(name), pause=reason))
             case commands.AcceptLinkGaps(name):
                 self._store(replace(self.named(name), gaps=()))
@@ -108,15 +121,32 @@ class Links:
             raise semantic_error(f"the limit of {LINKS_MAX} links is reached: drop one, or link a whole database")
         if catalog.database(link.database) is None:
             raise unknown_database(link.database)
+        self._check_login(link)
+        self._store(replace(link, id=index))
+
+    def _check_login(self, link: Link) -> None:
         for other in self.all():
-            if (other.url, other.user) == (link.url, link.user):
+            if other.name != link.name and (other.url, other.user) == (link.url, link.user):
                 text = f"the link '{other.name}' already sends as {link.user} to this center"
                 raise semantic_error(f"{text}: create another site and user there for each link")
-        self._store(replace(link, id=index))
 
 
 def _without_identity(link: Link) -> Link:
     return replace(link, identity="", accepted=None, offered="")
+
+
+def _for_backup(link: Link) -> Link:
+    if link.password is None:  # it has been restored before, and its reason may tell of a proxy's login
+        pause = link.pause
+    else:
+        alter = f"ALTER LINK {sql_name(link.name)}"
+        login = " SET (proxy='...')" if "@" in (link.options.proxy or "") else ""
+        pause = (
+            "it was restored from a backup, which has no passwords: if this cluster replaces the original, "
+            f"run {alter}{login} PASSWORD '...' and {alter} RESUME, and otherwise drop it"
+        )
+    options = replace(link.options, proxy=link.options.proxy and without_password(link.options.proxy))
+    return replace(_without_identity(link), password=None, options=options, pause=pause)
 
 
 def _with_progress(

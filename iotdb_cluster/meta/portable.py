@@ -14,7 +14,9 @@ from typing import Any, TypeAlias
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.continuous import ContinuousQueries, ContinuousQuery
+from iotdb_cluster.meta.links import Links
 from iotdb_cluster.meta.mqtt_rules import MqttRules
+from iotdb_cluster.meta.sites import Sites
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import TemplateRegistry
 from iotdb_cluster.meta.ttls import TtlRules
@@ -24,7 +26,7 @@ Items: TypeAlias = Mapping[str, Mapping[str, Any]]  # section -> name -> JSON va
 # Sections in the order of installation: an item refers only to earlier sections.
 ACCOUNTS = ("administrator", "role", "user")
 TABLES = ("table privileges", "table database", "table")  # since cluster level 5; before the rows of tables
-DEFINITIONS = ("template", "template path", "database", "TTL rule", "continuous query", "MQTT rule")
+DEFINITIONS = ("template", "template path", "database", "TTL rule", "continuous query", "MQTT rule", "site", "link")
 
 CLUSTER_SPECIFIC = {
     "MetaState._applied": "a position in this cluster's log",
@@ -48,6 +50,11 @@ CLUSTER_SPECIFIC = {
     "TableCatalog._last_id": "at least the highest id of a restored table; no data of dropped tables is restored",
     "MqttRules.topics": "an index by topic",
     "ContinuousQuery.id": "a position in this cluster's log",
+    "Link.id": "a position in this cluster's log",
+    "Link.password": "a restored copy of a cluster must not start sending",
+    "Link.pause": "a restored link is paused",
+    **dict.fromkeys(("Link.identity", "Link.accepted", "Link.offered"), "a restored edge connects as a new one"),
+    **dict.fromkeys(("Site.connection", "Site.history"), "a restored center may lack rows that it had acknowledged"),
 }
 
 
@@ -62,6 +69,8 @@ class PortableMetadata:
     continuous: ContinuousQueries
     tables: TableCatalog
     mqtt_rules: MqttRules
+    links: Links
+    sites: Sites
 
 
 def export(parts: PortableMetadata) -> dict[str, dict[str, Any]]:
@@ -77,6 +86,8 @@ def export(parts: PortableMetadata) -> dict[str, dict[str, Any]]:
         "TTL rule": dict(parts.ttl_rules),
         "continuous query": {query.name: _export_query(query, administrator) for query in parts.continuous.all()},
         "MQTT rule": {rule["name"]: rule for rule in parts.mqtt_rules.dump()},
+        "site": {site["name"]: site for site in parts.sites.for_backup().dump()},
+        "link": {link["name"]: link | {"id": 0} for link in parts.links.for_backup().dump()},
     }
 
 
@@ -129,6 +140,8 @@ def install(parts: PortableMetadata, items: Items, index: int) -> PortableMetada
             _load_queries(merged["continuous query"], parts, index),
             TableCatalog.load(merged["table database"].values(), merged["table"].values(), _last_table_id(parts)),
             MqttRules(merged["MQTT rule"].values()),
+            _load_links(merged["link"], parts, index),
+            Sites(merged["site"].values()),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise CallerError(Status.METADATA_ERROR, f"cannot restore the backup's metadata: {error!r}") from None
@@ -163,6 +176,13 @@ def _load_queries(items: Mapping[str, Any], parts: PortableMetadata, index: int)
         ContinuousQuery(**{**fields, "id": ids.get(name, index), "user": fields["user"] or parts.auth.administrator})
         for name, fields in items.items()
     )
+
+
+def _load_links(items: Mapping[str, Any], parts: PortableMetadata, index: int) -> Links:
+    ids = {link.name: link.id for link in parts.links.all()}
+    if len(items.keys() - ids.keys()) > 1:
+        raise ValueError("each link needs a log entry of its own, whose index becomes its id")
+    return Links({**fields, "id": ids.get(name, index)} for name, fields in items.items())
 
 
 def differences(expected: Items, actual: Items) -> list[str]:

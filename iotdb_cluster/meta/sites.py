@@ -12,6 +12,8 @@ from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.link_records import Connection, Site, SiteTable
 from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.table_catalog import TableCatalog
+from iotdb_cluster.tables.changes import CreateDatabase
 from iotdb_cluster.tables.errors import semantic_error
 
 SITES_MAX = 1_000
@@ -62,10 +64,23 @@ class Sites:
         for site in self.all():
             self._store(replace(site, connection=None, history=""))
 
-    def apply(self, command: commands.SiteCommand, auth: AuthState) -> int | None:
+    def for_backup(self) -> Sites:
+        """Return the sites as a restore installs them."""
+        copy = Sites()
+        copy._by_name = dict(self._by_name)
+        copy.break_histories()
+        return copy
+
+    def forget_dropped_tables(self, catalog: TableCatalog) -> None:
+        """Remove the records of tables that no longer exist. If one returns with rows, that is a break."""
+        for site in self.all():
+            tables = tuple(table for table in site.tables if catalog.get(site.database, table.name) is not None)
+            self._store(replace(site, tables=tables))
+
+    def apply(self, command: commands.SiteCommand, auth: AuthState, catalog: TableCatalog) -> int | None:
         match command:
             case commands.CreateSite():
-                self._create(command, auth)
+                self._create(command, auth, catalog)
             case commands.DropSite(name, if_exists):
                 if not if_exists:
                     self.named(name)
@@ -94,7 +109,7 @@ class Sites:
         tables = {**{other.name: other for other in site.tables}, table.name: table}
         self._store(replace(site, tables=tuple(tables[name] for name in sorted(tables))))
 
-    def _create(self, command: commands.CreateSite, auth: AuthState) -> None:
+    def _create(self, command: commands.CreateSite, auth: AuthState, catalog: TableCatalog) -> None:
         site = command.site
         if site.name in self._by_name:
             if command.if_not_exists:
@@ -108,6 +123,11 @@ class Sites:
             raise semantic_error("a site cannot use the administrator's account: create a user for it")
         if (other := self.of_user(site.user)) is not None:
             raise semantic_error(f"the user {site.user} belongs to the site '{other.name}': create one for each site")
+        for other in self.all():  # with different tags, one site could write rows that have the other's name
+            if other.database == site.database and other.tag != site.tag:
+                text = f"the sites of the database '{site.database}' have the tag '{other.tag}'"
+                raise semantic_error(f"{text}: use the same tag, or another database")
+        catalog.apply(CreateDatabase(site.database, if_not_exists=True))
         self._store(site)
 
     def _accept(self, command: commands.AcceptConnection) -> bool:

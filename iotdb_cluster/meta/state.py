@@ -46,6 +46,7 @@ from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import PathPattern
 
 _ENVELOPE = packing.ChecksumEnvelope("a meta snapshot", b"META", 1, 2)
+_CHANGES_THAT_FREE_NAMES = ("DropDatabase", "DropTable", "RenameTable")
 
 
 class MetaState:
@@ -275,7 +276,7 @@ class MetaState:
         """Adjust a backup's private copy of the state to data that was copied between it and `newer`.
 
         Staged databases and those dropped meanwhile are incomplete, so they are left out. Columns added meanwhile are
-        included, because a restored table would otherwise reuse their ids.
+        included, because a restored table would otherwise reuse their ids. Links lose their passwords.
         """
         intact = {database.id for database in newer.databases(hidden=True)}
         paths = [old.path for old in self.databases(hidden=True) if old.staged or old.id not in intact]
@@ -284,6 +285,9 @@ class MetaState:
         self.tables.update_columns({table.id: table for table in newer.tables.all_tables()})
         self.grace.erased = dict(newer.grace.erased)
         self.backups, self.partial_restores = BackupHistory(), PartialRestores()
+        self.links = self.links.for_backup()
+        self.sites = self.sites.for_backup()
+        self.sites.forget_dropped_tables(self.tables)
 
     def export(self) -> dict[str, dict[str, Any]]:
         """Return everything that a restore carries to another cluster; see `portable`."""
@@ -292,7 +296,15 @@ class MetaState:
     def _portable(self) -> portable.PortableMetadata:
         ttls = {database.path: self.effective_ttl(database.ttl_ms) for database in self.databases(hidden=True)}
         return portable.PortableMetadata(
-            self.auth, self.templates, ttls, self.ttl_rules, self.continuous, self.tables, self.mqtt_rules
+            self.auth,
+            self.templates,
+            ttls,
+            self.ttl_rules,
+            self.continuous,
+            self.tables,
+            self.mqtt_rules,
+            self.links,
+            self.sites,
         )
 
     def check_restorable(self, backup: str) -> None:
@@ -366,15 +378,19 @@ class MetaState:
 
     def _dispatch(self, index: int, command: commands.Command) -> Any:
         if isinstance(command, commands.MembershipCommand):
-            return self._change_membership(index, command)
+            losses_before = self.losses
+            value = self._change_membership(index, command)
+            if self.losses != losses_before:
+                self.links.break_histories()
+                self.sites.break_histories()
+                self.sites.forget_dropped_tables(self.tables)
+            return value
         if isinstance(command, commands.DatabaseCommand):
             return self._change_databases(index, command)
         if isinstance(command, commands.DefinitionCommand):
             return self._change_definitions(index, command)
-        if isinstance(command, commands.LinkCommand):
-            return self.links.apply(index, command, self.tables)
-        if isinstance(command, commands.SiteCommand):
-            return self.sites.apply(command, self.auth)
+        if isinstance(command, commands.LinkCommand | commands.SiteCommand):
+            return self._change_replication(index, command)
         if isinstance(command, commands.FullRestoreCommand):
             return self._restore_fully(index, command)
         if isinstance(command, commands.PartialRestoreCommand):
@@ -501,9 +517,12 @@ class MetaState:
                 if command.starts is not None:
                     table_storage.check_starts(self.nodes, command.starts)
                 parts = self.tables, self._databases
-                return table_storage.change_tables(
+                value = table_storage.change_tables(
                     *parts, index, command, self.restoring, self._stored_ttl, self.features.line_sources
                 )
+                if command.change.get("type") in _CHANGES_THAT_FREE_NAMES:
+                    self.sites.forget_dropped_tables(self.tables)
+                return value
             case commands.CreateContinuousQuery():
                 self.continuous.create(index, command)
             case commands.DropContinuousQuery(name):
@@ -524,6 +543,14 @@ class MetaState:
             case commands.DropMqttRule():
                 self.mqtt_rules.drop(command)
         return None
+
+    def _change_replication(self, index: int, command: commands.LinkCommand | commands.SiteCommand) -> int | None:
+        begins_work = commands.CreateLink | commands.OfferConnection | commands.CreateSite | commands.AcceptConnection
+        if self.restoring and isinstance(command, begins_work):
+            raise CallerError(Status.STORAGE_GROUP_NOT_READY, "a restore is incomplete: try again when it is done")
+        if isinstance(command, commands.LinkCommand):
+            return self.links.apply(index, command, self.tables)
+        return self.sites.apply(command, self.auth, self.tables)
 
     def _change_accounts(self, command: commands.AccountCommand) -> None:
         auth = self.auth
@@ -597,6 +624,8 @@ class MetaState:
         self.auth, self.templates = after.auth, after.templates
         self.ttl_rules, self.continuous, self.tables = after.ttl_rules, after.continuous, after.tables
         self.mqtt_rules = after.mqtt_rules
+        self.links = after.links
+        self.sites = after.sites
         for path, ttl_ms in after.database_ttls.items():
             if ttl_ms != before.database_ttls[path]:
                 self._databases.set_ttl(path, self._stored_ttl(ttl_ms), index, hidden=True)

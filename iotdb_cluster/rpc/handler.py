@@ -252,8 +252,8 @@ class ClientHandler(Protocol):
 
     def properties(self) -> ServerProperties: ...
 
-    def query_timeout_ms(self) -> int:
-        """Return the timeout of queries whose client sets none."""
+    def query_timeout_ms(self, statement: str = "") -> int:
+        """Return the timeout of queries whose client sets none. That of VERIFY LINK is much longer."""
         ...
 
     def cancel(self, query_id: int) -> None:

@@ -12,7 +12,7 @@ from lark.lexer import Lexer
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, check
 from iotdb_cluster.common.limits import STATEMENT_CHARS_MAX
 from iotdb_cluster.common.parser_tables import lalr_parser
-from iotdb_cluster.sql.source import SOURCE, ParseSource, abbreviate, syntax_error
+from iotdb_cluster.sql.source import SOURCE, ParseSource, syntax_error
 from iotdb_cluster.sql.times import too_deep
 
 T = TypeVar("T")
@@ -86,7 +86,7 @@ def _mismatch_error(source: ParseSource, error: UnexpectedToken) -> CallerError:
     expected = sorted({_TERMINAL_NAMES.get(name, name.lstrip("_")) for name in error.expected if "_ONLY_" not in name})
     listed = ", ".join(expected[:_EXPECTED_SHOWN_MAX]) + (", ..." if len(expected) > _EXPECTED_SHOWN_MAX else "")
     expectation = listed if len(expected) == 1 else f"{{{listed}}}"
-    message = f"mismatched input '{'<EOF>' if at_end else abbreviate(str(error.token))}' expecting {expectation}"
+    message = f"mismatched input '{'<EOF>' if at_end else source.excerpt(str(error.token))}' expecting {expectation}"
     return syntax_error(source.text, len(source.text) if at_end else (error.token.start_pos or 0), message)
 
 

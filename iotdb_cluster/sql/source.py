@@ -57,6 +57,11 @@ class ParseSource:
         self.clauses: dict[str, int] = {}  # the position of each clause keyword
         self.used_now = False
         self.used_zone = False
+        self.has_passwords = False
+
+    def excerpt(self, token: str) -> str:
+        """Return a token for a syntax error. In a malformed statement, any token may be part of a password."""
+        return "***" if self.has_passwords else abbreviate(token)
 
 
 SOURCE: ContextVar[ParseSource] = ContextVar("source")  # set while the grammar rules run

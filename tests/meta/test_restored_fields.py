@@ -10,6 +10,7 @@ import pytest
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.common.link_records import Connection, Link, LinkedTable, LinkOptions, Site, SiteReport
 from iotdb_cluster.common.mqtt_rules import MqttRule
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.table_paths import is_table_path
@@ -32,7 +33,15 @@ from tests.support.meta_model import apply
 # To add a field to the meta state: carry it in `meta/portable.py`, give it a value in `populated` and list it here; or
 # add it to `portable.CLUSTER_SPECIFIC` with the reason.
 RESTORED = {
-    "MetaState": "_databases auth ttl_rules templates continuous tables mqtt_rules",
+    "MetaState": "_databases auth ttl_rules templates continuous tables mqtt_rules links sites",
+    "Links": "_by_name",
+    "Link": "name database selected url user options created_ms complete_until_ms verified_ms tables gaps",
+    "LinkOptions": "interval_ms max_rate since ca_file proxy",
+    "LinkedTable": "id name columns breaks center_version",
+    "Sites": "_by_name",
+    "Site": "name user database tag deletes_per_day created_ms identity former_identities contact_ms report tables",
+    "SiteReport": "interval_ms complete_until_ms problems",
+    "SiteTable": "name source horizon day removed approved held held_until",
     "MqttRules": "_by_name",
     "MqttRule": "name topic database table time time_unit time_zone tags fields max_columns created_ms "
     "list_path ignored",
@@ -85,6 +94,19 @@ TABLE_CHANGES = (
 MQTT_RULE = MqttRule(
     "plugs", "tele/{id}", "plant", "plugs", "ts", "s", "Z", (("a.b", "b"),), ("c",), 9, 1, "c", ("tele/x",)
 )
+LINK_OPTIONS = LinkOptions(5_000, 200_000, 7, "/ca.pem", "http://proxy:3128")
+LINK = Link("center", "plant", ("pumps",), "https://center", "gw", "secret", LINK_OPTIONS, created_ms=3)
+SITE_COMMANDS = (
+    commands.CreateSite(Site("north", "anna", "plant", created_ms=4), False),
+    commands.AcceptConnection("north", "first edge", None, "a"),
+    commands.AcceptConnection("north", "second edge", None, "b"),
+    commands.RecordSiteSource("north", "b", "pumps", "origin", True, 50),
+    commands.ChargeDeletes("north", "b", "pumps", 10, 10, 60, 50, 9),
+    commands.ChargeDeletes("north", "b", "pumps", 10, 200_000, 60, 50, 9),
+    commands.DecideDeletes("north", True, 70),
+    commands.ChargeDeletes("north", "b", "pumps", 10, 400_000, 60, 50, 9),
+    commands.RecordSiteContact("north", "b", 80, SiteReport(1_000, 75, ("a problem",))),
+)
 DATABASES = ("root.plant", "root.fleet")
 
 
@@ -119,6 +141,17 @@ def populated() -> MetaState:
         commands.CreateMqttRule(MQTT_RULE, False, False),
         *(commands.ChangeTables.of(change) for change in TABLE_CHANGES),
         commands.ChangeTablePrivileges("anna", False, True, [TablePrivilege.SELECT], GrantScope("plant"), True),
+        *SITE_COMMANDS,
+        commands.CreateLink(LINK, False),
+    ):
+        apply(state, command)
+    link_id = state.applied
+    for command in (
+        commands.OfferConnection(link_id, "a"),
+        commands.ConfirmConnection(link_id, Connection(1, "a")),
+        commands.RecordLinkedTable(link_id, LinkedTable(1, "pumps", ((1, "flow"),), 1, "version")),
+        commands.RecordLinkProgress(link_id, 5, 6),
+        commands.RecordLinkGap(link_id, 1, ((1, 2),)),
     ):
         apply(state, command)
     return state
@@ -205,6 +238,8 @@ def test_restored_meta_state_equals_the_source_also_after_a_restart() -> None:
         (commands.SetTtl("root.fleet", 1), "database root.fleet"),
         (commands.UnsetPathTtl("root.plant.keep"), "TTL rule root.plant.keep"),
         (commands.DropMqttRule("plugs", False), "MQTT rule plugs"),
+        (commands.AcceptLinkGaps("center"), "link center"),
+        (commands.DecideDeletes("north", False, 90), "site north"),
         (commands.DropContinuousQuery("a"), "continuous query a"),
         (commands.ChangeTables.of(changes.DropTable("plant", table="tree")), "table plant.tree"),
     ],

@@ -106,7 +106,7 @@ class FakeHandler:
         self.ended: list[int] = []  # ids of the cancelled queries
         self.killed: asyncio.Event | None = None
 
-    def query_timeout_ms(self) -> int:
+    def query_timeout_ms(self, statement: str = "") -> int:
         return 60_000
 
     def cancel(self, query_id: int) -> None:

@@ -85,6 +85,11 @@ class MetadataRestore:
             )
         for rule in self._backup.mqtt_rules.all():
             require_supported(rule, target.features)
+        if (self._backup.links or self._backup.sites) and not target.features.links:
+            raise CallerError(Status.QUERY_PROCESS_ERROR, "the backup has links or sites: upgrade all nodes first")
+        if (target.links or target.sites) and not target.restoring:
+            text = "this cluster has links or sites, which would act on incomplete data: drop them first"
+            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
         known = dict(self._backup.ttl_rules)  # an earlier attempt may have installed these
         foreign = [path for path, _ in target.ttl_rules if path not in known]
         if foreign:
@@ -95,7 +100,7 @@ class MetadataRestore:
             )
 
     async def install_definitions(self) -> None:
-        """Install templates, TTLs, continuous queries and the state of MQTT; the databases must exist."""
+        """Install templates, TTLs, continuous queries, sites, links and the state of MQTT; the databases must exist."""
         await self._install(portable.DEFINITIONS)
         if self._meta.state.features.mqtt_records:
             await self._install_mqtt_records()
@@ -112,7 +117,7 @@ class MetadataRestore:
 
     async def _install(self, sections: Sequence[str]) -> None:
         for section in sections:
-            for batch in _batches(self._items[section]):
+            for batch in _batches(self._items[section], 0 if section == "link" else BATCH_BYTES):
                 command = commands.RestoreItems(attempt=self._attempt, items={section: batch})
                 await self._meta.propose(command, self._deadline())
 
@@ -140,13 +145,13 @@ class MetadataRestore:
         )
 
 
-def _batches(items: dict[str, Any]) -> Iterator[dict[str, Any]]:
+def _batches(items: dict[str, Any], batch_bytes: int) -> Iterator[dict[str, Any]]:
     batch: dict[str, Any] = {}
     size = 0
     for name, value in items.items():
         batch[name] = value
         size += len(pack([name, value]))
-        if size >= BATCH_BYTES:
+        if size >= batch_bytes:
             yield batch
             batch, size = {}, 0
     if batch:

@@ -35,7 +35,9 @@ READ READ_DATA READ_SCHEMA WRITE WRITE_DATA WRITE_SCHEMA MAINTAIN MANAGE_DATABAS
 CONTINUATION_PROMPT = "     > "
 _PATH = re.compile(r"root(?:\.[^\s.,;()='\"]*)*\Z", re.IGNORECASE)
 _WORD = re.compile(r"[A-Za-z_]+\Z")
-_SECRET = re.compile(r"\b(?:create\s+user|set\s+password)\b", re.IGNORECASE)
+_SECRET = re.compile(
+    r"\b(?:create\s+user|password|(?:create|alter)\s+link\b.*['\"])|://\S*@", re.IGNORECASE | re.DOTALL
+)
 
 
 @cache

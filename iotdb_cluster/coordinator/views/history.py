@@ -94,7 +94,8 @@ class HistoryStatements:
     ) -> Completion:
         """Recompute the windows that a condition selects, and report which of them kept their rows."""
         node, view = self._node, self._view(call, statement.table, TablePrivilege.ALTER)
-        starts = await node.world.workers.run(selected_times, view, statement.condition, context, pool=Pool.SHORT)
+        arguments = statement.condition, context, view.time.name, "REFRESH recomputes whole windows"
+        starts = await node.world.workers.run(selected_times, *arguments, pool=Pool.SHORT)
         *sources, _ = refresh_order(node, view)
         await self._wait(call, sources)
         # This records the gaps that the leader has not seen yet. A failure in another window is no obstacle.

@@ -11,7 +11,7 @@ from lark.common import LexerConf
 from lark.lexer import Lexer, Token
 
 from iotdb_cluster.common.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
-from iotdb_cluster.sql.source import ParseSource, abbreviate, syntax_error
+from iotdb_cluster.sql.source import ParseSource, syntax_error
 from iotdb_cluster.tables.ambiguous_dates import UTC_OFFSET
 
 GRAMMAR = files("iotdb_cluster.tables.parsing").joinpath("grammar.lark").read_text(encoding="utf-8")
@@ -88,7 +88,7 @@ class TableLexer(Lexer):
                 kind = keyword if keyword in expected and keyword not in _NOT_KEYWORDS else "NAME"
             elif kind == "SYMBOL":
                 if value not in _SYMBOLS:
-                    raise syntax_error(text, start, f"unexpected character {abbreviate(value)!r}")
+                    raise syntax_error(text, start, f"unexpected character {source.excerpt(value)!r}")
                 kind, depth = _SYMBOLS[value], depth + (value == "(") - (value == ")")
                 if depth > STATEMENT_DEPTH_MAX:
                     raise syntax_error(text, start, f"more than {STATEMENT_DEPTH_MAX} nested parentheses")

@@ -15,6 +15,7 @@ from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.parsing.definitions import DefinitionRules
 from iotdb_cluster.tables.parsing.lexer import GRAMMAR, QUOTED_NAME, SPACE, STRING, TERMINALS, TableLexer
+from iotdb_cluster.tables.parsing.links import LinkRules, SiteRules
 from iotdb_cluster.tables.parsing.names import TableStatementSource
 from iotdb_cluster.tables.parsing.rules import (
     CommonRules,
@@ -43,9 +44,12 @@ _SHARED_WITH_TREE = re.compile(
 )
 _OF_ANY_SESSION = re.compile(
     r"\s*+(?:set\s+sql_dialect|show\s+current_(?:sql_dialect|database)"
-    r"|(?:create(?:\s+or\s+replace)?|preview|drop|show)\s+mqtt)\b",
+    r"|(?:create(?:\s+or\s+replace)?|preview|drop|show)\s+mqtt"
+    r"|(?:create|alter|drop|flush|verify)\s+(?:link|site)|show\s+(?:links|sites))\b",
     re.IGNORECASE,
 )
+_HAS_PASSWORDS = re.compile(rf"{SPACE}(?:create|alter){SPACE}link\b", re.IGNORECASE)
+_VERIFY = re.compile(rf"{SPACE}verify\b", re.IGNORECASE)
 _QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
 
 
@@ -59,6 +63,8 @@ def table_parser() -> Lark:
         ConditionRules(),
         HistoryRules(),
         MqttStatementRules(),
+        LinkRules(),
+        SiteRules(),
         PrivilegeRules(),
     )
     return build_parser(GRAMMAR, TERMINALS, TableLexer, TreeBuilder({}, *rules))
@@ -78,6 +84,10 @@ def is_allowed_in_tree_session(text: str) -> bool:
     return _OF_ANY_SESSION.match(text) is not None
 
 
+def is_verification(text: str) -> bool:
+    return _VERIFY.match(text) is not None
+
+
 def _to_backquotes(match: re.Match[str]) -> str:
     return "`" + unquote(match[0]).replace("`", "``") + "`" if match[0].startswith('"') else match[0]
 
@@ -88,7 +98,9 @@ def parse_statement(text: str, context: ParseContext, database: str | None) -> T
         return TableSelect(text)
     if _SHARED_WITH_TREE.match(text):
         return TreeStatement(_QUOTED.sub(_to_backquotes, text))
-    return run_parser(table_parser(), TableStatementSource(text, context, database), TableStatement)
+    source = TableStatementSource(text, context, database)
+    source.has_passwords = _HAS_PASSWORDS.match(text) is not None
+    return run_parser(table_parser(), source, TableStatement)
 
 
 def parse_condition(text: str, context: ParseContext) -> Condition:

@@ -89,14 +89,15 @@ def deleted_ranges(
     return {interval: list(patterns) for interval, patterns in ranges.items()}
 
 
-def selected_times(table: Table, condition: Condition, context: ParseContext) -> Intervals:
-    """Return the times that the condition of a REFRESH selects. Raises CallerError if it tests another column."""
+def selected_times(condition: Condition, context: ParseContext, column: str, reason: str) -> Intervals:
+    """Return the times that a condition on the time `column` selects. Raises CallerError if it tests another one."""
     if isinstance(condition, Junction):
-        parts = [selected_times(table, part, context) for part in condition.parts]
+        parts = [selected_times(part, context, column, reason) for part in condition.parts]
         return intersect(parts) if condition.is_and else unite(parts)
-    if condition.column != table.time.name or condition.value is None:
-        raise semantic_error(f"REFRESH recomputes whole windows: compare only '{table.time.name}' with constants")
-    return _term(table, condition, context).intervals
+    name, operator, value = condition
+    if name != column or value is None:
+        raise semantic_error(f"{reason}: compare only '{column}' with constants")
+    return _times(operator, date_time(value, context) if isinstance(value, str) else value)
 
 
 def device_pattern(device: str) -> PathPattern:

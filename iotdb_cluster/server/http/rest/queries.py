@@ -82,7 +82,7 @@ def read_last(version: RestVersion, data: bytes) -> RestQuery:
 async def run_query(clients: CallService, session: Session, query: RestQuery, consume: Consumer) -> ResultTail:
     """Run a query and pass its batches to `consume`. Return the last ones, saving small results a thread switch."""
     handler, query_id = clients.handler, clients.next_query_id()
-    timeout_ms, fetch_rows = handler.query_timeout_ms(), min(query.rows_max + 1, FETCH_ROWS_MAX)
+    timeout_ms, fetch_rows = handler.query_timeout_ms(query.sql), min(query.rows_max + 1, FETCH_ROWS_MAX)
     if query.tables:
         session = replace(session, tables=True, database=query.database)
     try:

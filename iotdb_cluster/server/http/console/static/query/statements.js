@@ -41,7 +41,8 @@ const withoutComments = (sql, ofTables) =>
     .join("");
 
 // Also matches mistyped statements, whose passwords are just as real.
-const PASSWORD = /\b(?:(?:create|alter)\s+user\b|password\b|user\s+(?!like\b)[\w`"]\S*\s+['"])/i;
+const PASSWORD =
+  /\b(?:(?:create|alter)\s+user\b|password\b|user\s+(?!like\b)[\w`"]\S*\s+['"]|(?:create|alter)\s+link\b[^;]*['"])/i;
 
 /** Returns whether the text may contain a password, even in a comment. */
 export const hasPassword = (text) => PASSWORD.test(text) || PASSWORD.test(withoutComments(text));

@@ -1,0 +1,157 @@
+"""The results of SHOW LINKS, SHOW SITES and VERIFY LINK."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport.link_messages import LinkedTableStatus, LinkStatus, TableVerification
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.link_addresses import without_password
+from iotdb_cluster.common.link_records import Link, LinkOptions
+from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.coordinator.buffered_result import BufferedResult
+from iotdb_cluster.coordinator.links.reports import collect_links, collect_sites, lag_ms
+from iotdb_cluster.coordinator.tables.results import rows_result
+from iotdb_cluster.coordinator.views.health import RANGES_SHOWN_MAX, time_text
+from iotdb_cluster.meta.links import linked_tables
+from iotdb_cluster.tables.information_schema import Row
+
+_LINK_TITLES = (
+    "link table_name state lag_ms:INT64 complete_until:TIMESTAMP unsent gaps held_deletes:INT64 sent_rows:INT64 "
+    "sent_bytes:INT64 last_contact:TIMESTAMP last_verified:TIMESTAMP error database url user options"
+)
+_SITE_TITLES = (
+    "site state lag_ms:INT64 complete_until:TIMESTAMP last_contact:TIMESTAMP held_deletes:INT64 horizon:TIMESTAMP "
+    "received_rows:INT64 received_bytes:INT64 error database user tag deletes_per_day:INT64"
+)
+_VERIFICATION_TITLES = "table_name result rows:INT64 repaired:INT64 surplus:INT64 kept:INT64 not_compared error"
+
+
+def ranges_text(ranges: Intervals, precision: str) -> str | None:
+    """Describe the first few time ranges, whose ends are exclusive and may be open. Return None for no ranges."""
+
+    def describe(low: int, high: int) -> str:
+        if high == INT64_MAX:
+            return "all times" if low == INT64_MIN else f"from {time_text(low, precision)}"
+        start = "before" if low == INT64_MIN else f"{time_text(low, precision)} to"
+        return f"{start} {time_text(high + 1, precision)}"
+
+    more = f" and {len(ranges) - RANGES_SHOWN_MAX} more ranges" if len(ranges) > RANGES_SHOWN_MAX else ""
+    return ", ".join(describe(*times) for times in ranges[:RANGES_SHOWN_MAX]) + more or None
+
+
+def options_text(options: LinkOptions, precision: str) -> str:
+    """Return the options of a link as in CREATE LINK, without the login of its proxy."""
+    seconds, rest_ms = divmod(options.interval_ms, 1000)
+    values = {
+        "interval": f"{options.interval_ms}ms" if rest_ms else f"{seconds}s",
+        "max_rate": options.max_rate,
+        "since": None if options.since == INT64_MIN else time_text(options.since, precision),
+        "ca_file": options.ca_file and "'{}'".format(options.ca_file.replace("'", "''")),
+        "proxy": options.proxy and f"'{without_password(options.proxy)}'",
+    }
+    return ", ".join(f"{name}={value}" for name, value in values.items() if value is not None)
+
+
+def _timestamp(node: NodeContext, time_ms: int | None) -> int | None:
+    """Convert a wall-clock time to the cluster's precision. An edge may report any number."""
+    return (
+        None if time_ms is None else max(INT64_MIN, min(time_ms * PER_MS[node.settings.timestamp_precision], INT64_MAX))
+    )
+
+
+def _table_statuses(node: NodeContext, link: Link, status: LinkStatus) -> list[LinkedTableStatus]:
+    """Return the reported tables of a link, and the link's own state for those that the sender has not seen yet."""
+    reported = {table.table for table in status.tables}
+    names = {table.id: table.name for table in link.tables}
+    unreported = [
+        LinkedTableStatus(table.id, names.get(table.id, table.name), status.state, complete_ms, (), 0, 0, 0, 0, 0, None)
+        for table in linked_tables(node.meta.state.tables, link)
+        if table.id not in reported
+        for complete_ms in [status.complete_until_ms if table.id in names else None]
+    ]
+    return sorted([*status.tables, *unreported], key=lambda table: table.name)
+
+
+def _link_rows(node: NodeContext, link: Link, status: LinkStatus) -> Iterator[Row]:
+    precision = node.settings.timestamp_precision
+    now_ms = node.world.clock.wall_ms()
+    gaps = dict(link.gaps)
+    whole = LinkedTableStatus(0, "", status.state, status.complete_until_ms, (), 0, 0, status.sent_bytes, 0, 0, None)
+    for table in _table_statuses(node, link, status) or [whole]:
+        yield (
+            link.name,
+            table.name or None,
+            table.state.value,
+            lag_ms(now_ms, table.complete_until_ms),
+            _timestamp(node, table.complete_until_ms),
+            ranges_text(table.unsent, precision),
+            ranges_text(gaps.get(table.table, ()), precision),
+            table.held_rows,
+            table.sent_rows,
+            table.sent_bytes,
+            _timestamp(node, status.contact_ms),
+            _timestamp(node, link.verified_ms),
+            table.error or status.error,
+            link.database,
+            link.url,
+            link.user,
+            options_text(link.options, precision),
+        )
+
+
+async def links_result(node: NodeContext) -> BufferedResult:
+    rows = [row for link, status in await collect_links(node) for row in _link_rows(node, link, status)]
+    return rows_result(_LINK_TITLES, rows)
+
+
+async def sites_result(node: NodeContext) -> BufferedResult:
+    rows = []
+    for status in await collect_sites(node):
+        site = status.site
+        rows.append(
+            (
+                site.name,
+                status.state.value,
+                lag_ms(node.world.clock.wall_ms(), status.complete_until_ms),
+                _timestamp(node, status.complete_until_ms),
+                _timestamp(node, status.contact_ms),
+                status.held_rows,
+                max((table.horizon for table in site.tables if table.horizon > INT64_MIN), default=None),
+                status.received_rows,
+                status.received_bytes,
+                "; ".join(status.problems) or None,
+                site.database,
+                site.user,
+                site.tag,
+                site.deletes_per_day,
+            )
+        )
+    return rows_result(_SITE_TITLES, rows)
+
+
+def _verdict(table: TableVerification) -> str:
+    if table.error is not None:
+        return "FAILED"
+    if table.surplus or table.kept:
+        return "DIFFERENT"
+    return "REPAIRED" if table.repaired else "EQUAL"
+
+
+def verification_result(tables: Sequence[TableVerification], precision: str) -> BufferedResult:
+    rows = [
+        (
+            table.name,
+            _verdict(table),
+            table.rows,
+            table.repaired,
+            table.surplus,
+            table.kept,
+            ranges_text(table.changing, precision),
+            table.error,
+        )
+        for table in sorted(tables, key=lambda table: table.name)
+    ]
+    return rows_result(_VERIFICATION_TITLES, rows)

@@ -1,0 +1,207 @@
+"""Executes the statements that manage links and sites."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from msgspec import structs
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport.link_messages import AWAIT_LINK, AwaitLink, LinkOutcome
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.common.link_addresses import check_address
+from iotdb_cluster.common.link_records import Link, LinkOptions, sql_name
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
+from iotdb_cluster.common.wording import count_of
+from iotdb_cluster.coordinator.access.audit import AuditLog
+from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.links import listings
+from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
+from iotdb_cluster.meta import META_GROUP, commands
+from iotdb_cluster.meta.links import linked_tables
+from iotdb_cluster.rpc.handler import Completion, ResultSet
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.tables import link_statements as st
+from iotdb_cluster.tables.catalog import TIME_COLUMN
+from iotdb_cluster.tables.errors import semantic_error, unknown_database, unknown_table
+from iotdb_cluster.tables.writes.deletes import selected_times
+
+AWAIT_TIMEOUT_MS = 30 * 86_400_000  # of FLUSH and VERIFY, unless the client sets one; they may read years of data
+_OPERATION = "MONITOR_LINKS"
+
+
+@dataclass(eq=False, repr=False)
+class LinkStatements:
+    """Manages links and sites. Only the administrator can change them, and all other statements need MAINTAIN.
+
+    The caller must first bring the meta replica up to date.
+    """
+
+    _node: NodeContext
+    _queries: QueryExecutor
+    _privileges: PrivilegeChecker
+    _audit: AuditLog
+
+    async def execute(
+        self, call: StatementCall, statement: st.LinkStatement, context: ParseContext
+    ) -> ResultSet | Completion | None:
+        session = call.session
+        if not isinstance(statement, st.ShowLinks | st.ShowSites | st.FlushLink | st.VerifyLink):
+            details = {"statement": self._audited_text(call, statement)}
+            change = self._change(call, statement, context)
+            return await self._audit.run_operation(
+                session.user, session.client, type(statement).__name__, details, change
+            )
+        self._privileges.require_locally(session, _OPERATION)
+        if isinstance(statement, st.FlushLink):
+            return await self._flush(call, statement)
+        if isinstance(statement, st.VerifyLink):
+            return await self._verify(call, statement, context)
+        return await (listings.links_result if isinstance(statement, st.ShowLinks) else listings.sites_result)(
+            self._node
+        )
+
+    # --- changes ------------------------------------------------------------------------------------------------------
+
+    def _audited_text(self, call: StatementCall, statement: st.LinkStatement) -> str:
+        """Return the text of a statement, or an equivalent one without passwords."""
+        precision = self._node.settings.timestamp_precision
+        if isinstance(statement, st.CreateLink):
+            link = statement.link
+            tables = ", ".join(f"{link.database}.{name}" for name in link.selected or ())
+            scope = f"TABLE {tables}" if tables else f"DATABASE {link.database}"
+            options = listings.options_text(link.options, precision)
+            return f"CREATE LINK {link.name} FOR {scope} TO '{link.url}' USER {link.user} PASSWORD *** WITH ({options})"
+        if not isinstance(statement, st.AlterLink):
+            return call.text
+        clauses = [f"ALTER LINK {statement.name}"]
+        if statement.url is not None:
+            clauses.append(f"TO '{statement.url}'")
+        if statement.options:
+            current = self._node.meta.state.links.get(statement.name)
+            changed = st.with_changes(current.options if current else LinkOptions(), statement.options)
+            clauses.append(f"SET ({listings.options_text(changed, precision)})")
+        return " ".join(clauses + ["PASSWORD ***"] * (statement.password is not None))
+
+    async def _change(
+        self, call: StatementCall, statement: st.LinkStatement, context: ParseContext
+    ) -> Completion | None:
+        node = self._node
+        if self._privileges.is_restricted(call.session.user):
+            text = "No permissions for this operation: only the administrator can change links and sites"
+            raise CallerError(Status.NO_PERMISSION, text)
+        if not isinstance(statement, st.PauseLink | st.ResumeLink):
+            self._privileges.require_writable()
+        if not node.meta.state.features.links:
+            raise semantic_error("links and sites are available once all nodes run release 0.6: finish the upgrade")
+        deadline = node.write_deadline()
+        try:
+            value = await node.meta.propose(self._command(call, statement, context), deadline)
+        except CallerError as error:
+            if error.code is Status.QUERY_PROCESS_ERROR and not error.detailed_code:  # the meta group drops that code
+                raise semantic_error(error.message) from None
+            raise
+        await node.meta.settle(deadline)
+        if not isinstance(statement, st.DecideDeletes):
+            return None
+        if statement.accept:
+            return Completion(f"The site may now remove {count_of(value, 'rows')}.")
+        return Completion(
+            f"Kept {count_of(value, 'rows')}. The site can no longer remove the rows that these tables have."
+        )
+
+    def _command(self, call: StatementCall, statement: st.LinkStatement, context: ParseContext) -> commands.Command:
+        """Check a statement against the local meta replica, and return its command."""
+        match statement:
+            case st.CreateLink(link, if_not_exists):
+                if self._node.meta.state.links.get(link.name) is None:
+                    self._check_tables(link)
+                    self._check_address(link.url, link.options)
+                return commands.CreateLink(structs.replace(link, created_ms=context.now_ms), if_not_exists)
+            case st.AlterLink():
+                return self._alteration(statement)
+            case st.PauseLink(name):
+                reason = f"{call.session.user} has paused it: run ALTER LINK {sql_name(name)} RESUME"
+                # An earlier reason may warn of the effect of resuming.
+                return commands.PauseLink(name, self._node.meta.state.links.named(name).pause or reason)
+            case st.ResumeLink(name):
+                return commands.PauseLink(name, None)
+            case st.AcceptLinkGaps(name):
+                return commands.AcceptLinkGaps(name)
+            case st.DropLink(name, if_exists):
+                return commands.DropLink(name, if_exists)
+            case st.CreateSite(site, if_not_exists):
+                return commands.CreateSite(structs.replace(site, created_ms=context.now_ms), if_not_exists)
+            case st.DecideDeletes(name, accept):
+                return commands.DecideDeletes(name, accept, context.now)
+            case st.DropSite(name, if_exists):
+                return commands.DropSite(name, if_exists)
+        raise InvariantViolation(f"{type(statement).__name__} has no command")
+
+    def _check_tables(self, link: Link) -> None:
+        state = self._node.meta.state
+        if state.tables.database(link.database) is None:
+            raise unknown_database(link.database)
+        linked = {table.name for table in linked_tables(state.tables, link)}
+        for name in link.selected or ():
+            if state.tables.get(link.database, name) is None:
+                raise unknown_table(link.database, name)
+            if name not in linked:
+                raise semantic_error(f"the view '{link.database}.{name}' stores no rows: link its tables instead")
+            if state.sites.receives(link.database, name):
+                text = f"'{link.database}.{name}' receives the rows of a site and cannot be linked"
+                raise semantic_error(f"{text}: create a second link at the edge instead")
+
+    def _check_address(self, url: str, options: LinkOptions) -> None:
+        try:
+            check_address(url, options.proxy, allows_plain=self._node.settings.web_plain_passwords)
+        except ValueError as error:
+            raise semantic_error(str(error)) from None
+
+    def _alteration(self, statement: st.AlterLink) -> commands.AlterLink:
+        link = self._node.meta.state.links.named(statement.name)
+        url = statement.url or link.url
+        options = st.with_changes(link.options, statement.options)
+        if statement.url is not None or options.proxy != link.options.proxy:
+            self._check_address(url, options)
+        # Otherwise the statement could send the stored password to a server that records it.
+        if statement.password is None and (url != link.url or options.proxy not in (None, link.options.proxy)):
+            raise semantic_error("a new address or proxy needs the link's password again: add PASSWORD '...'")
+        return commands.AlterLink(link.name, statement.url, statement.password, options if statement.options else None)
+
+    # --- waiting ------------------------------------------------------------------------------------------------------
+
+    async def _await(self, call: StatementCall, name: str, verified: Intervals | None) -> LinkOutcome:
+        """Wait for the sender of a link, as a query that can be killed."""
+        node = self._node
+        request = AwaitLink(node.meta.state.links.named(name).id, node.world.random.randbytes(8).hex(), verified)
+
+        async def wait(_runner: object) -> LinkOutcome:
+            while True:
+                if (pause := node.meta.state.links.named(name).pause) is not None:
+                    raise semantic_error(f"the link '{name}' is paused: {pause}")
+                outcome = await node.send_to_leader(META_GROUP, AWAIT_LINK, request, node.write_deadline())
+                if outcome.error is not None:
+                    action = "flush" if verified is None else "verify"
+                    raise semantic_error(f"cannot {action} the link '{name}': {outcome.error}")
+                if outcome.is_done:
+                    return outcome
+
+        return await self._queries.compute(replace(call, timeout_ms=call.timeout_ms or AWAIT_TIMEOUT_MS), wait)
+
+    async def _flush(self, call: StatementCall, statement: st.FlushLink) -> Completion | None:
+        await self._await(call, statement.name, None)
+        if not self._node.meta.state.links.named(statement.name).gaps:
+            return None
+        return Completion("Some rows expired before the link could send them: see the gaps in SHOW LINKS.")
+
+    async def _verify(self, call: StatementCall, statement: st.VerifyLink, context: ParseContext) -> ResultSet:
+        times = ALL_TIME
+        if statement.condition is not None:
+            arguments = statement.condition, context, TIME_COLUMN, "VERIFY LINK compares whole time ranges"
+            times = await self._node.world.workers.run(selected_times, *arguments, pool=Pool.SHORT)
+        if not times:
+            raise semantic_error("no time meets the condition: correct it")
+        outcome = await self._await(call, statement.name, times)
+        return listings.verification_result(outcome.tables, self._node.settings.timestamp_precision)
