@@ -21,7 +21,7 @@ from iotdb_cluster.common.columns import (
     encode_blobs,
     native,
 )
-from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.value_types import ClientType, DataType
 
 ARROW_TYPES: dict[ClientType, pa.DataType] = {
     ClientType.BOOLEAN: pa.bool_(),
@@ -87,6 +87,14 @@ def string_lengths(strings: pa.Array) -> Int64Array:
         return np.zeros(0, np.int64)
     offsets: Int64Array = np.frombuffer(strings.buffers()[1], np.int64, len(strings) + 1, 8 * strings.offset)
     return offsets[1:] - offsets[:-1]
+
+
+def equal_strings(left: TextColumn, right: TextColumn) -> BoolArray:
+    """Compare two columns of strings cell by cell."""
+    import pyarrow.compute as pc  # slow to import, and most users of this module do not need it
+
+    arrays = [to_arrow(Column(DataType.TEXT, strings), ClientType.STRING) for strings in (left, right)]
+    return np.asarray(from_arrow(pc.equal(*arrays), ClientType.BOOLEAN).values)
 
 
 def from_arrow(array: pa.Array | pa.ChunkedArray, kind: ClientType) -> Column:

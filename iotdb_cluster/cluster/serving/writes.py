@@ -253,13 +253,20 @@ class WriteServing:
     async def wait_retired(self, request: messages.AwaitDelete, deadline: Deadline) -> None:
         """Wait, on the leader of the database's schema slot, until a delete has been applied to all its shards."""
         group = leader_replica(self._node.driver, request.group)
+        numbers = None if request.intent == messages.OPEN_DELETES else [request.intent]
+        if numbers is None:
+            await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
         while not deadline.passed:
             machine = self._node.machines[group.id]
+            state = None
             if not machine.data.is_dropped(request.database_id):  # `schema` raises if the slot has moved
-                machine.data.schema(request.database_id, request.slot, request.epoch)
+                state = machine.data.schema(request.database_id, request.slot, request.epoch)
+            if numbers is None:
+                numbers = [] if state is None else [*state.statements, *state.intents]
             try:
                 async with deadline.within(RETIRED_POLL_MS).timeout():
-                    await machine.wait_until_retired(request.database_id, request.intent)
+                    for number in numbers:
+                        await machine.wait_until_retired(request.database_id, number)
                     return
             except TimeoutError:
                 continue

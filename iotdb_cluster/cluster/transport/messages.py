@@ -99,8 +99,11 @@ class Widening(PeerMessage, frozen=True):
     type: int
 
 
+OPEN_DELETES = 0  # since cluster level 8, stands for all deletes and statements that have begun and not ended
+
+
 class AwaitDelete(DatabaseRequest, frozen=True):
-    """A request to wait until a delete has been carried out in all groups."""
+    """A request to wait until a delete, or all `OPEN_DELETES`, has been carried out in all groups."""
 
     slot: int
     epoch: int

@@ -120,9 +120,9 @@ class CorrectionStatements:
             if number is None:  # the table has never had a row, but an invalid statement must still fail
                 await reads.compute(correction, INT64_MIN, INT64_MAX, 0)
                 return 0, ""
-            parts = _Parts(node, self._catalog, storage, number, correction.table, authorize)
+            parts = CorrectionParts(node, self._catalog, storage, number, correction.table, authorize)
             try:
-                start = await self._begin(storage, number, source)
+                start = await parts.begin(source, self._changes)
                 call = replace(call, zone=zone_info(start.source.zone))
                 reads = await self._reads(call, start.source.now_ms)
                 await _commit_all(reads, correction, parts, start.remaining_from, is_divisible=columns is not None)
@@ -146,17 +146,9 @@ class CorrectionStatements:
             raise CallerError(Status.NO_PERMISSION, f"{text}: an UPDATE of fields needs one of them besides INSERT")
         self._privileges.require_writable()
 
-    async def _begin(self, storage: DatabaseRef, number: int, source: CorrectionSource) -> CorrectionStart:
-        deadline = self._node.write_deadline()
-        response = await self._catalog.propose_at_schema_slot(storage, BeginCorrection(number, source), deadline)
-        start = convert_json(response, CorrectionStart)
-        for intent in start.intents:
-            await self._changes.wait_until_retired(storage, intent, deadline)
-        return start
-
 
 async def _commit_all(
-    reads: CorrectionReads, correction: RowCorrection, parts: _Parts, low: int, *, is_divisible: bool
+    reads: CorrectionReads, correction: RowCorrection, parts: CorrectionParts, low: int, *, is_divisible: bool
 ) -> None:
     """Commit a correction for the rows from time `low` on. All of them are evaluated before the first one changes."""
     whole = await reads.compute(correction, low, INT64_MAX, PART_BYTES if is_divisible else STAGED_BYTES_MAX)
@@ -175,7 +167,7 @@ async def _commit_all(
         await parts.commit(part, following)
 
 
-class _Parts:
+class CorrectionParts:
     """Commits the parts of one correction in its schema slot, and keeps track of what may have taken effect."""
 
     def __init__(
@@ -189,6 +181,7 @@ class _Parts:
     ) -> None:
         self._node = node
         self._propose = partial(catalog.propose_at_schema_slot, storage)
+        self._storage = storage
         self._number = number
         self._table = table
         self._authorize = authorize
@@ -199,6 +192,14 @@ class _Parts:
 
     def deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms + self._open_steps * STEP_WAIT_MS)
+
+    async def begin(self, source: CorrectionSource, changes: SchemaChanges) -> CorrectionStart:
+        """Record the correction, and wait for the table's open deletes."""
+        deadline = self._node.write_deadline()
+        start = convert_json(await self._propose(BeginCorrection(self._number, source), deadline), CorrectionStart)
+        for intent in start.intents:
+            await changes.wait_until_retired(self._storage, intent, deadline)
+        return start
 
     async def commit(self, part: ComputedRows, remaining_from: int | None) -> None:
         """Commit the steps for all rows before `remaining_from`, or for all that are left if it is None."""

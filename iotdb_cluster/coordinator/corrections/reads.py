@@ -137,17 +137,18 @@ def _add_rows(
     names = devices_of_tags(table.storage_path, [tag[examples] for tag in tags], len(examples)).names
     devices = Devices(names, None if len(names) == 1 else groups.astype(np.int32))
     marker = Column(DataType.BOOLEAN, np.ones(len(times), np.bool_))
-    for block in _divide(Tablet(devices, stored_shape(fields), times, [*values, marker])):
+    for block in divide_step(Tablet(devices, stored_shape(fields), times, [*values, marker])):
         computed.steps.append(encode_row_step(block))
         computed.size += len(computed.steps[-1])
     computed.rows += len(times)
 
 
-def _divide(block: Block) -> Iterator[Block]:
+def divide_step(block: Block) -> Iterator[Block]:
+    """Divide rows into blocks that each fit in one step."""
     size, count = encoded_bytes(block), len(block)
     if count > 1 and (size > STEP_BYTES_MAX or len(block.devices.names) > STEP_DEVICES_MAX):
-        yield from _divide(take_rows(block, slice(0, count // 2)))
-        yield from _divide(take_rows(block, slice(count // 2, count)))
+        yield from divide_step(take_rows(block, slice(0, count // 2)))
+        yield from divide_step(take_rows(block, slice(count // 2, count)))
     elif size > ROW_BYTES_MAX:
         raise semantic_error(f"the new values of a row take more than {ROW_BYTES_MAX // MIB} MiB: use INSERT")
     else:

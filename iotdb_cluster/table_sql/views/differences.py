@@ -10,7 +10,6 @@ from functools import cache
 from typing import NamedTuple
 
 import numpy as np
-import pyarrow.compute as pc
 
 from iotdb_cluster.common.blocks import Devices, Tablet
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, RowBatch, TextColumn, concat_rows, pick
@@ -20,7 +19,7 @@ from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.schema import PathPattern, split_path
 from iotdb_cluster.table_sql.views.analysis import RollupPlan
 from iotdb_cluster.table_sql.views.counters import HIDDEN_COLUMNS
-from iotdb_cluster.tables.arrays import from_arrow, to_arrow, to_int64
+from iotdb_cluster.tables.arrays import equal_strings, to_arrow, to_int64
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.layout import devices_of_tags, field_series
 from iotdb_cluster.tables.rows import stored_shape
@@ -177,11 +176,10 @@ def compare_rows(
 
 def _are_identical(left: Column, right: Column) -> BoolArray:
     """Compare values bit by bit, so that NaN equals itself. The result for a null is arbitrary."""
-    if isinstance(left.values, TextColumn) or isinstance(right.values, TextColumn):
-        equal = pc.equal(to_arrow(left, ClientType.STRING), to_arrow(right, ClientType.STRING))
-        return np.asarray(from_arrow(equal, ClientType.BOOLEAN).values)
-    bits = f"u{left.values.itemsize}"
-    return np.asarray(left.values.view(bits) == right.values.view(bits))
+    if isinstance(left.values, TextColumn) and isinstance(right.values, TextColumn):
+        return equal_strings(left.values, right.values)
+    bits = f"u{left.type.width}"
+    return np.asarray(np.asarray(left.values).view(bits) == np.asarray(right.values).view(bits))
 
 
 def _deletes(

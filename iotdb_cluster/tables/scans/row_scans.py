@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import Array, Column, Int64Array, RowBatch
 from iotdb_cluster.common.limits import SCAN_BATCH_BYTES, SCAN_RESPONSE_BYTES_MAX
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import scale_to_budget
 from iotdb_cluster.query.devices.pages import ScanPage, batch_of, device_of_rows
 from iotdb_cluster.query.devices.sets import DeviceSelection, MatchedMeasurementSet, series_of
@@ -198,11 +199,15 @@ def _values(column: TableColumn, pieces: list[ScannedRows]) -> pa.Array:
 
 def column_array(column: TableColumn, times: Int64Array, series: Mapping[FieldKey, Column]) -> pa.Array:
     """Return the time or a field of some rows in the column's type, or nulls if they have none of its series."""
-    kind = column.type.stored_type
     if column.category is Category.TIME:
-        return to_arrow(Column(kind, times), column.type)
+        return to_arrow(Column(column.type.stored_type, times), column.type)
     if not (stored := [series[key] for key in source_keys(column) if key in series]):
         return pa.nulls(len(times), ARROW_TYPES[column.type])
+    return to_arrow(merge_series(stored, column.type.stored_type), column.type)
+
+
+def merge_series(stored: Sequence[Column], kind: DataType) -> Column:
+    """Return a field's values from the columns of its `source_keys`. In each row, the first with a value counts."""
     values, *earlier = stored
     if values.type is not kind:
         values = Column(kind, np.asarray(values.values, kind.dtype), values.valid)
@@ -210,4 +215,4 @@ def column_array(column: TableColumn, times: Int64Array, series: Mapping[FieldKe
         if values.valid is not None:
             numbers = np.where(values.valid, np.asarray(values.values), np.asarray(narrower.values, kind.dtype))
             values = Column(kind, numbers, None if narrower.valid is None else values.valid | narrower.valid)
-    return to_arrow(values, column.type)
+    return values

@@ -329,7 +329,7 @@ def test_rows_that_expire_during_a_correction_are_skipped(trial: Trial, sql: Sql
 
 def test_a_condition_does_not_read_a_dropped_field_as_null(trial: Trial, sql: SqlSession) -> None:
     with (
-        followed_by(trial, corrections.CorrectionStatements, "_begin", "ALTER TABLE m DROP COLUMN t"),
+        followed_by(trial, corrections.CorrectionParts, "begin", "ALTER TABLE m DROP COLUMN t"),
         pytest.raises(CallerError, match="changed nothing"),
     ):
         sql("DELETE FROM m WHERE t IS NULL")
