@@ -58,6 +58,9 @@ class EntryKind(IntEnum):
     RESTORE_CORRECTION = 47
     OPEN_RECEIPT = 48
     SETTLE_RECEIPTS = 49
+    CLAIM_LINK_CHANGES = 50
+    RELEASE_LINK_CHANGES = 51
+    FORGET_LINK_TRACKERS = 52
 
 
 class EntryBody(msgspec.Struct, frozen=True):

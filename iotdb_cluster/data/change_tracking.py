@@ -10,16 +10,16 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, ClassVar
 
 import msgspec
-import numpy as np
 
-from iotdb_cluster.common.blocks import Block, span_of, times_of
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.blocks import Block
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, coarsen, covers, subtract, unite
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, subtract, unite
 from iotdb_cluster.data.bodies import EntryBody, EntryKind
+from iotdb_cluster.data.changed_ranges import merge_ranges, with_rows
+from iotdb_cluster.data.link_tracking import ClaimLinkChanges, GroupClaim, GroupLinks, TableChanges, TrackerKey
 
-RANGES_MAX = 256  # per set of a tracker; beyond that, the closest ranges are merged
 DEVICE_CHARS_MAX = 200_000  # names of devices with changed attributes; beyond that, all windows are out of date
 
 
@@ -72,17 +72,11 @@ class ChangeTracker(msgspec.Struct):
     claimed_devices: tuple[str, ...] = ()
 
     def add_ranges(self, ranges: Intervals) -> None:
-        self.pending = _merge(self.pending, ranges)
+        self.pending = merge_ranges(self.pending, ranges)
 
     def add_rows(self, blocks: Sequence[Block]) -> None:
         """Record the grid cells in which these blocks have rows."""
-        added = []
-        for block in filter(len, blocks):
-            low, high = span_of(block)
-            if not covers(self.pending, low, high):
-                added.append(_occupied_cells(block, low, high, self.source))
-        if added:
-            self.pending = _merge(self.pending, *added)
+        self.pending = with_rows(self.pending, blocks, self.source.width, self.source.origin)
 
     def add_devices(self, devices: Iterable[str]) -> None:
         if self.pending == ALL_TIME:
@@ -97,37 +91,20 @@ class ChangeTracker(msgspec.Struct):
         return (request.node, request.start) == (node, start) and request.sequence > sequence
 
 
-def _merge(*parts: Intervals) -> Intervals:
-    return coarsen(unite(parts), RANGES_MAX)
-
-
-def _occupied_cells(block: Block, low: int, high: int, source: TrackedSource) -> Intervals:
-    """Return the runs of grid cells that contain the rows of a block, whose times span [low, high]."""
-    width, origin = source.width, source.origin % source.width
-    firsts, lasts = [(low - origin) // width], [(high - origin) // width]
-    if lasts[0] - firsts[0] > 1:
-        times = times_of(block).astype(np.int64)
-        quotients, remainders = np.divmod(times[np.append(True, times[1:] != times[:-1])], width)
-        cells = np.unique(quotients - (remainders < origin))
-        steps = np.diff(cells).view(np.uint64)
-        gaps = np.flatnonzero(steps > 1)
-        gaps = np.sort(gaps[np.argsort(steps[gaps], kind="stable")[-RANGES_MAX:]])
-        firsts, lasts = firsts + cells[gaps + 1].tolist(), cells[gaps].tolist() + lasts
-    return tuple(
-        (max(INT64_MIN, origin + first * width), min(INT64_MAX, origin + (last + 1) * width - 1))
-        for first, last in zip(firsts, lasts, strict=True)
-    )
-
-
 class ChangeTrackers:
-    """The trackers of one data group. `watching` lists, by database id, the (view, tracker) pairs that it affects."""
+    """The trackers of one data group: those of materialized views, and those of `links`.
+
+    `watching` lists, by database id, the (view, tracker) pairs that it affects. It also has the ids of linked
+    databases, so that an insert into any other one needs a single look-up.
+    """
 
     def __init__(self) -> None:
         self.by_view: dict[int, ChangeTracker] = {}
+        self.links = GroupLinks()
         self.watching: dict[int, list[tuple[int, ChangeTracker]]] = {}
 
     def _reindex(self) -> None:
-        self.watching = {}
+        self.watching = {database_id: [] for database_id in self.links.watching}
         for view, tracker in self.by_view.items():
             for database_id in (view, *tracker.source.databases):
                 self.watching.setdefault(database_id, []).append((view, tracker))
@@ -142,10 +119,15 @@ class ChangeTrackers:
 
     def record_delete(self, database_id: int, low: int, high: int) -> None:
         """Record a delete, also in a view's own database: it may come from an earlier refresh."""
-        for _, tracker in self.watching.get(database_id, ()) if low <= high else ():
-            tracker.add_ranges(((low, high),))
+        if low <= high:
+            self.links.record(database_id, TableChanges(deleted=((low, high),)))
+            for _, tracker in self.watching.get(database_id, ()):
+                tracker.add_ranges(((low, high),))
 
-    def record_attributes(self, database_id: int, devices_by_key: Mapping[str, Iterable[str]]) -> None:
+    def record_attributes(
+        self, database_id: int, devices_by_key: Mapping[str, Iterable[str]], *, removes: bool
+    ) -> None:
+        self.links.record(database_id, TableChanges(attributes=bool(devices_by_key), attributes_removed=removes))
         for _, tracker in self.watching.get(database_id, ()):
             for key in tracker.source.attributes:
                 if key in devices_by_key:
@@ -164,7 +146,7 @@ class ChangeTrackers:
         if tracker is None or tracker.source != source:
             tracker = self._start(view, source, stored)
         tracker.claim = request.node, request.start, request.sequence
-        tracker.claimed = _merge(tracker.claimed, tracker.pending)
+        tracker.claimed = merge_ranges(tracker.claimed, tracker.pending)
         tracker.claimed_devices = tuple(sorted({*tracker.claimed_devices, *tracker.pending_devices}))
         tracker.pending, tracker.pending_devices = (), ()
 
@@ -179,8 +161,21 @@ class ChangeTrackers:
     def release(self, view: int, body: ReleaseChanges) -> None:
         tracker = self.by_view.get(view)
         if tracker is not None and tracker.claim == body.claim:
-            tracker.claimed = _merge(subtract(unite([tracker.claimed, body.device_ranges]), body.refreshed))
+            tracker.claimed = merge_ranges(subtract(unite([tracker.claimed, body.device_ranges]), body.refreshed))
             tracker.claimed_devices = ()
+
+    # --- links --------------------------------------------------------------------------------------------------------
+
+    def claim_for_link(
+        self, body: ClaimLinkChanges, request: RequestId, index: int, stored: Iterable[int]
+    ) -> GroupClaim:
+        claim = self.links.claim(body, request, index, stored)
+        self._reindex()
+        return claim
+
+    def forget_links(self, keys: Iterable[TrackerKey]) -> None:
+        self.links.forget(keys)
+        self._reindex()
 
     # --- moves, drops and checkpoints ---------------------------------------------------------------------------------
 
@@ -189,10 +184,12 @@ class ChangeTrackers:
 
         `arriving` are the ids of the databases in the moved slots, and `stored` those that were already here.
         """
+        self.links.adopt(imported.links, arriving, stored)
+        self._reindex()
         for view, other in imported.by_view.items():
             tracker = self.by_view.get(view) or self._start(view, other.source, stored)
             tracker.add_ranges(other.pending)
-            tracker.claimed = _merge(tracker.claimed, other.claimed)
+            tracker.claimed = merge_ranges(tracker.claimed, other.claimed)
             tracker.add_devices(other.pending_devices + other.claimed_devices)
         for database_id in arriving:
             for view, tracker in self.watching.get(database_id, ()):
@@ -204,12 +201,14 @@ class ChangeTrackers:
             self._reindex()
 
     def to_json(self) -> dict[str, Any]:
-        """Return the "trackers" field of a checkpoint or an export. It is omitted if empty, as older nodes expect."""
-        return {"trackers": msgspec.to_builtins(sorted(self.by_view.items()))} if self.by_view else {}
+        """Return the fields of a checkpoint or an export. Empty ones are omitted, as older nodes expect."""
+        views = {"trackers": msgspec.to_builtins(sorted(self.by_view.items()))} if self.by_view else {}
+        return views | self.links.to_json()
 
     @classmethod
     def from_json(cls, head: Mapping[str, Any]) -> ChangeTrackers:
         trackers = cls()
         trackers.by_view = dict(convert_json(head.get("trackers", []), list[tuple[int, ChangeTracker]]))
+        trackers.links = GroupLinks.from_json(head)
         trackers._reindex()
         return trackers

@@ -53,6 +53,7 @@ from iotdb_cluster.data.correction_entries import (
     StepWritten,
     encode_change,
 )
+from iotdb_cluster.data.link_tracking import ClaimLinkChanges, ForgetLinkTrackers, ReleaseLinkChanges, SparedRows
 from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots, Slot
 from iotdb_cluster.data.receipt_entries import OpenReceipt, SettleReceipts
 from iotdb_cluster.schema import (
@@ -362,14 +363,18 @@ class DropDatabaseEntry(EntryBody, frozen=True):
     meta_index: Count
 
 
-class Expire(EntryBody, frozen=True):
-    """An entry that deletes the database's previously logged points with time < `before`."""
+class Expire(EntryBody, frozen=True, omit_defaults=True):
+    """An entry that deletes the database's previously logged points with time < `before`.
+
+    Since level 8, it ends at the oldest of the `spared` rows, which links have not sent.
+    """
 
     kind: ClassVar = EntryKind.EXPIRE
     before: Time
+    spared: tuple[SparedRows, ...] = ()
 
 
-class ExpirePaths(EntryBody, frozen=True):
+class ExpirePaths(EntryBody, frozen=True, omit_defaults=True):
     """An entry like `Expire`, limited to the shards in `partitions` and the series that match the regex `pattern`.
 
     Since cluster level 4.
@@ -379,6 +384,7 @@ class ExpirePaths(EntryBody, frozen=True):
     pattern: str
     before: Time
     partitions: tuple[Time, ...]
+    spared: tuple[SparedRows, ...] = ()
 
     def __post_init__(self) -> None:
         try:
@@ -396,7 +402,7 @@ _BODIES: Final[dict[EntryKind, type[EntryBody]]] = {
         *(BeginStatement, StageSteps, AbortStatement, RunStep),
         *(BeginCorrection, StageRows, StepWritten, ForgetCorrections, RestoreCorrection),
         *(OpenReceipt, SettleReceipts),
-        *(ClaimChanges, ReleaseChanges),
+        *(ClaimChanges, ReleaseChanges, ClaimLinkChanges, ReleaseLinkChanges, ForgetLinkTrackers),
         *(
             DropDatabaseEntry,
             Expire,

@@ -58,6 +58,7 @@ from iotdb_cluster.data.corrections import (
     check_staging,
     finish_step,
     forget_corrections,
+    removal_times,
     restore_correction,
     stage_rows,
 )
@@ -90,6 +91,13 @@ from iotdb_cluster.data.entries import (
     shard_headers,
 )
 from iotdb_cluster.data.handoff import Handoff, SlotExport, moves_directory
+from iotdb_cluster.data.link_tracking import (
+    ClaimLinkChanges,
+    ForgetLinkTrackers,
+    GroupLinks,
+    ReleaseLinkChanges,
+    TableChanges,
+)
 from iotdb_cluster.data.moves import (
     DiscardImport,
     Dissolve,
@@ -149,6 +157,7 @@ _STATEMENT_KINDS = (
     *(EntryKind.BEGIN_CORRECTION, EntryKind.STAGE_ROWS, EntryKind.STEP_WRITTEN),
     *(EntryKind.FORGET_CORRECTIONS, EntryKind.RESTORE_CORRECTION, EntryKind.OPEN_RECEIPT, EntryKind.SETTLE_RECEIPTS),
 )
+_LINK_KINDS = (EntryKind.CLAIM_LINK_CHANGES, EntryKind.RELEASE_LINK_CHANGES, EntryKind.FORGET_LINK_TRACKERS)
 _CLEANUP_KINDS = (
     EntryKind.BEGIN_CLEANUP,
     EntryKind.MARK_SHARDS,
@@ -175,6 +184,7 @@ _NEEDS_REQUEST = frozenset(
         EntryKind.EXPIRE,
         EntryKind.EXPIRE_PATHS,
         EntryKind.CLAIM_CHANGES,
+        EntryKind.CLAIM_LINK_CHANGES,
     }
 )
 
@@ -264,6 +274,7 @@ class DataGroup:
             EntryKind.EXPIRE_PATHS: self._expire_paths,
             EntryKind.CLAIM_CHANGES: self._claim_changes,
             EntryKind.RELEASE_CHANGES: self._release_changes,
+            **dict.fromkeys(_LINK_KINDS, self._apply_link),
             **dict.fromkeys(_STATEMENT_KINDS, self._apply_statement),
             **dict.fromkeys(_CLEANUP_KINDS, self._apply_cleanup),
             **dict.fromkeys(_MOVE_KINDS, self._apply_move),
@@ -354,6 +365,11 @@ class DataGroup:
     def tracker(self, view: int) -> ChangeTracker | None:
         """Return the change tracker of a materialized view, by the id of its hidden database. Read only."""
         return self._state.trackers.by_view.get(view)
+
+    @property
+    def links(self) -> GroupLinks:
+        """The trackers of links, which only entries change, and this replica's buffers."""
+        return self._state.trackers.links
 
     def series_count(self) -> int:
         """Count the series of the databases whose schema slot this group owns."""
@@ -476,6 +492,11 @@ class DataGroup:
     def imports(self) -> dict[int, MoveImport]:
         """Return the imported state of each move that meta has not decided yet. Read only."""
         return self._state.imports
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether meta may have given this group slots that it has not taken over yet."""
+        return any(imported.ready is not None for imported in self._state.imports.values())
 
     @property
     def dissolved(self) -> int:
@@ -612,7 +633,7 @@ class DataGroup:
                 self._insert(index, kind, header, payload)
                 value: Any = "done"
             elif kind is EntryKind.CHANGE_ROWS:
-                self._change_rows(index, header, *_decode_change_or_refuse(payload, strict=False))
+                self._change_rows(index, header, payload)
                 value = "done"
             else:
                 value = self._handlers[kind](index, header, _decode_or_refuse(kind, payload), is_duplicate)
@@ -639,8 +660,10 @@ class DataGroup:
             inserted[shard_header.slot] = inserted.get(shard_header.slot, 0) + points_in(blocks)
             if shard_header.database_id in trackers.watching:
                 trackers.record_insert(shard_header.database_id, header.request, blocks)
+                trackers.links.record_insert(shard_header.database_id, index, len(payload), blocks)
 
-    def _change_rows(self, index: int, header: EntryHeader, change: RowChange, blocks: Sequence[Block]) -> None:
+    def _change_rows(self, index: int, header: EntryHeader, payload: bytes) -> None:
+        change, blocks = _decode_change_or_refuse(payload, strict=False)
         shard = self._state.writable_shard(header)
         if change.position <= shard.corrected:  # a repeated step would undo the writes since its first attempt
             return
@@ -650,6 +673,9 @@ class DataGroup:
         change_rows(self.store, header, index, blocks, deletes=change.deletes)
         if change.deletes:
             self.last_deletions[header.database_id] = index
+        else:
+            self.links.record_insert(header.database_id, index, len(payload), blocks)
+        self.links.record_removals(header.database_id, removal_times(blocks, deletes=change.deletes))
         self._state.trackers.record_insert(header.database_id, header.request, blocks)
 
     # --- entry handlers: each returns the result's value, or raises CallerError and changes nothing -------------------
@@ -685,7 +711,8 @@ class DataGroup:
 
     def _set_attributes(self, index: int, header: EntryHeader, body: SetAttributes, is_duplicate: bool) -> Any:
         oversized = set_attributes(self._schema(header), body, index, is_duplicate)
-        self._state.trackers.record_attributes(header.database_id, body.values)
+        removes = any(None in values.values() for values in body.values.values())
+        self._state.trackers.record_attributes(header.database_id, body.values, removes=removes)
         return oversized
 
     def _list_partition(self, index: int, header: EntryHeader, body: ListPartition, is_duplicate: bool) -> Any:
@@ -735,7 +762,12 @@ class DataGroup:
 
     def _delete_retire(self, index: int, header: EntryHeader, body: DeleteRetire, is_duplicate: bool) -> Any:
         del is_duplicate
-        return retire(self._schema(header), body, index)
+        database = self._schema(header)
+        devices = database.tree.device_count()
+        removed = retire(database, body, index)
+        if database.tree.device_count() < devices:  # a device that returns has no attributes
+            self.links.record(header.database_id, TableChanges(attributes=True, attributes_removed=True))
+        return removed
 
     def _apply_statement(self, index: int, header: EntryHeader, body: EntryBody, is_duplicate: bool) -> Any:
         match body:
@@ -789,6 +821,8 @@ class DataGroup:
         """Apply an entry about slot moves."""
         del header, is_duplicate
         handoff, state = self.handoff, self._state
+        if isinstance(body, OwnSlots | Fence | DropSlots):
+            self.links.close_buffers()
         match body:
             case OwnSlots():
                 return handoff.own(state, index, body)
@@ -808,24 +842,26 @@ class DataGroup:
 
     def _expire(self, index: int, header: EntryHeader, body: Expire, is_duplicate: bool) -> Any:
         self._state.check_exists(header.database_id)
-        if is_duplicate or body.before == INT64_MIN:
+        before = self.links.capped(header.database_id, body.before, body.spared)
+        if is_duplicate or before == INT64_MIN:
             return "done"
         self.last_deletions[header.database_id] = index
-        self._state.trackers.record_expiry(header.database_id, body.before)
+        self._state.trackers.record_expiry(header.database_id, before)
         for (database_id, shard_key), shard in sorted(self._state.shards.items()):
             slot = self._state.slots[shard.slot]
             if database_id == header.database_id and not slot.fence:  # the next owner of a fenced slot expires it
-                self.store.expire(ShardId(database_id, shard_key), slot.epoch, index, body.before)
+                self.store.expire(ShardId(database_id, shard_key), slot.epoch, index, before)
         return "done"
 
     def _expire_paths(self, index: int, header: EntryHeader, body: ExpirePaths, is_duplicate: bool) -> Any:
         self._state.check_exists(header.database_id)
         self.last_deletions[header.database_id] = index
+        before = self.links.capped(header.database_id, body.before, body.spared)
         for shard_key in () if is_duplicate else body.partitions:
             shard = self._state.shards.get((header.database_id, shard_key))
             if shard is not None and not (slot := self._state.slots[shard.slot]).fence:
                 shard_id = ShardId(header.database_id, shard_key)
-                self.store.delete(shard_id, slot.epoch, index, body.pattern, INT64_MIN, body.before - 1)
+                self.store.delete(shard_id, slot.epoch, index, body.pattern, INT64_MIN, before - 1)
         return "done"
 
     def _claim_changes(self, index: int, header: EntryHeader, body: ClaimChanges, is_duplicate: bool) -> Any:
@@ -839,6 +875,23 @@ class DataGroup:
     def _release_changes(self, index: int, header: EntryHeader, body: ReleaseChanges, is_duplicate: bool) -> Any:
         del index, is_duplicate
         self._state.trackers.release(header.database_id, body)
+        return "done"
+
+    def _apply_link(self, index: int, header: EntryHeader, body: EntryBody, is_duplicate: bool) -> Any:
+        state = self._state
+        match body:
+            case ClaimLinkChanges():
+                if is_duplicate:
+                    claim = self.links.claimed(body, header.request, index)
+                else:
+                    claim = state.trackers.claim_for_link(body, header.request, index, state.stored_databases())
+                return msgspec.to_builtins(
+                    msgspec.structs.replace(claim, is_receiving=self.is_receiving), str_keys=True
+                )
+            case ReleaseLinkChanges():
+                self.links.release(body)
+            case ForgetLinkTrackers():
+                state.trackers.forget_links(body.trackers)
         return "done"
 
     # --- before a proposal --------------------------------------------------------------------------------------------
@@ -896,7 +949,7 @@ class DataGroup:
 
     def _validate_body(self, header: EntryHeader, body: EntryBody) -> None:
         state = self._state
-        if self._validate_move(body) or isinstance(body, DropDatabaseEntry):
+        if self._validate_move(body) or isinstance(body, DropDatabaseEntry) or body.kind in _LINK_KINDS:
             return
         state.check_exists(header.database_id)
         if isinstance(body, Expire | ExpirePaths | ClaimChanges | ReleaseChanges):

@@ -85,7 +85,10 @@ def _execute_step(
     if isinstance(step, AttributeChanges):
         _change_attributes(state, step, index)
         keys = {key for changes in step.devices.values() for key in changes}
-        trackers.record_attributes(header.database_id, dict.fromkeys(keys, step.devices))
+        removes = any(
+            new is None and old is not None for changes in step.devices.values() for old, new in changes.values()
+        )
+        trackers.record_attributes(header.database_id, dict.fromkeys(keys, step.devices), removes=removes)
         return 0
     try:
         return add_intent(state, header, step)["intent"]

@@ -14,6 +14,7 @@ from typing import Self
 from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CorruptData, SystemFault, check
 from iotdb_cluster.common.limits import (
+    INT64_MAX,
     INT64_MIN,
     SHARED_COMPACTED_MAX,
     SHARED_MEMTABLE_BYTES,
@@ -793,6 +794,10 @@ class Store:
     def files_of(self, shard_id: ShardId) -> list[FileInfo]:
         """Return a shard's files in write order."""
         return [file.info for file in self._shard(shard_id).files]
+
+    def unflushed_floor(self, shard_id: ShardId) -> int:
+        """Return a time that no row in a shard's memtables precedes; INT64_MAX if there are none."""
+        return min((memtable.time_floor for memtable in self._shard(shard_id).memtables()), default=INT64_MAX)
 
     def tombstones_of(self, shard_id: ShardId) -> list[Tombstone]:
         """Return a shard's active tombstones, oldest first."""

@@ -10,12 +10,12 @@ from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.time_ranges import ALL_TIME, covers, unite
 from iotdb_cluster.data.change_tracking import (
     DEVICE_CHARS_MAX,
-    RANGES_MAX,
     ChangeTracker,
     ChangeTrackers,
     ReleaseChanges,
     TrackedSource,
 )
+from iotdb_cluster.data.changed_ranges import RANGES_MAX
 
 SOURCE_ID, VIEW_ID = 5, 7
 SOURCE = TrackedSource((SOURCE_ID,), ("1",), 10, 3, "")

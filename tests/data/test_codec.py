@@ -61,6 +61,14 @@ from iotdb_cluster.data.entries import (
     encode_shards,
     shard_headers,
 )
+from iotdb_cluster.data.link_tracking import (
+    ClaimLinkChanges,
+    ForgetLinkTrackers,
+    ReleaseLinkChanges,
+    SparedRows,
+    TableChanges,
+    TrackedTable,
+)
 from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots
 from iotdb_cluster.data.receipt_entries import OpenReceipt, Receipt, SettleReceipts
 from iotdb_cluster.schema import PathPattern, SeriesChange, SeriesSpec
@@ -198,6 +206,10 @@ BODIES: list[EntryBody] = [
     EndCleanup(3, (-1,)),
     ClaimChanges(TrackedSource((5,), ("2",), 10, 1, "v")),
     ReleaseChanges((1, 2, 3), ((1, 10),), ((-5, 30),)),
+    ClaimLinkChanges(9, (TrackedTable(7, (5,), "v", True),), 60_000, 12),
+    ReleaseLinkChanges(9, (1, 2, 3), ((7, TableChanges(deleted=((1, 10),), attributes=True)),)),
+    ForgetLinkTrackers(((9, 7),)),
+    Expire(5, (SparedRows(9, 7, -3, TableChanges(history=((1, 10),))),)),
     ListPartition(17),
     OpenShard(3, 4),
     DeleteIntent(IntentKind.RANGE, (PathPattern.parse("root.sg.d*"),), -5, 5, -1, 0),

@@ -7,6 +7,7 @@ from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.maintenance.digests import ContentDigests, corrupt_replica_error
 from iotdb_cluster.cluster.maintenance.freezing import (
     SourceTtls,
+    erased_cutoffs,
     freeze_before_drop,
     freeze_erased_windows,
     source_databases,
@@ -19,6 +20,7 @@ __all__ = [
     "Maintenance",
     "SourceTtls",
     "corrupt_replica_error",
+    "erased_cutoffs",
     "freeze_before_drop",
     "freeze_erased_windows",
     "source_databases",

@@ -33,7 +33,14 @@ from iotdb_cluster.cluster.replicas import (
     StepDown,
     Vitals,
 )
-from iotdb_cluster.cluster.serving import CensusServing, ComparedInserts, PointServing, SchemaServing, WriteServing
+from iotdb_cluster.cluster.serving import (
+    CensusServing,
+    ComparedInserts,
+    LinkChangeServing,
+    PointServing,
+    SchemaServing,
+    WriteServing,
+)
 
 
 class Maintenance:
@@ -48,6 +55,7 @@ class Maintenance:
         self.points = PointServing(node)
         node.exit_stack.callback(self.points.close)
         SchemaServing(node)
+        LinkChangeServing(node)
         links = self.links = Links(node)
         comparison = self.comparison = ReplicaComparison(node, links)
         CensusServing(node, comparison)

@@ -14,15 +14,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.maintenance.freezing import unrecorded_expiry
+from iotdb_cluster.cluster.maintenance.unsent_rows import UnsentRows
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import SETTLE_MS, Gossip, Health, NodeContext
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.entries import EntryHeader, Expire, ExpirePaths, encode
@@ -103,8 +107,8 @@ class PathExpiry:
 
     def due_entries(
         self, store: Store, shards: Sequence[ShardId], valid_from: Callable[[int], int]
-    ) -> list[ExpirePaths]:
-        """Return an entry for each TTL that would free space. `valid_from(ttl)` is the oldest timestamp to keep."""
+    ) -> dict[int, ExpirePaths]:
+        """Return the entries that would free space, by TTL. `valid_from(ttl)` is the oldest timestamp to keep."""
         shard_keys: dict[int, set[int]] = {}
         for shard in shards if self._extents else ():
             for info in store.files_of(shard):
@@ -112,10 +116,10 @@ class PathExpiry:
                     hidden = expired_up_to(info, store.tombstones_of(shard), self._patterns[ttl])
                     if _is_worth_rewriting(info, extent, valid_from(ttl) - 1, hidden):
                         shard_keys.setdefault(ttl, set()).add(shard.shard_key)
-        return [
-            ExpirePaths(self._patterns[ttl], valid_from(ttl), tuple(sorted(due)))
+        return {
+            ttl: ExpirePaths(self._patterns[ttl], valid_from(ttl), tuple(sorted(due)))
             for ttl, due in sorted(shard_keys.items())
-        ]
+        }
 
 
 def _is_worth_rewriting(info: FileInfo, extent: _Extent, expired: int, hidden: int | None) -> bool:
@@ -159,6 +163,7 @@ class Expiry:
                     await self._refresh_estimates(group)
                     clock_ms = self._erasure_time_ms(group)
                     if clock_ms is not None and group.leads and (due := self._due_entries(group, clock_ms)):
+                        await self._unsent_rows(group, clock_ms).record_gaps(due)
                         await self._record_erasure({database.id for database, _ in due}, clock_ms)
                         await self._expire(group, clock_ms)
                 except CallerError as error:
@@ -242,20 +247,30 @@ class Expiry:
         state, policies = self._node.meta.state, self._policies()
         if state.restoring or not policies:
             return []
-        store = self._node.machines[group.id].data.store
-        valid_from = partial(self._node.valid_from, clock_ms)
+        unsent = self._unsent_rows(group, clock_ms)
         due: list[tuple[DatabaseRecord, Expire | ExpirePaths]] = []
         for database in filter(None, map(state.database, policies)):
-            shards = self._expiring_shards(group, database.id, clock_ms, policies[database.id].shortest)
-            longest = policies[database.id].longest
-            if longest is not None:
-                before = valid_from(longest)
-                if any(store.is_expiry_worthwhile(shard, before) for shard in shards):
-                    due.append((database, Expire(before)))
-            path_expiry = self._by_path[group.id].get(database.id)
-            if path_expiry is not None and path_expiry.policy == policies[database.id]:
-                due += [(database, entry) for entry in path_expiry.due_entries(store, shards, valid_from)]
+            entries = self._database_entries(group, database.id, policies[database.id], clock_ms, unsent)
+            due += [(database, entry) for entry in entries]
         return due[:ENTRIES_MAX]
+
+    def _database_entries(
+        self, group: RaftGroup, database_id: int, policy: TtlPolicy, clock_ms: int, unsent: UnsentRows
+    ) -> Iterator[Expire | ExpirePaths]:
+        store = self._node.machines[group.id].data.store
+        shards = self._expiring_shards(group, database_id, clock_ms, policy.shortest)
+        valid_from = partial(self._node.valid_from, clock_ms)
+        capped = Memo[int, int](lambda ttl: unsent.cap(database_id, valid_from(ttl)))
+        longest = policy.longest
+        if longest is not None and any(store.is_expiry_worthwhile(shard, capped[longest]) for shard in shards):
+            yield Expire(capped[longest], unsent.spared(database_id, valid_from(longest)))
+        path_expiry = self._by_path[group.id].get(database_id)
+        if path_expiry is not None and path_expiry.policy == policy:
+            for ttl, entry in path_expiry.due_entries(store, shards, capped.__getitem__).items():
+                yield replace(entry, spared=unsent.spared(database_id, valid_from(ttl)))
+
+    def _unsent_rows(self, group: RaftGroup, clock_ms: int) -> UnsentRows:
+        return UnsentRows(self._node, group, clock_ms, self._gossip.free_bytes)
 
     async def _record_erasure(self, database_ids: set[int], clock_ms: int) -> None:
         """Record for these databases and their materialized views which points are about to be deleted."""
@@ -279,6 +294,8 @@ class Expiry:
         due = self._due_entries(group, clock_ms)
         if any(unrecorded_expiry(self._node, {database.id for database, _ in due}, clock_ms)):
             return  # a view or a TTL has just changed; the next round records that
+        if self._unsent_rows(group, clock_ms).unrecorded_gaps(due):
+            return
         requests = [self._node.requests.take() for _ in due]
         try:
             headers = [EntryHeader(request, database.id) for request, (database, _) in zip(requests, due, strict=True)]

@@ -138,26 +138,30 @@ def unrecorded_expiry(node: NodeContext, database_ids: Collection[int], now_ms: 
             yield from _freezing_commands(view, ttls.cutoffs(now_ms, precision))
 
 
-def _erased_cutoffs(node: NodeContext, source: Table) -> Cutoffs:
+def erased_cutoffs(node: NodeContext, source: Table) -> Cutoffs:
     """Return the times before which expiry may have erased rows of a source."""
     state, precision = node.meta.state, node.settings.timestamp_precision
     policies = [state.grace.erased.get(item.id, TtlPolicy(item.path)) for item in source_databases(state, source)]
-    erased = SourceTtls.of_policies(source, policies).cutoffs(0, precision)
+    return SourceTtls.of_policies(source, policies).cutoffs(0, precision)
+
+
+def _past_erased_cutoffs(node: NodeContext, source: Table) -> Cutoffs:
+    erased = erased_cutoffs(node, source)
     # A cutoff in the future comes from a wrong clock that outlasted the grace period, and would stop a new view.
-    now = from_ms(node.clock.wall_ms(), precision)
+    now = from_ms(node.clock.wall_ms(), node.settings.timestamp_precision)
     return Cutoffs({path: time if time <= now else INT64_MIN for path, time in erased.by_path.items()})
 
 
 def without_erased_windows(node: NodeContext, rollup: Rollup) -> Rollup:
     """Return a new definition in which the windows are frozen whose source rows expiry may have erased."""
     source = node.meta.state.tables.by_id(rollup.source_database, rollup.source_id)
-    return rollup if source is None else with_expiry(rollup, _erased_cutoffs(node, source))
+    return rollup if source is None else with_expiry(rollup, _past_erased_cutoffs(node, source))
 
 
 async def freeze_erased_windows(node: NodeContext, view: Table, deadline: Deadline) -> None:
     """Freeze the windows of a new view whose source rows were erased while it was being created."""
     if (source := node.meta.state.tables.source_of(view)) is not None:
-        for command in _freezing_commands(view, _erased_cutoffs(node, source)):
+        for command in _freezing_commands(view, _past_erased_cutoffs(node, source)):
             await node.meta.propose(command, deadline)
 
 

@@ -22,8 +22,10 @@ from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data.deletes import DeleteAction, DeleteProgress, due_actions
 from iotdb_cluster.data.entries import DeleteInShard, DropDatabaseEntry, EntryHeader, encode
 from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.link_tracking import ForgetLinkTrackers, TrackerKey
 from iotdb_cluster.data.moves import DiscardImport, DropSlots, Fence, OwnSlots, runs_of, slots_in
 from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
+from iotdb_cluster.meta.links import linked_tables
 from iotdb_cluster.runtime.tasks import completes_within
 
 logger = logging.getLogger(__name__)
@@ -137,6 +139,7 @@ class Reconcilers:
         self._changed = asyncio.Event()
         self._progress: dict[int, tuple[int, DeleteProgress]] = {}
         self._statements: dict[int, TableDriver] = {}  # by database id
+        self._linked: tuple[int, set[TrackerKey]] = (-1, set())  # the linked tables, as of a value of `decided`
         self._running: dict[_Key, asyncio.Task[bool]] = {}
         self._due_again: set[_Key] = set()  # running steps that became due once more
         self._unfinished: set[_Key] = set()  # steps that ended with work left
@@ -194,6 +197,8 @@ class Reconcilers:
                 if self._node.machines[group.id].slots_synced != self._slot_version(group):
                     steps.append((("slots", group.id), partial(self._reconcile_slots, group)))
                 steps.append((("deletes", group.id), partial(self._drive_deletes, group)))
+                if unlinked := self._unlinked_trackers(group):
+                    steps.append((("links", group.id), partial(self._forget_trackers, group, unlinked)))
                 for table in self._node.machines[group.id].data.tables_with_statements():
                     self._statements[table] = earlier.get(table) or self._create_driver(table)
                     steps.append((("statements", table), partial(self._statements[table].advance, group)))
@@ -267,6 +272,20 @@ class Reconcilers:
         if any(isinstance(body, Fence) for body in due):  # the next round drops the slots that are fenced now
             return True
         machine.slots_synced = version
+        return False
+
+    def _unlinked_trackers(self, group: RaftGroup) -> list[TrackerKey]:
+        """Return the trackers whose link or table was dropped. Those newer than this node's meta state stay."""
+        meta, trackers = self._node.meta, self._node.machines[group.id].data.links.trackers
+        state = meta.state
+        if trackers and self._linked[0] != state.decided:
+            keys = {(link.id, table.id) for link in state.links.all() for table in linked_tables(state.tables, link)}
+            self._linked = state.decided, keys
+        return [key for key, item in trackers.items() if key not in self._linked[1] and item.meta_index <= meta.index]
+
+    async def _forget_trackers(self, group: RaftGroup, keys: list[TrackerKey]) -> bool:
+        payload = encode(EntryHeader(NO_REQUEST), ForgetLinkTrackers(tuple(keys)))
+        await self._node.proposals.propose_when_ready(lambda: group.id, payload, self._deadline())
         return False
 
     async def _drive_deletes(self, group: RaftGroup) -> bool:

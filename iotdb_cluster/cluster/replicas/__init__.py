@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.replicas.barriers import (
     wait_until_applied,
     wait_until_current,
 )
+from iotdb_cluster.cluster.replicas.buffered_rows import read_buffer
 from iotdb_cluster.cluster.replicas.cluster_clock import SKEW_MS_MAX, ClusterClock, median_time
 from iotdb_cluster.cluster.replicas.comparison import (
     ReplicaComparison,
@@ -73,6 +74,7 @@ __all__ = [
     "local_replica",
     "median_time",
     "promise_ms",
+    "read_buffer",
     "read_pinned",
     "run_syncs",
     "wait_until_applied",

@@ -29,6 +29,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.slowdown import ClientLatencies
+from iotdb_cluster.data.link_buffers import RowBufferPool
 from iotdb_cluster.meta import DatabaseRecord
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.query.budget import NodeBudget
@@ -67,6 +68,7 @@ class NodeContext:
     fault: Callable[[BaseException], None]  # stops the node with a failure
     exit_stack: AsyncExitStack  # callbacks for the node's stop, run in reverse order
     query_budget: NodeBudget = field(default_factory=NodeBudget)  # memory that queries and scans share
+    link_buffers: RowBufferPool = field(default_factory=RowBufferPool)
     line_counters: LineCounters = field(default_factory=LineCounters)
     write_latencies: ClientLatencies = field(default_factory=ClientLatencies)  # one sample per insert call
     query_latencies: ClientLatencies = field(default_factory=ClientLatencies)  # until a query's first rows

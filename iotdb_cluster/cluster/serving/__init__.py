@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.serving.census import CensusServing
 from iotdb_cluster.cluster.serving.compared_inserts import ComparedInserts
+from iotdb_cluster.cluster.serving.link_changes import LinkChangeServing
 from iotdb_cluster.cluster.serving.points import PointServing
 from iotdb_cluster.cluster.serving.schema import SchemaServing
 from iotdb_cluster.cluster.serving.writes import WriteServing
@@ -11,6 +12,7 @@ from iotdb_cluster.cluster.serving.writes import WriteServing
 __all__ = [
     "CensusServing",
     "ComparedInserts",
+    "LinkChangeServing",
     "PointServing",
     "SchemaServing",
     "WriteServing",

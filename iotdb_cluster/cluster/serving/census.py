@@ -83,11 +83,8 @@ class CensusServing:
     async def _read_tracker(self, request: ReadTracker, deadline: Deadline) -> TrackerResponse:
         await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
         data = self._node.machines[request.group].data
-        tracker, is_receiving = (
-            data.tracker(request.view),
-            any(item.ready is not None for item in data.imports().values()),
-        )
-        return TrackerResponse(None if tracker is None else structs.replace(tracker), is_receiving)
+        tracker = data.tracker(request.view)
+        return TrackerResponse(None if tracker is None else structs.replace(tracker), data.is_receiving)
 
     async def _deletions(self, request: GroupRequest, _: Deadline) -> LastDeletions:
         group = leader_replica(self._node.driver, request.group)

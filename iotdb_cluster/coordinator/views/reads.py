@@ -18,7 +18,7 @@ from iotdb_cluster.coordinator.read.queries import QueryExecutor, QueryStepRunne
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.table_queries.reader import ClusterTableReader
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, check_result_types
-from iotdb_cluster.data.change_tracking import RANGES_MAX
+from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.query.requests import Steps

@@ -24,7 +24,8 @@ from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.coordinator.write.ttl import OutOfTtl
 from iotdb_cluster.data.bodies import EntryBody
-from iotdb_cluster.data.change_tracking import RANGES_MAX, ChangeTracker, ClaimChanges, ReleaseChanges, TrackedSource
+from iotdb_cluster.data.change_tracking import ChangeTracker, ClaimChanges, ReleaseChanges, TrackedSource
+from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.data.entries import EntryHeader, encode
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.query.budget import MemoryAccount, is_over_budget

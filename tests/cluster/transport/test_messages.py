@@ -24,6 +24,7 @@ from iotdb_cluster.cluster.transport import (
 from iotdb_cluster.cluster.transport import messages as m
 from iotdb_cluster.cluster.transport import receipt_messages as receipts
 from iotdb_cluster.cluster.transport import rollup_messages as rollups
+from iotdb_cluster.cluster.transport import tracker_messages as trackers
 from iotdb_cluster.cluster.transport.failures import error_response, unwrap_response
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
@@ -31,6 +32,7 @@ from iotdb_cluster.common.packing import join, pack, unpack
 from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.data.change_tracking import ChangeTracker, TrackedSource
+from iotdb_cluster.data.link_tracking import TableChanges, TrackedTable
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
 from iotdb_cluster.query.metadata.schema_reads import FindSeries
@@ -39,7 +41,7 @@ from iotdb_cluster.rpc.rejected_writes import RejectedKind
 
 METHODS = {
     method.name: method
-    for method in (vars(m) | vars(schema_messages) | vars(rollups) | vars(receipts)).values()
+    for method in (vars(m) | vars(schema_messages) | vars(rollups) | vars(receipts) | vars(trackers)).values()
     if isinstance(method, PeerMethod)
 }
 DIGEST = "2de65720d4aa706aa38daa2f1d060b156f3c6854e88cf2266b72743b897a35ba"
@@ -71,6 +73,13 @@ READ_POINTS = m.ReadPoints(
 REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("propose", b"\x00\x00\x00\x03entry", b"\0\0\0\3entry"),
     ("read tracker", '{"group":3,"view":7}', rollups.ReadTracker(3, 7)),
+    (
+        "read link trackers",
+        '{"group":3,"link":9,"tables":[{"table":7,"databases":[5],"version":"v","is_buffered":true}]}',
+        trackers.ReadLinkTrackers(3, 9, (TrackedTable(7, (5,), "v", True),)),
+    ),
+    ("read link buffer", '{"group":3,"link":9,"after":4,"keep_ms":2.5}', trackers.ReadBuffer(3, 9, 4, 2.5)),
+    ("await link buffer", '{"group":3,"link":9,"after":4,"wait_ms":2.5}', trackers.AwaitBuffer(3, 9, 4, 2.5)),
     ("await refresh", '{"database":"plant","table":7,"ticket":[1,2,3]}', rollups.AwaitRefresh("plant", 7, (1, 2, 3))),
     ("rollup status", "null", None),
     ("purge columns", '{"group":3,"database":"plant","table":7}', m.PurgeColumns(3, "plant", 7)),
@@ -262,6 +271,17 @@ WITHOUT_RESPONSE = (
 )
 RESPONSES: list[tuple[str, str | bytes, Any]] = [
     *((name, "null", None) for name in WITHOUT_RESPONSE),
+    (
+        "read link trackers",
+        '{"pending":{"7":{"changed":[[0,9]],"attributes":true}},"is_current":true,"is_receiving":false}',
+        trackers.GroupPending({7: TableChanges(changed=((0, 9),), attributes=True)}, True, False),
+    ),
+    (
+        "read link buffer",
+        '{"end":4,"is_gap":true,"databases":[],"has_more":false}',
+        trackers.EncodedRows(4, True, [], False),
+    ),
+    ("await link buffer", "true", True),
     (
         "read tracker",
         '{"tracker":{"source":{"databases":[5],"attributes":["2"],"width":10,"origin":1,'

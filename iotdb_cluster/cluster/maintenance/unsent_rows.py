@@ -1,0 +1,135 @@
+"""Keeps expiry from erasing rows that a link has not sent, or else records them as a gap. See docs/design/links.md.
+
+An entry names the linked tables that it spares, and each replica caps it when it is applied. It thus also spares rows
+that are inserted, or arrive with a slot, while it is in flight.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from functools import cached_property
+from typing import NamedTuple, TypeAlias
+
+from iotdb_cluster.cluster.maintenance.freezing import source_databases
+from iotdb_cluster.cluster.multiraft import RaftGroup
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.link_records import Link
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
+from iotdb_cluster.data.entries import Expire, ExpirePaths
+from iotdb_cluster.data.link_tracking import SparedRows, TableChanges
+from iotdb_cluster.meta import DatabaseRecord, commands
+from iotdb_cluster.meta.links import linked_tables
+from iotdb_cluster.storage import ShardId, expired_up_to
+from iotdb_cluster.tables.catalog import Table
+
+logger = logging.getLogger(__name__)
+
+HOLD_DAYS = 30  # rows are kept for this long after they expire, and after their link was last complete
+HOLD_MS = HOLD_DAYS * 86_400_000
+RESERVES_MIN = 2  # rows are not kept with less than this many disk reserves free, so that inserts are never refused
+PROPOSAL_MS = 5_000
+
+DueEntries: TypeAlias = Sequence[tuple[DatabaseRecord, Expire | ExpirePaths]]
+
+
+class Gap(NamedTuple):
+    """Times at which an entry would erase rows that a link has not sent."""
+
+    link: Link
+    table: Table
+    ranges: Intervals
+
+
+class UnsentRows:
+    """The unsent rows of one group at one moment. `free_bytes(node)` is the disk space that a node reported last."""
+
+    def __init__(
+        self, node: NodeContext, group: RaftGroup, clock_ms: int, free_bytes: Callable[[int], int | None]
+    ) -> None:
+        self._node = node
+        self._data = node.machines[group.id].data
+        self._clock_ms = clock_ms
+        reported = [free for member in group.voter_nodes() if (free := free_bytes(member)) is not None]
+        self._lacks_space = any(free < RESERVES_MIN * node.settings.disk_free_min_bytes for free in reported)
+
+    @cached_property
+    def _linked(self) -> dict[int, list[tuple[Link, Table]]]:
+        """The linked tables and views that have rows in each database, by its id."""
+        state = self._node.meta.state
+        linked: dict[int, list[tuple[Link, Table]]] = {}
+        for link in state.links.all():
+            for table in linked_tables(state.tables, link):
+                for database in source_databases(state, table):
+                    linked.setdefault(database.id, []).append((link, table))
+        return linked
+
+    def cap(self, database_id: int, before: int) -> int:
+        """Return the time before which points of a database may be erased, if they have expired before `before`."""
+        return self._data.links.capped(database_id, before, self.spared(database_id, before))
+
+    def spared(self, database_id: int, before: int) -> tuple[SparedRows, ...]:
+        """Return the rows that an entry must spare: all unsent ones, except those that cannot be kept any longer."""
+        spared = []
+        for link, table in self._linked.get(database_id, ()):
+            overdue = self._overdue(link, before)
+            waived = self._data.links.unsent(database_id, link.id, table.id) & TableChanges(overdue, overdue)
+            spared.append(SparedRows(link.id, table.id, link.options.since, waived))
+        return tuple(spared)
+
+    def _overdue(self, link: Link, before: int) -> Intervals:
+        """Return the times that are not kept for a link, of those that have expired before `before`."""
+        if self._data.is_receiving:  # a gap would not include the arriving rows
+            return ()
+        if not self._lacks_space:
+            if self._clock_ms - (link.complete_until_ms or link.created_ms) < HOLD_MS:
+                return ()
+            before -= from_ms(HOLD_MS, self._node.settings.timestamp_precision)
+        return ((link.options.since, before - 1),) if before > link.options.since else ()
+
+    def unrecorded_gaps(self, due: DueEntries) -> list[Gap]:
+        """Return the gaps that the meta state must have before these entries, which were just built, are proposed."""
+        return [gap for database, entry in due for gap in self._gaps(database.id, entry)]
+
+    def _gaps(self, database_id: int, entry: Expire | ExpirePaths) -> Iterator[Gap]:
+        for (link, table), rows in zip(self._linked.get(database_id, ()), entry.spared, strict=True):
+            if rows.waived:
+                waived = unite([rows.waived.history, rows.waived.changed])
+                lost = intersect([waived, ((INT64_MIN, entry.before - 1),), self._stored_times(database_id, entry)])
+                if ranges := subtract(lost, dict(link.gaps).get(table.id, ())):
+                    yield Gap(link, table, ranges)
+
+    def _stored_times(self, database_id: int, entry: Expire | ExpirePaths) -> Intervals:
+        """Return the times at which the shards that an entry affects may have points that are not erased yet."""
+        store, interval = self._data.store, self._node.partition_interval
+        shards = store.shards_up_to(database_id, entry.before // interval)
+        pattern = None
+        if isinstance(entry, ExpirePaths):
+            pattern = entry.pattern
+            shards = [shard for shard in shards if shard.shard_key in entry.partitions]
+        spans = [span for shard in shards for span in self._spans(shard, pattern)]
+        return unite([tuple((low, high) for low, high in spans if low <= high)])
+
+    def _spans(self, shard: ShardId, pattern: str | None) -> Iterator[tuple[int, int]]:
+        store, interval = self._data.store, self._node.partition_interval
+        start = key_partition(shard.shard_key) * interval
+        yield max(start, INT64_MIN if shard in store.corrupt else store.unflushed_floor(shard)), start + interval - 1
+        tombstones = store.tombstones_of(shard)
+        for info in store.files_of(shard):
+            erased = (expired_up_to(info, tombstones, kind) for kind in (None, pattern))
+            yield max([info.first_time, *(time + 1 for time in erased if time is not None)]), info.last_time
+
+    async def record_gaps(self, due: DueEntries) -> None:
+        """Store the gaps that these entries will leave in the meta state, and warn of them. Raises CallerError."""
+        node = self._node
+        reason = "disk space is short" if self._lacks_space else f"they were kept for {HOLD_DAYS} days"
+        for link, table, ranges in self.unrecorded_gaps(due):
+            await node.meta.propose(commands.RecordLinkGap(link.id, table.id, ranges), node.deadline(PROPOSAL_MS))
+            logger.warning(
+                "link %s may not have sent the expired rows of %s from %d to %d, which are erased now because %s: "
+                "see SHOW LINKS",
+                *(link.name, table.full_name, ranges[0][0], ranges[-1][1], reason),
+            )
