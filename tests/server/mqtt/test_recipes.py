@@ -106,6 +106,19 @@ def test_each_recipe_stores_its_payload(target: Target, tmp_path: Path, route: s
     assert target.metric("iotdb_mqtt_rejections_total") == rejections
 
 
+def test_each_example_of_the_reference_gives_its_rows(target: Target) -> None:
+    page = (ROOT / "docs" / "mqtt-rules.md").read_text()
+    patterns = re.findall(r"^\| `(plant/.*?)` \| `(.*?)` \| `(.*?)` \| (.*) \|$", page, re.MULTILINE)
+    options = re.findall(r"^\| `(\w+='.*?)` \| `(.*?)` \| (.*) \|$", page, re.MULTILINE)
+    examples = [(pattern, "", *rest) for pattern, *rest in patterns]
+    examples += [("plant/{machine}", f"WITH ({option})", "plant/oven", *rest) for option, *rest in options]
+    assert len(examples) == page.count("| machine: ") > 0
+    for pattern, clause, topic, payload, shown in examples:
+        preview = f"PREVIEW MQTT RULE TOPIC '{pattern}' INTO examples.t {clause} FOR '{topic}' PAYLOAD '{payload}'"
+        rows = [[f"{name}: {cell}" for name, cell in row.items() if name != "time"] for row in records(target, preview)]
+        assert "; ".join(map(", ".join, rows)) == shown
+
+
 @pytest.mark.parametrize("version", ["mqttv311", "mqttv50"])
 def test_forbidden_or_oversized_message_does_not_stop_a_bridge(target: Target, tmp_path: Path, version: str) -> None:
     device = f"root.bridged.{unique('d')}"
