@@ -40,7 +40,8 @@ class LinkOptions(msgspec.Struct, frozen=True):
 class LinkedTable(msgspec.Struct, frozen=True):
     """The names under which a link sends a table and its columns, by id. Renames at the edge do not change them.
 
-    * `breaks` counts the columns that were created under the name of a dropped one.
+    * `breaks` counts the columns that were created under the name of a dropped one, and the drops among the tree
+      `databases` that a view reads.
     * `center_version` identifies the center's copy. If it changes, all rows are compared again.
     """
 
@@ -49,6 +50,7 @@ class LinkedTable(msgspec.Struct, frozen=True):
     columns: tuple[tuple[int, str], ...] = ()
     breaks: int = 0
     center_version: str = ""
+    databases: tuple[int, ...] = ()
 
 
 class Link(msgspec.Struct, frozen=True):

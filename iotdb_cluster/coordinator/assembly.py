@@ -28,6 +28,9 @@ from iotdb_cluster.coordinator.jobs.continuous import ContinuousQueryRunner
 from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
 from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
 from iotdb_cluster.coordinator.lines.writer import LineWriter
+from iotdb_cluster.coordinator.links.jobs import LinkJobs
+from iotdb_cluster.coordinator.links.receiver import SiteReceiver
+from iotdb_cluster.coordinator.links.services import LinkServices
 from iotdb_cluster.coordinator.links.statements import LinkStatements
 from iotdb_cluster.coordinator.mqtt.clients import MqttClients
 from iotdb_cluster.coordinator.mqtt.rule_statements import MqttStatements
@@ -168,6 +171,9 @@ class Coordinator:
             saved_queries.review_readers,
             statements.update,
         )
+        linking = LinkServices(refreshing, writer, attributes, definitions)
+        self.link_jobs = LinkJobs(linking)
+        self.sites = SiteReceiver(linking)
         return TableExecutors(
             tree=statements,
             queries=queries,

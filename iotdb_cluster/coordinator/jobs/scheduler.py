@@ -1,4 +1,4 @@
-"""Runs recurring work, continuous queries and refreshes of materialized views, on the leader of the meta group."""
+"""Runs continuous queries, refreshes of materialized views and links on the leader of the meta group."""
 
 from __future__ import annotations
 
@@ -25,11 +25,15 @@ def is_permanent(error: CallerError) -> bool:
 
 
 class RecurringJob(NamedTuple):
-    """Work that is due in `delay_ms`. Only one job with the same `key` runs at a time."""
+    """Work that is due in `delay_ms`. Only one job with the same `key` runs at a time.
+
+    Unless it `writes` rows in this cluster, it also runs in read-only mode.
+    """
 
     key: Hashable
     delay_ms: float
     run: Callable[[], Awaitable[None]]
+    writes: bool = True
 
 
 class JobScheduler:
@@ -42,9 +46,13 @@ class JobScheduler:
 
     @property
     def is_active(self) -> bool:
-        """Whether jobs may run on this node now."""
-        meta = self._node.meta
-        return meta.leads and not (meta.state.read_only or meta.state.restoring)
+        """Whether all jobs may run on this node now."""
+        return self.may_read and not self._node.meta.state.read_only
+
+    @property
+    def may_read(self) -> bool:
+        """Whether the jobs that write no rows may run on this node now."""
+        return self._node.meta.leads and not self._node.meta.state.restoring
 
     async def run(self) -> None:
         while True:
@@ -56,7 +64,9 @@ class JobScheduler:
     def start_due(self) -> float | None:
         """Start the jobs that are due. Return the delay until the next check in ms, or None if there are no jobs."""
         jobs, wait_ms = [job for source in self.sources for job in source()], float(POLL_INTERVAL_MS)
-        for job in jobs if self.is_active else ():
+        for job in jobs:
+            if not (self.is_active if job.writes else self.may_read):
+                continue
             if job.delay_ms > 0:
                 wait_ms = min(wait_ms, max(job.delay_ms, 1.0))
             elif job.key not in self._running:

@@ -1,0 +1,192 @@
+"""The claimed changes of one table that the center may lack, and the order in which they are compared."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+
+from msgspec import structs
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.time_ranges import coarsen, intersect, unite
+from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
+from iotdb_cluster.coordinator.links.comparison import ALL_ATTRIBUTES, Compared, Comparer, Mode, SliceQueue
+from iotdb_cluster.coordinator.links.connection import CenterConnection, TableRefused
+from iotdb_cluster.coordinator.links.linked_table import DeclaredTable
+from iotdb_cluster.coordinator.links.progress import LinkProgress
+from iotdb_cluster.coordinator.links.removal import Removal
+from iotdb_cluster.data.changed_ranges import RANGES_MAX
+from iotdb_cluster.data.link_tracking import TableChanges
+from iotdb_cluster.links.messages import Reason
+from iotdb_cluster.runtime.world import Clock
+
+logger = logging.getLogger(__name__)
+
+RETRY_MS = 1_000
+STOPPED_RETRY_MS = 10_000
+QUIET_FAILURES_MAX = 5  # in a row, before a temporary error is reported
+EARLY_ATTRIBUTES_MS = 30_000  # between comparisons of attributes while rows are outstanding
+PAUSE_PER_ATTRIBUTES = 10  # times the duration of such a comparison
+_UNKNOWN_ATTRIBUTES = TableChanges(attribute_history=True)
+
+
+class TableBacklog:
+    """The work of one table on one connection. After a failure, it rests until `retry_ms`."""
+
+    def __init__(
+        self,
+        clock: Clock,
+        connection: CenterConnection,
+        comparer: Comparer,
+        declared: DeclaredTable,
+        link_progress: LinkProgress,
+    ) -> None:
+        self._clock = clock
+        self._comparer = comparer
+        self._link_progress = link_progress
+        self.declared = declared
+        self.progress = link_progress.table(declared.table.id)
+        self._changed = SliceQueue()
+        self._history = SliceQueue()
+        self._removal = Removal(clock, connection, comparer, declared)
+        # An earlier connection may have released attributes before the center had their devices.
+        self._attributes = _UNKNOWN_ATTRIBUTES
+        self._compared_attributes = TableChanges()
+        self._attribute_slices = SliceQueue()
+        self._attributes_began_ms = 0.0
+        self._attributes_due_ms = 0.0
+        self._early_attributes_ms = 0.0
+        self._unproven_claims = 0
+        self._failures = 0
+        self.retry_ms = 0.0
+
+    def skip_rows(self) -> None:
+        """Record that buffered rows were not sent. They belong to the next claim, or to the one after it."""
+        self._unproven_claims = 2
+
+    def add(self, delivered: TableChanges, undelivered: TableChanges, *, is_claim: bool, is_awaited: bool) -> None:
+        """Begin a round. The written rows of `delivered` were in buffers that the sender has read without a gap."""
+        if self.is_complete:  # the error, if any, was that of a verification
+            self.progress.error = None
+        changes = delivered | undelivered
+        if self.declared.tracked.is_buffered and not self._unproven_claims:
+            written = undelivered.changed
+        else:
+            written = changes.changed
+        self._unproven_claims = max(0, self._unproven_claims - is_claim)
+        to_center = self.declared.center_ranges
+        self._changed.add(to_center(written))
+        self._history.add(to_center(changes.history))
+        self._removal.begin_round(to_center(changes.deleted), to_center(changes.changed), is_awaited=is_awaited)
+        self._attributes |= structs.replace(changes, history=(), changed=(), deleted=())
+        if written or changes.history:  # these rows may be the first of a device
+            self._attributes |= _UNKNOWN_ATTRIBUTES
+        if is_awaited:
+            self.retry_ms = self._attributes_due_ms = 0.0
+
+    def outstanding(self) -> TableChanges:
+        """Return the changes that have to stay claimed."""
+        to_local = self.declared.local_ranges
+        ranges = self._history.outstanding(), self._changed.outstanding(), self._removal.outstanding
+        flags = self._attributes | self._compared_attributes if self.declared.table.attributes else TableChanges()
+        history, changed, deleted = (coarsen(to_local(item), RANGES_MAX) for item in ranges)
+        return TableChanges(history, changed, deleted) | flags
+
+    @property
+    def _has_rows_to_compare(self) -> bool:
+        return bool(self._changed or self._history)
+
+    @property
+    def _has_attributes_to_compare(self) -> bool:
+        return bool(self.declared.table.attributes and (self._attributes or self._attribute_slices))
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the center has all claimed changes, except deletes that it holds."""
+        has_work = self._has_rows_to_compare or self._has_attributes_to_compare or self._removal.has_work
+        return self.declared.mapping is not None and not has_work
+
+    def next_step(self) -> Callable[[], Awaitable[Compared | None]] | None:
+        """Return the most urgent work that can be done now. A long history must not delay corrections."""
+        now_ms = self._clock.monotonic_ms()
+        if now_ms < self.retry_ms:
+            return None
+        if self.declared.mapping is None:
+            return self._declare
+        due_ms = self._early_attributes_ms if self._has_rows_to_compare else self._attributes_due_ms
+        if self._has_attributes_to_compare and (self._attribute_slices or now_ms >= due_ms):
+            return self._compare_attributes
+        if self._changed:
+            return lambda: self._comparer.step(self.declared, self._changed, Mode(overwrites=True))
+        if self._removal.has_work:
+            return self._removal.step
+        if self._history:
+            return lambda: self._comparer.step(self.declared, self._history, Mode(overwrites=False))
+        return None
+
+    async def _declare(self) -> None:
+        await self.declared.declare()
+
+    async def run(self, step: Callable[[], Awaitable[Compared | None]]) -> Compared | None:
+        """Run a step, and record its outcome. Errors that concern only this table are not raised."""
+        try:
+            compared = await step()
+        except (CallerError, TableRefused) as error:
+            self._record_failure(error)
+            return None
+        if compared is not None:
+            self.progress.sent_bytes += compared.size
+            self.progress.sent_rows += 0 if compared.piece.of_attributes else compared.repaired.written
+        if compared is not None or self.is_complete:
+            self._failures = 0
+            self.progress.error = None
+        return compared
+
+    def _record_failure(self, error: CallerError | TableRefused) -> None:
+        if isinstance(error, CallerError):
+            message = error.message
+            is_lasting = is_permanent(error)
+        else:
+            message = str(error) or "the center keeps forgetting the table: connect to one of its nodes directly"
+            is_lasting = error.reason is Reason.TABLE
+            if error.reason is Reason.BUSY:
+                self.retry_ms = self._clock.monotonic_ms() + RETRY_MS
+                return
+            if error.reason is Reason.UNDECLARED:
+                self.declared.mapping = None
+        self._failures += 1
+        if is_lasting or self._failures > QUIET_FAILURES_MAX:
+            if message != self.progress.error:
+                logger.warning("link %s: %s is stopped: %s", self._link_progress.link.name, self.declared.name, message)
+            self.progress.error = message
+        if is_lasting:
+            self.progress.error_round = self._link_progress.rounds
+        if is_lasting or self._failures > 1:
+            self.retry_ms = self._clock.monotonic_ms() + (STOPPED_RETRY_MS if is_lasting else RETRY_MS)
+
+    async def _compare_attributes(self) -> Compared | None:
+        if not self._attribute_slices:
+            self._compared_attributes = self._attributes
+            # The center can only set the attributes of devices that have rows there.
+            self._attributes = _UNKNOWN_ATTRIBUTES if self._has_rows_to_compare else TableChanges()
+            self._attribute_slices.slices.append(ALL_ATTRIBUTES)
+            self._attributes_began_ms = self._clock.monotonic_ms()
+        changes = self._compared_attributes
+        removes = changes.attributes_removed
+        mode = Mode(changes.attributes or removes, removes, 0 if removes else None)
+        compared = await self._comparer.step(self.declared, self._attribute_slices, mode)
+        if not self._attribute_slices:
+            now_ms = self._clock.monotonic_ms()
+            self._compared_attributes = TableChanges()
+            self._attributes_due_ms = now_ms + PAUSE_PER_ATTRIBUTES * (now_ms - self._attributes_began_ms)
+            self._early_attributes_ms = self._attributes_due_ms + EARLY_ATTRIBUTES_MS
+        return compared
+
+    def publish(self) -> None:
+        """Show the outstanding work in the table's status."""
+        declared = self.declared
+        rows = unite([self._history.outstanding(), self._changed.outstanding()])
+        self.progress.unsent = declared.local_ranges(intersect([rows, ((declared.first_wanted(), INT64_MAX),)]))
+        self.progress.held_rows = self._removal.held_rows
+        self.progress.name = declared.name

@@ -1,0 +1,142 @@
+"""One table on one connection of a link: its declaration to the center. Importing this module loads Arrow."""
+
+from __future__ import annotations
+
+from msgspec import structs
+
+from iotdb_cluster.cluster.maintenance import source_databases
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.link_records import Link, LinkedTable
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.time_ranges import Intervals, unite
+from iotdb_cluster.coordinator.links.connection import CenterConnection
+from iotdb_cluster.coordinator.links.trackers import complete_from
+from iotdb_cluster.data.link_tracking import TrackedTable
+from iotdb_cluster.links.messages import Declare, Declared, DeclaredColumn
+from iotdb_cluster.links.pages import RowEncoder
+from iotdb_cluster.links.rows import TableMapping
+from iotdb_cluster.links.schemas import columns_by_sent_name, updated_record
+from iotdb_cluster.meta import MetaState, commands
+from iotdb_cluster.runtime.channels import ChannelError
+from iotdb_cluster.tables.catalog import Category, Table
+from iotdb_cluster.tables.errors import semantic_error
+
+
+def tracked_table(state: MetaState, link: Link, table: Table) -> TrackedTable:
+    """Return what the data groups track for a linked table. If that changes, all of its rows are compared."""
+    center_version = next((record.center_version for record in link.tables if record.id == table.id), "")
+    # A new column of a view over the tree has values already.
+    view_columns = "" if table.view is None else table.next_column_id
+    databases = tuple(sorted(database.id for database in source_databases(state, table)))
+    version = f"{center_version} {link.options.since} {view_columns}"
+    return TrackedTable(table.id, databases, version, is_buffered=table.view is None)
+
+
+class DeclaredTable:
+    """A table as the center has accepted it. `mapping` is None while it has to be declared.
+
+    `horizon` is the time of its last break. The center `holds_deletes` until an administrator decides on them.
+    """
+
+    def __init__(self, node: NodeContext, connection: CenterConnection, table: Table, name: str) -> None:
+        self._node = node
+        self._connection = connection
+        self.table = table
+        self.name = name
+        self.tracked = tracked_table(node.meta.state, connection.link(), table)
+        self.mapping: TableMapping | None = None
+        self.encoder = RowEncoder()
+        self.horizon = INT64_MIN
+        self.holds_deletes = False
+        self._center_ttl_ms: int | None = None
+
+    def follow(self, table: Table, name: str) -> bool:
+        """Adopt the table's present definition and name. Return whether they have changed."""
+        tracked = tracked_table(self._node.meta.state, self._connection.link(), table)
+        if (table, name, tracked) == (self.table, self.name, self.tracked):
+            return False
+        self.table = table
+        self.name = name
+        self.tracked = tracked
+        self.mapping = None
+        return True
+
+    async def declare(self) -> TableMapping:
+        """Return the mapping, after declaring the table if necessary. Raises CallerError or TableRefused."""
+        if self.mapping is not None:
+            return self.mapping
+        node = self._node
+        table = self.table
+        if node.meta.state.sites.receives(table.database, table.name):
+            raise semantic_error("the table receives the rows of sites, and cannot pass them on: link other tables")
+        link = self._connection.link()
+        record = next((item for item in link.tables if item.id == table.id), LinkedTable(table.id, self.name))
+        record = updated_record(structs.replace(record, name=self.name), table, self.tracked.databases)
+        await self._record(record)
+        columns = columns_by_sent_name(record, table)
+        declared = tuple(DeclaredColumn(name, column.type, column.category) for name, column in columns.items())
+        origin = f"{link.identity}/{table.id}/{record.breaks}"
+        request = Declare(self._connection.token, self.name, origin, declared, node.world.clock.wall_ms())
+        response, _ = await self._connection.request(request, Declared)
+        if len(response.types) != len(columns):
+            raise ChannelError("the center has responded with the types of other columns", is_lasting=True)
+        await self._record(structs.replace(record, center_version=response.version))
+        self.tracked = structs.replace(
+            self.tracked, version=tracked_table(node.meta.state, self._connection.link(), table).version
+        )
+        self.horizon = response.horizon
+        self.holds_deletes = response.held > 0
+        self._center_ttl_ms = response.ttl_ms
+        self.encoder.reset()
+        types = dict(zip(columns, response.types, strict=True))
+        self.mapping = TableMapping(
+            table,
+            {name: column for name, column in columns.items() if column.category is not Category.TIME},
+            {name: types[name] for name, column in columns.items() if column.category is Category.FIELD},
+            self._connection.time_factor,
+        )
+        return self.mapping
+
+    async def _record(self, record: LinkedTable) -> None:
+        if record not in (link := self._connection.link()).tables:
+            await self._node.meta.propose(commands.RecordLinkedTable(link.id, record), self._node.write_deadline())
+            await self._connection.confirm()
+
+    async def confirm_read(self) -> None:
+        """Raise unless the rows that were just read are those of the declared definition and history."""
+        link = await self._connection.confirm()
+        state = self._node.meta.state
+        table = state.tables.by_id(self.table.database, self.table.id)
+        if table is None or table != self.table or tracked_table(state, link, table) != self.tracked:
+            raise CallerError(Status.STORAGE_GROUP_NOT_READY, "the table was altered while it was read")
+
+    # --- times, in the center's precision -----------------------------------------------------------------------------
+
+    def first_wanted(self) -> int:
+        """Return the earliest time that the link sends, and that the center does not expire at once."""
+        since = self._scaled(self._connection.link().options.since)
+        if self._center_ttl_ms is None:
+            return since
+        return max(since, from_ms(self._node.world.clock.wall_ms() - self._center_ttl_ms, self._connection.precision))
+
+    def first_complete(self) -> int:
+        """Return the time from which a row that only the center has was deleted here, and not lost or expired."""
+        unexpired = self._scaled(complete_from(self._node, self.table, self._node.world.clock.wall_ms()))
+        return max(self.horizon, unexpired, self.first_wanted())
+
+    def _scaled(self, time: int) -> int:
+        return min(max(time * self._connection.time_factor, INT64_MIN), INT64_MAX)
+
+    def center_ranges(self, ranges: Intervals) -> Intervals:
+        rest = self._connection.time_factor - 1
+        return unite([tuple((self._scaled(low), min(self._scaled(high) + rest, INT64_MAX)) for low, high in ranges)])
+
+    def local_ranges(self, ranges: Intervals) -> Intervals:
+        """Return the ranges of this cluster's timestamps that cover some of the center's."""
+
+        def local(time: int) -> int:
+            return time if time in (INT64_MIN, INT64_MAX) else time // self._connection.time_factor
+
+        return unite([tuple((local(low), local(high)) for low, high in ranges)])

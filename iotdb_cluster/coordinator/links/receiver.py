@@ -1,0 +1,160 @@
+"""Receives the requests of sites at a center: accepts their connections, and records their contacts."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.transport.link_messages import SITE_CONTACTS, SiteContact
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.link_records import Site, SiteReport
+from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.coordinator.links.services import LinkServices
+from iotdb_cluster.coordinator.links.settling import SiteWrites
+from iotdb_cluster.links import messages
+from iotdb_cluster.links.messages import Hello, MalformedMessage, Reason, Refusal, Request, Response, Welcome
+from iotdb_cluster.meta import commands
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.runtime.offload import run_by_cost
+
+if TYPE_CHECKING:
+    from iotdb_cluster.coordinator.links.site_tables import SiteTables
+
+logger = logging.getLogger(__name__)
+
+CONTACT_RECORD_MS = 60_000  # between the records of a site's contacts in the meta group
+PROBLEMS_RECORD_MS = 5_000  # the same if its problems have changed
+INLINE_REQUEST_BYTES_MAX = MIB
+_UNKNOWN_EDGE = (
+    "the center has since had a connection of this site that this edge does not know: this edge was rolled back, "
+    "copied or replaced"
+)
+
+
+@dataclass(slots=True)
+class _Traffic:
+    """The requests of one site to this node. `report` is None until one of them has had a report."""
+
+    created_ms: int
+    contact_ms: int = 0
+    report: SiteReport | None = None
+    rows: int = 0
+    bytes: int = 0
+
+
+class SiteReceiver:
+    """Handles the requests of all sites on one node of a center."""
+
+    def __init__(self, services: LinkServices) -> None:
+        self._services = services
+        self._node = services.refreshing.node
+        self._writes = SiteWrites(self._node)
+        self._tables: SiteTables | None = None
+        self._traffic: dict[str, _Traffic] = {}
+        self._node.calls.serve(SITE_CONTACTS, self._serve_contacts)
+
+    async def receive(self, session: Session, body: bytes) -> bytes:
+        """Return the response to a request of an authenticated user. Raises CallerError if that is no site's."""
+        try:
+            await self._node.meta.barrier(self._node.write_deadline())
+        except CallerError as error:
+            return messages.encode(Refusal(Reason.UNAVAILABLE, error.message))
+        site = self._node.meta.state.sites.of_user(session.user)
+        if site is None or session.has_ended:
+            text = f"the user {session.user} belongs to no site: run CREATE SITE at the center"
+            raise CallerError(Status.NO_PERMISSION, text)
+        try:
+            cost = len(body) / INLINE_REQUEST_BYTES_MAX
+            request = await run_by_cost(self._node.world.workers, cost, messages.decode_request, body)
+            return messages.encode(await self._respond(site, request, len(body)))
+        except MalformedMessage as error:
+            text = f"the center cannot read the request, because {error}: upgrade the center before its edges"
+            return messages.encode(Refusal(Reason.INCOMPATIBLE, text))
+        except CallerError as error:
+            logger.info("a request of site %s failed: %s", site.name, error.message)
+            return messages.encode(Refusal(Reason.UNAVAILABLE, error.message))
+
+    async def _respond(self, site: Site, request: Request, size: int) -> Response:
+        state = self._node.meta.state
+        if state.restoring or state.read_only:
+            return Refusal(Reason.UNAVAILABLE, "the center is read-only or being restored")
+        if isinstance(request, Hello):
+            return await self._accept(site, request)
+        if self._tables is None:
+            module = await self._services.load("site_tables")
+            self._tables = self._tables or module.SiteTables(self._services, self._writes, self._count_rows)
+        current = self._connected(site.name, request.token)
+        response = await self._tables.respond(current, request)
+        # An edge releases what is acknowledged, so a connection that was replaced meanwhile must get no such response.
+        site = current()
+        await self._record_contact(site, request, size)
+        return response
+
+    def _connected(self, name: str, token: str) -> Callable[[], Site]:
+        """Return a function that returns the site's present record, or raises once the connection is replaced."""
+
+        def current() -> Site:
+            site = self._node.meta.state.sites.get(name)
+            if site is None or site.connection is None or site.connection.token != token:
+                raise CallerError(Status.STORAGE_GROUP_NOT_READY, "the center has closed this connection")
+            return site
+
+        current()
+        return current
+
+    async def _accept(self, site: Site, hello: Hello) -> Response:
+        node = self._node
+        precision = node.settings.timestamp_precision
+        if PER_MS[precision] < PER_MS[hello.precision]:
+            text = f"the edge's timestamp_precision is {hello.precision}, and the center's only {precision}"
+            return Refusal(Reason.INCOMPATIBLE, f"{text}: use a center with the same or a finer precision")
+        command = commands.AcceptConnection(site.name, hello.identity, hello.previous, hello.token)
+        if not await node.meta.propose(command, node.write_deadline()):
+            logger.warning("site %s: refused a connection of a rolled back, copied or replaced edge", site.name)
+            return Refusal(Reason.UNKNOWN_EDGE, _UNKNOWN_EDGE)
+        connection = self._connected(site.name, hello.token)().connection
+        if connection is None:
+            return Refusal(Reason.UNAVAILABLE, "the center has closed this connection")
+        settle_ms = await self._writes.delay_ms(site.name, connection.number) if connection.number > 1 else 0
+        return Welcome(min(hello.version, messages.VERSION), connection, precision, settle_ms)
+
+    def _traffic_of(self, site: Site) -> _Traffic:
+        traffic = self._traffic.get(site.name)
+        if traffic is None or traffic.created_ms != site.created_ms:
+            self._traffic = {
+                name: item for name, item in self._traffic.items() if self._node.meta.state.sites.get(name)
+            }
+            traffic = self._traffic[site.name] = _Traffic(site.created_ms)
+        return traffic
+
+    def _count_rows(self, site: Site, rows: int) -> None:
+        self._traffic_of(site).rows += rows
+
+    async def _record_contact(self, site: Site, request: Request, size: int) -> None:
+        node = self._node
+        traffic = self._traffic_of(site)
+        traffic.contact_ms = node.world.clock.wall_ms()
+        traffic.bytes += size
+        if isinstance(request, messages.Append) and request.report is not None:
+            traffic.report = request.report
+        if not isinstance(request, messages.Append) or (report := traffic.report) is None:
+            return
+        pause_ms = CONTACT_RECORD_MS if report.problems == site.report.problems else PROBLEMS_RECORD_MS
+        if request.report is not None and not 0 <= traffic.contact_ms - (site.contact_ms or 0) < pause_ms:
+            command = commands.RecordSiteContact(site.name, request.token, traffic.contact_ms, report)
+            await node.meta.propose(command, node.write_deadline())
+
+    def contacts(self) -> list[SiteContact]:
+        """Return the last contact of each site that has sent requests to this node."""
+        return [
+            SiteContact(site.name, traffic.contact_ms, traffic.report or site.report, traffic.rows, traffic.bytes)
+            for site in self._node.meta.state.sites.all()
+            if (traffic := self._traffic.get(site.name)) is not None and traffic.created_ms == site.created_ms
+        ]
+
+    async def _serve_contacts(self, _request: None, _deadline: Deadline) -> list[SiteContact]:
+        return self.contacts()

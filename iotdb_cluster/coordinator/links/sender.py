@@ -1,0 +1,325 @@
+"""Sends the changes of one link to its center. See docs/design/links.md. Importing this module loads Arrow."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Mapping
+from functools import reduce
+from operator import or_
+
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.link_records import SiteReport
+from iotdb_cluster.common.time_ranges import Intervals, unite
+from iotdb_cluster.coordinator.links.backlog import TableBacklog
+from iotdb_cluster.coordinator.links.comparison import Comparer
+from iotdb_cluster.coordinator.links.connection import CenterConnection
+from iotdb_cluster.coordinator.links.linked_table import DeclaredTable
+from iotdb_cluster.coordinator.links.new_rows import NewRows
+from iotdb_cluster.coordinator.links.progress import LinkProgress
+from iotdb_cluster.coordinator.links.services import LinkServices
+from iotdb_cluster.coordinator.links.tables import TableRowStore
+from iotdb_cluster.coordinator.links.trackers import GroupClaim, LinkTrackers
+from iotdb_cluster.coordinator.links.verification import Verification
+from iotdb_cluster.data.link_tracking import TableChanges, TrackedTable
+from iotdb_cluster.links.messages import PROBLEM_CHARS_MAX, PROBLEMS_MAX, Append, Appended
+from iotdb_cluster.links.schemas import table_names
+from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.links import linked_tables
+from iotdb_cluster.runtime.tasks import cancel_and_wait
+
+logger = logging.getLogger(__name__)
+
+ROUND_MS = 10_000  # between claims, unless the link's interval is longer
+UNSETTLED_ROUND_MS = 500  # the same while slots are moving, if a statement is waiting
+BUSY_INTERVAL_MS = 1_000  # longest interval between reads of the buffers during comparisons
+RESTING_CHECK_MS = 250  # while a table waits to repeat a step
+REPORT_MS = 30_000  # between the signs of life of an idle link, unless its interval is longer
+PROGRESS_RECORD_MS = 60_000
+RENEWAL_MS = 3_600_000  # between connections, so that a rollback of either end is noticed
+VERIFICATION_MS = 86_400_000
+VERIFIED_SPAN_MS = 7 * 86_400_000
+
+
+class Sender:
+    """Sends the changes of a link until its connection fails. A new sender starts from the trackers alone."""
+
+    def __init__(
+        self, services: LinkServices, progress: LinkProgress, connection: CenterConnection, settle_ms: int
+    ) -> None:
+        self._node = node = services.refreshing.node
+        self._clock = node.world.clock
+        self._progress = progress
+        self._connection = connection
+        self._interval_ms = progress.link.options.interval_ms
+        self._trackers = LinkTrackers(node, progress.link.id)
+        self._comparer = Comparer(
+            node, connection, TableRowStore(services.refreshing, services.writer, services.attributes)
+        )
+        self._new_rows = NewRows(node, connection, self._trackers, self._current_tables, self._changed_report)
+        self._tables: dict[int, TableBacklog] = {}
+        self._catalog_index = -1
+        self._settled_ms = self._clock.monotonic_ms() + settle_ms if settle_ms else None
+        self._claims: dict[int, GroupClaim] = {}
+        self._claimed_tables: list[TrackedTable] | None = None
+        self._claimed_slots = -1
+        self._kept: dict[int, TableChanges] | None = None
+        self._round: tuple[int, int] | None = None  # the number and wall-clock start of a round that has all changes
+        self._round_due_ms = 0.0
+        self._rows_sent_ms = -math.inf
+        self._report: SiteReport | None = None
+        self._reported_ms = -math.inf
+        self._recorded_ms = -math.inf
+        self._verification: Verification | None = None
+
+    async def run(self) -> None:
+        """Send changes until an error is raised."""
+        has_worked = False
+        while True:
+            self._progress.wake.clear()
+            now_ms = self._clock.monotonic_ms()
+            if now_ms - self._connection.opened_ms >= RENEWAL_MS:
+                await self._renew()
+            if (
+                now_ms >= self._round_due_ms
+                or self._progress.is_round_awaited
+                or self._tracked() != self._claimed_tables
+            ):
+                await self._begin_round()
+            elif now_ms - self._rows_sent_ms >= min(self._interval_ms, BUSY_INTERVAL_MS if has_worked else math.inf):
+                await self._send_rows()
+            has_worked = await self._work()
+            await self._publish()
+            if not has_worked:
+                await self._wait()
+
+    async def _renew(self) -> None:
+        await self._connection.open()  # every request of the previous connection has been answered
+        for table in self._tables.values():
+            table.declared.mapping = None
+
+    def _current_tables(self) -> Mapping[int, TableBacklog]:
+        state = self._node.meta.state
+        link = self._connection.link()
+        if state.decided == self._catalog_index:
+            return self._tables
+        self._catalog_index = state.decided
+        tables = linked_tables(state.tables, link)
+        names = table_names(tables, link.tables)
+        linked = set(names)
+        self._tables = {key: table for key, table in self._tables.items() if key in linked}
+        self._progress.tables = {key: table for key, table in self._progress.tables.items() if key in linked}
+        for table in tables:
+            if (known := self._tables.get(table.id)) is None:
+                declared = DeclaredTable(self._node, self._connection, table, names[table.id])
+                self._tables[table.id] = TableBacklog(
+                    self._clock, self._connection, self._comparer, declared, self._progress
+                )
+            elif known.declared.follow(table, names[table.id]):
+                known.retry_ms = 0.0
+        return self._tables
+
+    def _tracked(self) -> list[TrackedTable]:
+        return sorted(
+            (table.declared.tracked for table in self._current_tables().values()), key=lambda item: item.table
+        )
+
+    async def _send_rows(self) -> None:
+        self._rows_sent_ms = self._clock.monotonic_ms()
+        if await self._new_rows.send():
+            self._rows_sent_ms = -math.inf
+
+    # --- claims -------------------------------------------------------------------------------------------------------
+
+    async def _begin_round(self) -> None:
+        """Claim the changes so far, send their buffered rows, and add the others to the backlog."""
+        node = self._node
+        is_awaited = self._progress.is_round_awaited
+        self._progress.rounds += 1
+        started = self._progress.rounds, self._clock.wall_ms()
+        began_ms = self._clock.monotonic_ms()
+        await self._connection.confirm()
+        await self._release()
+        for table in list(self._current_tables().values()):
+            if table.declared.mapping is None and (declaration := table.next_step()) is not None:
+                await table.run(declaration)  # the center's version may ask for a comparison of all times
+        tracked = self._tracked()
+        slots = node.meta.state.members_changed
+        groups = (await self._trackers.read(tracked)).values()
+        has_settled = self._settled_ms is not None and began_ms >= self._settled_ms
+        is_claim = (
+            has_settled
+            or (tracked, slots) != (self._claimed_tables, self._claimed_slots)
+            or any(not group.is_current or any(group.pending.values()) for group in groups)
+        )
+        delivered, undelivered = await self._claim(tracked, slots, has_settled) if is_claim else ({}, {})
+        for key, table in self._current_tables().items():
+            changes = delivered.get(key, TableChanges()), undelivered.get(key, TableChanges())
+            table.add(*changes, is_claim=is_claim, is_awaited=is_awaited)
+        if has_settled:
+            self._settled_ms = None
+        await self._release()
+        await self._connection.confirm()
+        # Changes that were moving between groups with their slots may have been missed.
+        is_moving = slots != node.meta.state.members_changed or any(group.is_receiving for group in groups)
+        self._round = None if is_moving or self._settled_ms is not None else started
+        pause_ms = UNSETTLED_ROUND_MS if is_moving and self._progress.waiters else max(ROUND_MS, self._interval_ms)
+        self._round_due_ms = min(began_ms + pause_ms, self._settled_ms or math.inf)
+
+    async def _claim(
+        self, tracked: list[TrackedTable], slots: int, repeats_all: bool
+    ) -> tuple[dict[int, TableChanges], dict[int, TableChanges]]:
+        """Return the new changes by table: of groups whose buffered rows have all been sent, and of the others."""
+        if not self._new_rows.cursors:
+            await self._send_rows()  # starts the buffers, so that only the first claim has to be compared
+        earlier = self._claims
+        claims = await self._trackers.claim(tracked)
+        # A buffered row that is sent after a comparison would revive a row that this claim has deleted.
+        while self._is_behind(claims):
+            await self._send_rows()
+        delivered: dict[int, TableChanges] = {}
+        undelivered: dict[int, TableChanges] = {}
+        for group, claim in claims.items():
+            is_known = claim.is_continuous and group in earlier and not repeats_all
+            is_unbroken = is_known and self._new_rows.is_unbroken_since(group, earlier[group].index)
+            is_same_owner = slots == self._claimed_slots == self._node.meta.state.members_changed
+            changes = delivered if is_unbroken and is_same_owner else undelivered
+            for key, item in (claim.new if is_known else claim.tables).items():
+                changes[key] = changes.get(key, TableChanges()) | item
+        self._claims = claims
+        self._claimed_tables = tracked
+        self._claimed_slots = slots
+        self._kept = None
+        return delivered, undelivered
+
+    def _is_behind(self, claims: Mapping[int, GroupClaim]) -> bool:
+        cursors = self._new_rows.cursors
+        groups = [group.id for group in self._node.meta.state.groups if group.id in claims]
+        return any(cursors.get(group, -1) < claims[group].index for group in groups)
+
+    async def _release(self) -> None:
+        """Release the claimed changes that the center has, unless a delayed write could still overwrite them."""
+        if not self._claims or self._settled_ms is not None:
+            return
+        kept = {key: changes for key, table in self._tables.items() if (changes := table.outstanding())}
+        if kept != self._kept:
+            await self._trackers.release(self._claims, kept)
+            self._kept = kept
+
+    # --- comparisons --------------------------------------------------------------------------------------------------
+
+    async def _work(self) -> bool:
+        """Do one step of the backlog of the next table, or else of a verification. Return False if there is none."""
+        for key, table in self._current_tables().items():
+            if (step := table.next_step()) is not None:
+                self._tables[key] = self._tables.pop(key)  # tables take turns
+                await table.run(step)
+                return True
+        return await self._verify()
+
+    async def _verify(self) -> bool:
+        progress = self._progress
+        waiters = [item for item in progress.waiters.values() if item.verified is not None and item.results is None]
+        waiter = next((item for item in waiters if item.round <= progress.complete_round), None)
+        if self._verification is not None and self._verification.waiter is not waiter:
+            self._verification = None  # abandoned, or the daily one gives way
+        if self._verification is None:
+            if (ranges := self._due_ranges() if waiter is None else waiter.verified) is None:
+                return False
+            self._verification = Verification(self._comparer, self._tables, ranges, self._pending_times, waiter)
+        if not self._verification.is_done:
+            return await self._verification.step(self._tables, self._clock.monotonic_ms())
+        if waiter is None:
+            await self._record_progress(self._clock.wall_ms())
+        else:
+            waiter.results = self._verification.results
+        self._verification = None
+        return True
+
+    def _due_ranges(self) -> Intervals | None:
+        """Return the times for the daily verification, or None unless it is due."""
+        link = self._connection.link()
+        now_ms = self._clock.wall_ms()
+        if self._round is None or abs(now_ms - (link.verified_ms or link.created_ms)) < VERIFICATION_MS:
+            return None
+        return ((self._node.valid_from(now_ms, VERIFIED_SPAN_MS), INT64_MAX),)
+
+    async def _pending_times(self, table_id: int) -> Intervals:
+        groups = (await self._trackers.read(self._tracked())).values()
+        changes = reduce(or_, (group.pending.get(table_id, TableChanges()) for group in groups), TableChanges())
+        return unite([changes.changed, changes.deleted])
+
+    # --- progress -----------------------------------------------------------------------------------------------------
+
+    async def _publish(self) -> None:
+        """Update the link's status, tell the center if that is due, and then wake the statements that are waiting."""
+        progress = self._progress
+        tables = list(self._current_tables().values())
+        started = self._round if self._tracked() == self._claimed_tables else None
+        for table in tables:
+            table.publish()
+            if started is not None and table.is_complete:
+                table.progress.complete_round, table.progress.complete_until_ms = started
+            behind_ms = self._clock.wall_ms() - (table.progress.complete_until_ms or 0)
+            is_recent = behind_ms <= 2 * max(ROUND_MS, self._interval_ms)
+            table.progress.is_catching_up = not (is_recent and (table.is_complete or table.progress.complete_round))
+        rounds = [max(table.progress.complete_round, table.progress.error_round) for table in tables]
+        complete_round = 0 if started is None else min([started[0], *rounds])
+        times = [table.progress.complete_until_ms or 0 for table in tables]
+        if started is not None:
+            progress.complete_until_ms = min([started[1], *times]) or None
+        has_advanced = complete_round > progress.complete_round
+        if has_advanced:
+            await self._release()
+        report = self._current_report()
+        is_news = self._report is None or report.problems != self._report.problems
+        is_news |= has_advanced and (bool(progress.waiters) or not (self._report and self._report.complete_until_ms))
+        if is_news or self._clock.monotonic_ms() >= self._report_due_ms():
+            await self._connection.request(Append(self._connection.token, (), self._reported(report)), Appended)
+        progress.complete_round = max(progress.complete_round, complete_round)
+        if progress.complete_until_ms and self._clock.monotonic_ms() - self._recorded_ms >= PROGRESS_RECORD_MS:
+            await self._record_progress(None)
+
+    async def _record_progress(self, verified_ms: int | None) -> None:
+        command = commands.RecordLinkProgress(self._progress.link.id, self._progress.complete_until_ms, verified_ms)
+        await self._node.meta.propose(command, self._node.write_deadline())
+        self._recorded_ms = self._clock.monotonic_ms()
+
+    def _current_report(self) -> SiteReport:
+        link = self._connection.link()
+        names = {record.id: record.name for record in link.tables}
+        problems = [f"{table.name}: {table.error}" for table in self._progress.tables.values() if table.error]
+        problems += [f"{names.get(key, key)}: rows expired at the edge before they were sent" for key, _ in link.gaps]
+        shown = tuple(problem[:PROBLEM_CHARS_MAX] for problem in sorted(problems)[:PROBLEMS_MAX])
+        return SiteReport(self._interval_ms, self._progress.complete_until_ms, shown)
+
+    def _reported(self, report: SiteReport) -> SiteReport:
+        self._report = report
+        self._reported_ms = self._clock.monotonic_ms()
+        return report
+
+    def _changed_report(self) -> SiteReport | None:
+        report = self._current_report()
+        return None if report == self._report else self._reported(report)
+
+    def _report_due_ms(self) -> float:
+        return self._reported_ms + max(REPORT_MS, self._interval_ms + BUSY_INTERVAL_MS)
+
+    async def _wait(self) -> None:
+        """Wait until something is due, a statement asks for a round, or a buffer is filling up."""
+        due_ms = min(self._round_due_ms, self._rows_sent_ms + self._interval_ms, self._report_due_ms())
+        wait_ms = due_ms - self._clock.monotonic_ms()
+        if self._verification is not None or not all(table.is_complete for table in self._tables.values()):
+            wait_ms = min(wait_ms, RESTING_CHECK_MS)
+        if wait_ms <= 0 or self._progress.wake.is_set():
+            return
+        filling = asyncio.create_task(self._trackers.wait_for_rows(self._new_rows.cursors, wait_ms + BUSY_INTERVAL_MS))
+        woken = asyncio.create_task(self._progress.wake.wait())
+        try:
+            await asyncio.wait([filling, woken], timeout=wait_ms / 1000, return_when=asyncio.FIRST_COMPLETED)
+            if filling.done():
+                filling.result()
+                self._rows_sent_ms = -math.inf
+        finally:
+            await cancel_and_wait(filling, woken)

@@ -1,0 +1,246 @@
+"""The messages between an edge and its center. See docs/design/links.md.
+
+A message is a version byte and a MessagePack array. Edges upgrade late, so tags and the order of fields never change,
+and new fields are appended with defaults. Times are in the center's precision, unless their names end in `_ms`.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Annotated, Final, TypeAlias
+
+import msgspec
+
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.link_records import Connection, SiteReport
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.links.slices import GROUPS_MAX, STEPS_MAX, Count, Extent, Grid, Int64, Slice
+from iotdb_cluster.tables.catalog import Category
+
+VERSION: Final = 1  # the highest that this release speaks; `Hello` and its response always have version 1
+BATCHES_MAX: Final = 256
+COLUMNS_MAX: Final = 65_535
+PROBLEMS_MAX: Final = 8
+PROBLEM_CHARS_MAX: Final = 400
+_CONNECTION_NUMBER_MAX = INT64_MAX // 2
+
+Token = Annotated[str, msgspec.Meta(min_length=1, max_length=128)]
+Name = Annotated[str, msgspec.Meta(min_length=1, max_length=1_024)]
+Precision = Annotated[str, msgspec.Meta(pattern=r"\A[mun]s\Z")]
+
+
+class MalformedMessage(Exception):
+    """Raised for bytes that are not a message of a known version."""
+
+
+class _Message(msgspec.Struct, frozen=True, array_like=True):
+    """The base class of all messages."""
+
+
+class DeclaredColumn(_Message, frozen=True):
+    name: Name
+    type: ClientType
+    category: Category
+
+
+class Batch(_Message, frozen=True):
+    """New rows of a table, as a `RowEncoder` writes them."""
+
+    table: Name
+    rows: bytes
+
+
+# --- requests ---------------------------------------------------------------------------------------------------------
+
+
+class Hello(_Message, frozen=True, tag=1):
+    """Opens the connection `token`, which follows `previous`. The response is `Welcome`."""
+
+    version: Annotated[int, msgspec.Meta(ge=1)]
+    identity: Token
+    previous: Connection | None
+    token: Token
+    precision: Precision
+
+
+class _Request(_Message, frozen=True):
+    """A request on the open connection `token`."""
+
+    token: Token
+
+
+class Declare(_Request, frozen=True, tag=2):
+    """Describes a table, before its rows are sent. Another `origin` than last time is a break. See `Declared`."""
+
+    table: Name
+    origin: Token
+    columns: Annotated[tuple[DeclaredColumn, ...], msgspec.Meta(max_length=COLUMNS_MAX)]
+    now_ms: Int64
+
+
+class Append(_Request, frozen=True, tag=3):
+    """Delivers new rows, a changed report, or neither as a sign of life. The response is `Appended`."""
+
+    batches: Annotated[tuple[Batch, ...], msgspec.Meta(max_length=BATCHES_MAX)]
+    report: SiteReport | None
+
+
+class Compare(_Request, frozen=True, tag=4):
+    """Asks whether a slice has this `checksum` at the center. The response is `Checksums` or `Oversized`."""
+
+    table: Name
+    piece: Slice
+    grid: Grid
+    checksum: Annotated[bytes, msgspec.Meta(min_length=8, max_length=8)]
+
+
+class Repair(_Request, frozen=True, tag=5):
+    """Sends all rows in some cells of a slice. `cells` has a bit for each. The response is `Repaired` or `Oversized`.
+
+    Before the site's horizon, the center replaces values only if the request `overwrites`. It counts its surplus rows
+    from `complete_from` on, and removes them if the edge has `announced` how many it is going to remove in all.
+    """
+
+    table: Name
+    piece: Slice
+    grid: Grid
+    cells: Annotated[bytes, msgspec.Meta(max_length=GROUPS_MAX * STEPS_MAX // 8)]
+    rows: bytes | None
+    overwrites: bool
+    complete_from: Int64 | None
+    announced: Count | None
+
+
+class Announce(_Request, frozen=True, tag=6):
+    """Asks whether `rows`, counted from `horizon` up to `newest`, may be removed. The response is `Decision`."""
+
+    table: Name
+    rows: Count
+    newest: Int64
+    horizon: Int64
+
+
+# --- responses --------------------------------------------------------------------------------------------------------
+
+
+class Reason(IntEnum):
+    """Why the center has refused a request, which tells the edge what to do."""
+
+    UNAVAILABLE = 1  # the outcome is unknown: connect again
+    UNKNOWN_EDGE = 2  # another history of this site has connected since: pause
+    INCOMPATIBLE = 3  # an operator must act
+    TABLE = 4  # stop this table for a while
+    UNDECLARED = 5  # declare the table again, and repeat the request
+    UNKNOWN_DEVICES = 6  # repeat the request with all tags
+    BUSY = 7  # repeat the comparison later
+
+
+class Refusal(_Message, frozen=True, tag=1):
+    reason: Reason
+    message: str = ""
+
+
+class Welcome(_Message, frozen=True, tag=2):
+    """Accepts a connection. Writes of earlier ones may still take effect for `settle_ms`."""
+
+    version: int
+    connection: Connection
+    precision: Precision
+    settle_ms: Count
+
+
+class Declared(_Message, frozen=True, tag=3):
+    """The center's type of each declared column. If `version` changes, the center may lack any row."""
+
+    types: tuple[ClientType, ...]
+    version: Token
+    horizon: Int64
+    ttl_ms: Count | None
+    held: Count
+
+
+class Appended(_Message, frozen=True, tag=4):
+    """Confirms that all batches are durable, except those of the `refused` tables."""
+
+    refused: dict[str, Refusal]
+
+
+class Checksums(_Message, frozen=True, tag=5):
+    """The checksums of a slice's cells as little-endian uint64. None if the slice is equal, and empty if it is."""
+
+    cells: bytes | None
+
+
+class Oversized(_Message, frozen=True, tag=6):
+    """The center has too many rows in a slice, so the edge has to divide it."""
+
+    extent: Extent
+
+
+class Repaired(_Message, frozen=True, tag=7):
+    """The numbers of rows that a `Repair` found, as in `Differences`. If `is_held`, the surplus ones have stayed."""
+
+    written: Count = 0
+    kept: Count = 0
+    surplus: Count = 0
+    newest_surplus: Int64 = INT64_MIN
+    is_held: bool = False
+
+
+class Decision(_Message, frozen=True, tag=8):
+    """The response to `Announce`. If `horizon` has moved, the edge has to count again."""
+
+    is_allowed: bool
+    horizon: Int64
+
+
+TableRequest: TypeAlias = Compare | Repair | Announce
+Request: TypeAlias = Hello | Declare | Append | TableRequest
+Response: TypeAlias = Refusal | Welcome | Declared | Appended | Checksums | Oversized | Repaired | Decision
+
+_REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)
+_RESPONSES: Final[msgspec.msgpack.Decoder[Response]] = msgspec.msgpack.Decoder(Response)
+
+
+def encode(message: Request | Response) -> bytes:
+    return bytes([VERSION]) + msgspec.msgpack.encode(message)
+
+
+def _payload(body: bytes) -> memoryview:
+    if not body or not 1 <= body[0] <= VERSION:
+        raise MalformedMessage(f"it does not begin with a version up to {VERSION}")
+    return memoryview(body)[1:]
+
+
+def decode_request(body: bytes) -> Request:
+    """Decode an untrusted request. Raises MalformedMessage."""
+    try:
+        request = _REQUESTS.decode(_payload(body))
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise MalformedMessage(str(error)) from None
+    match request:
+        case Hello(previous=Connection(number)) if not 0 < number <= _CONNECTION_NUMBER_MAX:
+            raise MalformedMessage(f"{number} is not the number of a connection")
+        case Append(report=SiteReport() as report) if not _is_valid_report(report):
+            raise MalformedMessage("its report exceeds the limits")
+        case Compare(piece=piece, grid=grid) | Repair(piece=piece, grid=grid):
+            if piece.low > piece.high or piece.part >= piece.parts or grid.first > grid.last:
+                raise MalformedMessage("its slice is empty")
+    return request
+
+
+def _is_valid_report(report: SiteReport) -> bool:
+    return (
+        0 <= report.interval_ms <= INT64_MAX
+        and 0 <= (report.complete_until_ms or 0) <= INT64_MAX
+        and len(report.problems) <= PROBLEMS_MAX
+        and all(len(problem) <= PROBLEM_CHARS_MAX for problem in report.problems)
+    )
+
+
+def decode_response(body: bytes) -> Response:
+    """Decode a response. Raises MalformedMessage."""
+    try:
+        return _RESPONSES.decode(_payload(body))
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise MalformedMessage(str(error)) from None
