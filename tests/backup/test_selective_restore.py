@@ -13,8 +13,9 @@ from iotdb_cluster.common.blocks import Devices
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.write.database_loader import DatabaseLoader
 from iotdb_cluster.meta import MetaState
+from iotdb_cluster.meta.levels import features_at
 from tests.backup.scenario import Plant
-from tests.support.simulated_backups import wait_for_job
+from tests.support.simulated_backups import files_below, run_job, target_with, wait_for_job
 from tests.support.simulated_sessions import SqlSession
 
 INSERT = DatabaseLoader, "insert"
@@ -174,3 +175,47 @@ def test_wrongly_written_rows_are_not_published_and_can_be_discarded(distort: An
         assert plant.sql("SHOW TABLES") == []
         assert plant.send_command(1, "abort-restore", database="plant") == {"aborted": ["plant"]}
         plant.until(lambda: not plant.machines(1)[1].data.shards())
+
+
+def test_a_saved_query_follows_its_restored_sources_or_is_reported() -> None:
+    with Plant() as plant:
+        plant.write([0])
+        plant.tree("INSERT INTO root.p.a(time, x) VALUES (1, 1.5)")
+        plant.sql("CREATE VIEW tree (site TAG, x DOUBLE FIELD) AS root.p.**")
+        plant.sql("CREATE VIEW counted AS SELECT count(*) AS n FROM m")
+        plant.sql("CREATE VIEW above AS SELECT n, x FROM plant.counted, tree")
+        plant.sql("CREATE USER anna 'secret12'")
+        plant.sql("GRANT ALL ON DATABASE plant TO USER anna")
+        SqlSession(plant, user="anna")("CREATE VIEW own AS SELECT v FROM m")
+        plant.job("backup")
+        plant.sql("DROP USER anna")
+        assert plant.job("restore", database="plant", new_database="whole")["broken_views"] == ["whole.own"]
+        plant.sql("INSERT INTO whole.m VALUES (99, 's0', 1)")
+        assert [plant.sql(f"SELECT * FROM {name}.above") for name in ("plant", "whole")] == [[(10, 1.5)], [(11, 1.5)]]
+        assert plant.sql.code("SELECT * FROM whole.own") == 803
+        result = plant.job("restore", database="plant", table="counted", new_database="part")
+        assert result["broken_views"] == ["part.counted"]
+        assert plant.sql.code("SELECT * FROM part.counted") == 701
+        plant.sql("DROP TABLE m")
+        assert plant.job("restore", database="plant", table="m")["broken_views"] == ["plant.counted", "plant.own"]
+        plant.sql("CREATE OR REPLACE VIEW counted AS SELECT count(*) AS n FROM m")
+        assert plant.sql("SELECT n FROM above") == [(10,)]
+
+
+def test_a_full_restore_keeps_saved_queries_and_their_owners() -> None:
+    with Plant() as source:
+        source.write([0])
+        source.sql("CREATE USER anna 'secret12'")
+        source.sql("GRANT ALL ON DATABASE plant TO USER anna")
+        SqlSession(source, user="anna")("CREATE VIEW counted AS SELECT count(v) AS n FROM m")
+        source.sql("ALTER TABLE m RENAME TO renamed")
+        assert not run_job(source, "backup")["failure"]
+        files = dict(files_below(source.disk(1), "/backup"))
+    with target_with(files) as target:
+        with patch.object(MetaState, "features", features_at(7)):
+            assert "finish the upgrade" in run_job(target, "restore")["failure"]
+        assert not run_job(target, "restore")["failure"]
+        sql = SqlSession(target)
+        assert sql("SELECT n FROM counted") == [(10,)]
+        sql("DROP USER anna")
+        assert sql.code("SELECT n FROM counted") == 803

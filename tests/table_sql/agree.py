@@ -1,4 +1,4 @@
-"""Random table queries must give the same rows with pushdown on and off, on one node and on four.
+"""Random table queries must give the same rows with pushdown on and off, on one node and on four, and through views.
 
     python -m tests.table_sql.agree [--queries N] [--seed S]
 
@@ -29,6 +29,7 @@ from tests.support.processes import Processes
 from tests.support.tsblocks import TsBlockReader
 from tests.table_sql.combined_queries import CombinedQueries
 from tests.table_sql.random_queries import COLUMNS, HOUR, Queries, random_rows, same_rows
+from tests.table_sql.view_queries import with_views
 
 QUERIES_PER_DATABASE = 200
 RESPONSE_TIMEOUT_S = 240
@@ -71,6 +72,14 @@ class TableClient:
         self.call("closeOperation", client().TSCloseOperationReq(self.session, first.queryId, 1))
         header = [f"{name}:{kind}" for name, kind in zip(first.columns or (), first.dataTypeList or (), strict=True)]
         return header, [tuple(cell.decode() if isinstance(cell, bytes) else cell for cell in row) for row in rows]
+
+    def define_view(self, name: str, query: str) -> bool:
+        """Create or replace a view. Return False if its query is refused."""
+        try:
+            self.start(f"CREATE OR REPLACE VIEW {name} AS {query}")
+        except RequestRefused:
+            return False
+        return True
 
     def insert_doubles(
         self, table: str, devices: Sequence[str], times: np.ndarray, fields: dict[str, np.ndarray]
@@ -142,10 +151,13 @@ def run(clusters: Sequence[Sequence[int]], count: int, seed: int) -> str:
                 text = rng.choice(generators).query()
                 header, rows = model.query(text, zone=ZoneInfo(ZONE), pushdown=False)
                 for nodes in sessions:
-                    for hint in ("", " /*+ NO_PUSHDOWN */"):
-                        result = rng.choice(nodes).query(text + hint, rng.choice((50, 10_000)))
+                    forms = [text, f"{text} /*+ NO_PUSHDOWN */"]
+                    if (view_rng := random.Random(text)).random() < 1 / 3:
+                        forms.append(with_views(view_rng, text, nodes[0].define_view))
+                    for form in forms:
+                        result = rng.choice(nodes).query(form, rng.choice((50, 10_000)))
                         if result[0] != header or not same_rows(result[1], rows):
-                            return f"{len(nodes)} nodes: {text}{hint}\nexpected {header} {rows}\ngot {result}"
+                            return f"{len(nodes)} nodes: {text}\nas {form}\nexpected {header} {rows}\ngot {result}"
             for nodes in sessions:
                 nodes[0].start(f"DROP DATABASE {database}")
     return ""

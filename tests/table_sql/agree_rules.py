@@ -1,7 +1,8 @@
 """Random queries with joins, subqueries and windows must agree with all rules, with none, and on an earlier release.
 
 Each round has its own data, on four shards, and 200 queries. Odd rounds run with the low limits of `small_limits`,
-and every fifth of those on two nodes. The last line of output is a JSON object.
+and every fifth of those on two nodes. A third of the queries run once more with parts of them as views.
+The last line of output is a JSON object.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from tests.table_sql.agree import QUERIES_PER_DATABASE, TableClient, table_scrip
 from tests.table_sql.combined_queries import CombinedQueries
 from tests.table_sql.random_queries import FIELDS, random_rows, same_rows
 from tests.table_sql.series_queries import SeriesQueries
+from tests.table_sql.view_queries import with_views
 
 PARTITION_S = 30 * 86_400
 ROWS_SHOWN = 4
@@ -145,6 +147,9 @@ class Comparison:
             for text in queries:
                 actual = outcome_of(client, text)
                 others = {"no rules": outcome_of(client, f"{text} /*+ NO_PUSHDOWN */")}
+                if not isinstance(actual, str) and (rng := random.Random(text)).random() < 1 / 3:
+                    others["views"] = outcome_of(client, with_views(rng, text, client.define_view))
+                    self.counts["with views"] += 1
                 if released:
                     others["the release"] = released[text]
                 self.counts["refused" if isinstance(actual, str) else "with rows" if actual[1] else "empty"] += 1

@@ -24,6 +24,7 @@ _WRITES = {
     *("import", "merge", "reassign", "refresh", "reindex", "revoke", "security", "truncate", "update"),
     "vacuum",
 }
+_CREATE_VIEW = re.compile(r"\s*+create\s++(?:or\s++replace\s++)?view\b", re.IGNORECASE)
 _TABLE_STATEMENTS = {
     **dict.fromkeys(("ANALYSE", "ANALYZE", "CLUSTER", "REINDEX", "VACUUM"), ""),
     "CHECKPOINT": "FLUSH",
@@ -62,8 +63,8 @@ def _command(tokens: TokenStream) -> SessionCommand:
     if first == "explain":
         return _remaining_query(tokens)
     if first in _WRITES:
-        tokens.source_until()
-        return commands.RefusedWrite(first.upper())
+        is_view = _CREATE_VIEW.match(tokens.source_until()) is not None
+        return commands.RefusedWrite("CREATE VIEW" if is_view else first.upper())
     if first in _UNSUPPORTED:
         raise not_supported(first.upper())
     if first not in _RULES:

@@ -6,14 +6,16 @@ import math
 from collections.abc import Callable
 from decimal import Decimal
 
-from iotdb_cluster.table_sql.bind.expressions import value_function
+from sqlglot import exp
+
+from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, bound_function
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.arrays import constant_elements
 from iotdb_cluster.table_sql.expressions.calls import NUMBER, Parameter
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.tree import Sql, joined
 from iotdb_cluster.table_sql.expressions.types import DOUBLE, INT32, INTEGERS, NUMBERS, ArrayType
-from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value, evaluate_once, failure
+from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value, constant, evaluate_once, failure
 from iotdb_cluster.tables.errors import semantic_error
 
 SIGNATURE = "width_bucket(x, low [, high] [, count])"
@@ -77,8 +79,20 @@ def equal_bucket(
     return computed_value(evaluate_once([*numbers, rules.cast(buckets, INT32)], bucket), INT32)
 
 
-def _width_bucket(rules: TypeRules, *values: SqlValue) -> SqlValue:
+def _argument(compiler: SqlCompiler, node: exp.Expr) -> SqlValue:
+    """Translate an argument. An array that mixes constant integers and decimals becomes a constant too."""
+    value = compiler.value(node)
+    if isinstance(node, exp.Array) and value.type == ArrayType(DOUBLE) and not value.is_constant:
+        elements = [compiler.value(element) for element in node.expressions]
+        if all(element.is_constant and element.type in NUMBERS for element in elements):
+            return constant(tuple(float(element.constant) for element in elements), value.type)
+    return value
+
+
+def _width_bucket(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     """Translate width_bucket in a table session, which has no exact decimals."""
+    rules = compiler.rules
+    values = [_argument(compiler, argument) for argument in node.expressions]
     kinds = [value.type for value in values]
     if len(values) == 2 and kinds[0] in (*NUMBERS, None):
         return threshold_bucket(rules, *values)
@@ -87,7 +101,7 @@ def _width_bucket(rules: TypeRules, *values: SqlValue) -> SqlValue:
     return equal_bucket(rules, [rules.cast(value, DOUBLE) for value in values[:3]], values[3], floored_quotient)
 
 
-WIDTH_BUCKET = value_function(
+WIDTH_BUCKET = bound_function(
     SIGNATURE,
     _width_bucket,
     "The bucket of x, from 1, among `count` equal ones: 0 below `low`, and `count` + 1 from `high` on. "

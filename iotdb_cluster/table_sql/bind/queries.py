@@ -140,6 +140,7 @@ def _plan_of(workspace: Workspace, result: Relation) -> QueryPlan:
         time_keys=workspace.time_keys,
         calendar=workspace.calendar,
         now=workspace.now,
+        view_calendars=workspace.view_calendars,
     )
 
 

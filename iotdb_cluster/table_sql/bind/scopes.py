@@ -203,6 +203,7 @@ class Workspace:
     query_numbers: Iterator[int] = field(default_factory=count)  # count the subqueries
     names: ColumnNames = field(default_factory=ColumnNames)
     subqueries: Subqueries = field(default_factory=Subqueries)
+    view_calendars: list[Calendar] = field(default_factory=list)  # those of the expanded views
 
     def __post_init__(self) -> None:
         self.rules = self.dialect.rules(self.calendar)

@@ -31,6 +31,7 @@ def view_workspace(outer: Workspace, view: Table, query: SavedQuery, zone: tzinf
         error.message = f"in the view '{view.full_name}': {error.message}"
         raise
     outer.time_keys.needs_exact_ranges = needs_exact_ranges
+    outer.view_calendars.append(calendar)
     outer.computing_selects = inner.computing_selects
     views = *outer.statement.views, *inner.statement.views, replace(inner.statement, views=())
     outer.statement = replace(outer.statement, views=views)

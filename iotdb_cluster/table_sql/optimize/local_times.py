@@ -60,7 +60,7 @@ def unroll_calendar_windows(plan: QueryPlan) -> None:
 def unroll_zone_offsets(plan: QueryPlan) -> None:
     """Let fragments search a few clock changes for a row's local time, instead of calling DuckDB's slow conversion."""
     named = (calendar for _, calendar in plan.time_keys.local_times.values())
-    for calendar in dict.fromkeys([plan.calendar, *named]):
+    for calendar in dict.fromkeys([plan.calendar, *plan.view_calendars, *named]):
         for scan in plan.scans() if fixed_offset(calendar.zone) is None else ():
             if not (expressions := _fragment_expressions(scan)):
                 continue

@@ -89,6 +89,7 @@ class QueryPlan:
     time_keys: TimeKeys
     calendar: Calendar
     now: Late[int]
+    view_calendars: Sequence[Calendar] = ()
     fallbacks: Fallbacks = NO_FALLBACKS
     direct: Late[DirectPlan] | None = None
     formulas: Sequence[Mapping[str, Sql]] = ()  # the columns that each `EvaluateFormula` of `direct` computes

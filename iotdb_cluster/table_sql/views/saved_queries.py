@@ -75,6 +75,6 @@ def _columns(fields: Sequence[RelationField], names: Sequence[str]) -> tuple[Tab
         kind = client_type(field.value.type)
         category = Category.TIME if index == time_index else Category.FIELD
         if field.stored is not None and field.stored.category in (Category.TAG, Category.ATTRIBUTE):
-            category = field.stored.category
+            category = Category.TAG  # a view has no devices, each of which would have one value of an attribute
         columns.append(TableColumn(name, kind, category))
     return tuple(columns)

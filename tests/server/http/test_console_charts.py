@@ -286,6 +286,23 @@ def test_completion_and_examples_follow_the_selected_database(page: Any) -> None
         page.locator(".answer:not(.busy) .rows").wait_for()
 
 
+def test_saved_queries_are_charted_or_previewed(page: Any, port: int) -> None:
+    execute(
+        port,
+        "CREATE DATABASE reports",
+        "CREATE VIEW reports.peaks AS SELECT time AS at, region, max(speed) AS peak FROM trucks GROUP BY 1, 2",
+        "CREATE VIEW reports.sizes AS SELECT region, count(DISTINCT name) AS fleet FROM trucks GROUP BY 1",
+    )
+    page.reload()
+    browse(page, "reports", "peaks", "peak")
+    expect_lines(page, REGIONS)
+    peaks = [[max(speed(n, tick) for n in senders(tick) if n % 2 == side) for side in (0, 1)] for tick in range(TICKS)]
+    assert charted_values(page) == peaks
+    browse(page, "reports", "sizes", "rows")
+    page.locator(".answer:not(.busy) .rows").get_by_text(str(DEVICES // 2)).first.wait_for()
+    execute(port, "DROP DATABASE reports")
+
+
 def test_cluster_page_shows_disk_use_rejected_writes_rollups_and_the_last_backup(
     page: Any, port: int, node: Processes, tmp_path: Path
 ) -> None:

@@ -143,10 +143,12 @@ def test_query_cannot_miss_the_rows_of_its_transaction(
     postgres: PostgresNode, connection: psycopg.Connection, table: str
 ) -> None:
     postgres.execute(f"CREATE TABLE {table}_other (n INT32)")
-    for _ in range(3):  # also with a cached plan
-        assert connection.execute(f"SELECT count(*) FROM {table}").fetchall() == [(0,)]
+    postgres.execute(f"CREATE VIEW {table}_view AS SELECT * FROM {table}")
+    counts = f"SELECT count(*) FROM {table}", f"SELECT count(*) FROM {table}_view"
+    for query in counts * 3:  # also with a cached plan
+        assert connection.execute(query).fetchall() == [(0,)]
     connection.execute(f"BEGIN; SAVEPOINT empty; {insert(table, 1)}; SAVEPOINT full; SELECT * FROM {table}_other")
-    for query in (f"SELECT count(*) FROM {table}", f"INSERT INTO {table}_other SELECT * FROM {table}"):
+    for query in (*counts, f"INSERT INTO {table}_other SELECT * FROM {table}"):
         with pytest.raises(errors.FeatureNotSupported, match="COMMIT first"):
             connection.execute(query)
         connection.execute("ROLLBACK TO full")
@@ -197,6 +199,31 @@ def test_copy_can_be_cancelled_while_it_waits_for_data(postgres: PostgresNode, t
         assert states(client.exchange()) == ["57014"]
         assert states(client.exchange(data[-3:] + raw.message("c") + raw.query(insert(table, 1)))) == []
     assert numbers(postgres, table) == [1]
+
+
+def test_a_view_of_a_table_session_is_listed_and_read(
+    postgres: PostgresNode, connection: psycopg.Connection, table: str
+) -> None:
+    query = f"SELECT time, n * 2 AS twice FROM {table}"
+    with pytest.raises(errors.ReadOnlySqlTransaction, match='iotdb sql --database plant -e "CREATE VIEW'):
+        connection.execute(f"create or replace view {table}_v AS {query}")
+    postgres.execute(f"CREATE VIEW {table}_v AS {query}")
+    connection.execute(insert(table, 3))
+    for text, rows in {
+        "SELECT table_type FROM information_schema.tables WHERE table_name = %s": [("VIEW",)],
+        "SELECT view_definition FROM information_schema.views WHERE table_name = %s": [(query,)],
+        "SELECT relkind, pg_get_viewdef(oid) FROM pg_class WHERE relname = %s": [("v", query)],
+        "SELECT attname, atttypid::regtype::text FROM pg_attribute WHERE attrelid = %s::regclass": [
+            ("time", "timestamp with time zone"),
+            ("twice", "integer"),
+        ],
+    }.items():
+        assert connection.execute(text, [f"{table}_v"]).fetchall() == rows
+    bounded = f"SELECT twice FROM public.{table}_v WHERE time >= %s"
+    assert [connection.execute(bounded, [day]).fetchall() for day in ("2025-01-01", "2025-01-02")] == [[(6,)], []]
+    for write in (insert(f"{table}_v", 1), f"COPY {table}_v FROM STDIN"):
+        with pytest.raises(errors.FeatureNotSupported, match="is a view"):
+            connection.execute(write)
 
 
 def test_advice_for_create_table_is_a_valid_statement(postgres: PostgresNode, connection: psycopg.Connection) -> None:

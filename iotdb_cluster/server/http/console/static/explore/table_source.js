@@ -2,7 +2,16 @@
 
 import { isNumeric, tagText } from "../formats.js";
 import { fixedListing, listing } from "../schema/listing.js";
-import { hasAnyOf, isLabel, listColumns, listValues, quoteName, quoteString, where } from "../schema/tables.js";
+import {
+  hasAnyOf,
+  isLabel,
+  isSavedQuery,
+  listColumns,
+  listValues,
+  quoteName,
+  quoteString,
+  where,
+} from "../schema/tables.js";
 import { perMs, records, scalar, toMs, toTimestamp, tuples } from "../server.js";
 import { LINES_PER_PAGE, ROWS_MAX, canAverage, durationOf, pageOf, readableSample } from "./points.js";
 
@@ -14,8 +23,9 @@ const groupBy = (keys) => (keys.length ? `\nGROUP BY ${keys.join(", ")}` : "");
 export class TableSource {
   /** Reads the table's columns and devices. Without `fields`, it chooses one, preferably a number. */
   static async open({ table, fields, filters }, signal) {
-    const source = new TableSource(table, await listColumns(table, signal), fields, filters, await perMs());
-    source.devices = await source.listDevices();
+    const [columns, hasQuery] = await Promise.all([listColumns(table, signal), isSavedQuery(table, signal)]);
+    const source = new TableSource(table, columns, fields, filters, await perMs());
+    source.devices = await (hasQuery && source.tags.length ? source.listTagValues() : source.listDevices());
     source.deviceCount = source.devices.total;
     return source;
   }
@@ -25,6 +35,7 @@ export class TableSource {
     const inCategory = (wanted) => columns.filter(({ category }) => category === wanted);
     const available = inCategory("FIELD");
     if (!available.length) throw new Error(`${table.name} has no fields to chart`);
+    if (!inCategory("TIME").length) throw new Error(`${table.name} has no time column to chart`);
     this.fields = fieldNames.map((name) => available.find((field) => field.name === name));
     if (this.fields.includes(undefined))
       throw new Error(`${table.name} has no field ${fieldNames[this.fields.indexOf(undefined)]}`);
@@ -58,6 +69,15 @@ export class TableSource {
         (device) => this.tags.map((tag) => device[tag]),
       );
     return listing(fetchDevices, () => scalar(`COUNT ${devices}`, undefined, this.database), nameOf);
+  }
+
+  /** Returns the same for a saved query, whose devices are the distinct values of its tags. */
+  listTagValues() {
+    const tags = this.tags.map(quoteName);
+    const groups = this.select(tags, this.conditions, tags);
+    const fetchGroups = (limit, offset) =>
+      tuples(`${groups} ORDER BY ${tags.join(", ")} LIMIT ${limit} OFFSET ${offset}`, limit, undefined, this.database);
+    return listing(fetchGroups, () => scalar(`SELECT count(*) FROM (${groups})`, undefined, this.database), nameOf);
   }
 
   during({ from, to }) {

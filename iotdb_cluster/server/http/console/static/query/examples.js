@@ -21,13 +21,15 @@ export async function latestRows(table, field) {
   const time = columns.find(({ category }) => category === "TIME");
   const chosen = columns.filter((column) => column === time || column.category === "TAG" || column.name === field);
   const items = field ? chosen.map(({ name }) => sqlName(name)).join(", ") : "*";
-  return `SELECT ${items} FROM ${sqlName(table.name)} ORDER BY ${sqlName(time.name)} DESC LIMIT 1000`;
+  const order = time ? ` ORDER BY ${sqlName(time.name)} DESC` : ""; // a saved query may have no time
+  return `SELECT ${items} FROM ${sqlName(table.name)}${order} LIMIT 1000`;
 }
 
 async function tableExamples(table) {
   const columns = await listColumns(table);
   const names = (test) => columns.filter(test).map(({ name }) => sqlName(name));
   const [time] = names(({ category }) => category === "TIME");
+  if (!time) return [[`Rows of ${table.name}`, await latestRows(table)]];
   const [field] = names(({ type }) => isNumeric(type));
   const [tags, from] = [names(({ category }) => category === "TAG"), `FROM ${sqlName(table.name)}`];
   return [

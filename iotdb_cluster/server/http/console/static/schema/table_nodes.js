@@ -30,9 +30,8 @@ export function tableBranch(table, host, isOnlyChild, name = table.name) {
     const time = columns.find(({ category }) => category === "TIME");
     const ordered = [...columns.filter(({ category }) => category === "FIELD"), ...columns.filter(isLabel)];
     const click = () => host.onPreview(table);
-    below.append(
-      row({ title: "Show the latest rows", on: { click } }, icon("clock"), nameAndDetail(time.name, "latest rows")),
-    );
+    const label = time ? nameAndDetail(time.name, "latest rows") : nameAndDetail("rows", "");
+    below.append(row({ title: time ? "Show the latest rows" : "Show rows", on: { click } }, icon("clock"), label));
     await appendPages(below, fixedListing(ordered), (column) => columnRow(table, column, host));
   });
 }

@@ -47,8 +47,15 @@ export async function listTables(database, signal) {
     database,
     name,
     kind: { "BASE TABLE": "table", "MATERIALIZED VIEW": "rollup" }[type] ?? "view",
+    isSavedQuery: type === "VIEW",
   }));
   return tables.sort((a, b) => byName(a.database, b.database) || byName(a.name, b.name));
+}
+
+/** Returns whether a name denotes a view with a query, which has no devices. */
+export async function isSavedQuery({ database, name }, signal) {
+  const sql = `SELECT table_type FROM tables WHERE ${inDatabase(database)} AND table_name = ${quoteString(name)}`;
+  return (await readCatalog(sql, signal))[0]?.[0] === "VIEW";
 }
 
 export async function listColumns({ database, name }, signal) {
@@ -85,6 +92,7 @@ export const findValues = (table, column, text, signal) =>
 
 /** Returns [column name, value] for the tags and attributes that contain `text`, in the first `limit` such devices. */
 export async function findLabels(table, text, limit, signal) {
+  if (table.isSavedQuery) return []; // a search would run its whole query
   const labels = (await listColumns(table, signal)).filter(isLabel);
   if (!labels.length) return [];
   const condition = labels.map(({ name }) => contains(quoteName(name), text)).join(" OR ");

@@ -1,0 +1,130 @@
+"""A view gives the rows of its query in both dialects, whatever the reader's time zone."""
+
+import random
+from datetime import UTC, date, datetime, timedelta
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from iotdb_cluster.common.errors import CallerError
+from tests.support.memory_tables import NOW_MS, MemoryTables
+from tests.table_sql.combined_queries import CombinedQueries
+from tests.table_sql.random_queries import COLUMNS, HOUR, Queries, random_rows, same_rows
+from tests.table_sql.series_queries import SeriesQueries
+from tests.table_sql.view_queries import with_views
+
+BERLIN, TOKYO = ZoneInfo("Europe/Berlin"), ZoneInfo("Asia/Tokyo")
+QUERY_COUNT = 25
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+def random_tables(rng):
+    db = MemoryTables()
+    for name, rows in (("m", 90), ("moved", 0), ("n", 24)):
+        db.create(name, COLUMNS, random_rows(rng, rows))
+    return db
+
+
+def as_in_table_session(rows):
+    def cell(value):
+        if isinstance(value, datetime):
+            return (value - EPOCH) // timedelta(milliseconds=1)
+        return int(value.strftime("%Y%m%d")) if isinstance(value, date) else value
+
+    return [tuple(map(cell, row)) for row in rows]
+
+
+@pytest.mark.parametrize("generator", [Queries, CombinedQueries, SeriesQueries])
+def test_parts_of_random_queries_can_be_views(generator):
+    rng = random.Random(1)
+    db, created = random_tables(rng), []
+
+    def define(name, query):
+        try:
+            created.append(db.create_view(name, query, zone="Europe/Berlin"))
+        except CallerError:
+            return False
+        return True
+
+    for _ in range(QUERY_COUNT):
+        query = generator(rng).query()
+        try:
+            header, rows = db.query(query, zone=BERLIN, pushdown=False)
+        except CallerError:
+            continue
+        text = with_views(rng, query, define)
+        actual_header, actual_rows = db.query(text, zone=BERLIN)
+        assert actual_header == header, query
+        assert same_rows(actual_rows, rows), f"{query}\n{text}"
+        names = [f"c{number}" for number in range(len(header))]
+        assert define("whole", f"SELECT * FROM ({text}) q({', '.join(names)})"), query
+        assert same_rows(as_in_table_session(db.postgres_query("SELECT * FROM whole", zone=TOKYO)[1]), rows), query
+    assert len(created) > QUERY_COUNT
+
+
+@pytest.fixture
+def db():
+    rows = [(hour * HOUR, "a", hour) for hour in range(0, 72, 6)]
+    return MemoryTables().create("t", "site STRING TAG, n INT32", rows)
+
+
+def test_a_view_keeps_the_dialect_of_table_sessions(db):
+    db.create_view(
+        "v",
+        "SELECT time - lag(time) OVER (ORDER BY time) AS Gap, time + 1d AS later, 1.5 * n AS x, n / 0.0 AS infinite, "
+        "time AT TIME ZONE 'Asia/Tokyo' AS local, ARRAY[n, 2] AS list, NULL AS nothing, INTERVAL '1 s' AS span FROM t",
+    )
+    row = 6 * HOUR, 30 * HOUR, 9.0, float("inf"), "1970-01-01T15:00", "{6,2}", None, 1_000
+    header, rows = db.query("SELECT * FROM v WHERE gap = 6h AND x = 9")
+    assert [name.partition(":")[2] for name in header] == [column.type.name for column in db.tables["v"].columns]
+    assert rows == [row]
+    header, rows = db.postgres_query('SELECT * FROM v WHERE "Gap" / 1000 = 21600 AND v.x = $1', [(0, "9")])
+    assert header == [
+        "gap:int8",
+        "later:timestamptz",
+        "x:float8",
+        "infinite:float8",
+        "local:text",
+        "list:text",
+        "nothing:text",
+        "span:int8",
+    ]
+    assert as_in_table_session(rows) == [row]
+
+
+@pytest.mark.parametrize("run", [MemoryTables.query, MemoryTables.postgres_query])
+def test_the_zones_of_a_view_and_its_reader_do_not_mix(db, run):
+    db.create_view("v", "SELECT time, date_trunc('day', time) AS day, n FROM t", zone="Asia/Tokyo")
+    query = "SELECT day, date_trunc('day', time), date_trunc('day', day), count(*) FROM v GROUP BY 1, 2, 3"
+    starts = [[(hour + east) // 24 * 24 - east for east in (9, 1)] for hour in range(0, 72, 6)]
+    keys = [(tokyo * HOUR, berlin * HOUR, ((tokyo + 1) // 24 * 24 - 1) * HOUR) for tokyo, berlin in starts]
+    assert same_rows(
+        as_in_table_session(run(db, query, zone=BERLIN)[1]), [(*key, keys.count(key)) for key in set(keys)]
+    )
+
+
+def test_fragments_find_the_offsets_of_a_view_as_those_of_the_session(db):
+    query = "SELECT n FROM t WHERE extract(hour FROM time) = 7"
+    db.create_view("v", query, zone="Europe/Berlin")
+    assert db.query("SELECT * FROM v")[1] == db.query(query, zone=BERLIN)[1] == [(6,), (30,), (54,)]
+    through_view, direct = (request.fragment.sql for request in db.requests[-2:])
+    assert through_view == direct
+
+
+def test_a_cached_plan_follows_the_clock_inside_a_view(db):
+    db.create_view("recent", f"SELECT n FROM t WHERE time > now() - {NOW_MS}ms")
+    for hours, count in ((0, 11), (30, 6), (60, 1), (0, 11)):
+        db.now = NOW_MS + hours * HOUR
+        assert db.query(f"SELECT count(*) FROM recent WHERE n < {100 + hours}")[1] == [(count,)]
+
+
+def test_functions_that_need_devices_see_them_through_a_view(db):
+    db.rows["t"] += [{"time": hour * HOUR, "site": "b", "n": 1_000 + hour} for hour in (1, 7)]
+    db.create_view("v", "SELECT time AS at, n, ARRAY[n] AS list FROM t")
+    assert db.query("SELECT increase(n), last(n) FROM v")[1] == db.query("SELECT increase(n), last(n) FROM t")[1]
+
+
+def test_the_long_strings_of_a_view_are_reserved(db):
+    db.create_view("wide", "SELECT lpad(CAST(n AS STRING), 900, 'x') AS s FROM t")
+    db.query("SELECT count(*) FROM wide WHERE concat(s, s) > 'b'")
+    assert max(db.requests[-1].fragment.built_bytes.values()) >= 3 * 900
