@@ -137,6 +137,7 @@ class Coordinator:
             RuleWriter(node, privileges, tables.writer, writes),
             privileges,
             self.logins,
+            self.sites,
             mqtt_clients,
         )
         self.port = ClientPort(node, calls, audit)

@@ -19,6 +19,7 @@ from iotdb_cluster.coordinator.lines.catalog import LineCatalog
 from iotdb_cluster.coordinator.lines.check import LineCheck
 from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
 from iotdb_cluster.coordinator.lines.writer import LineWriter
+from iotdb_cluster.coordinator.links.receiver import SiteReceiver
 from iotdb_cluster.coordinator.links.statements import AWAIT_TIMEOUT_MS
 from iotdb_cluster.coordinator.mqtt.clients import MqttClients
 from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
@@ -75,6 +76,7 @@ class CoordinatorHandler:
     _rules: RuleWriter
     _privileges: PrivilegeChecker
     _logins: Logins
+    _sites: SiteReceiver
     mqtt_clients: MqttClients
 
     # --- sessions -----------------------------------------------------------------------------------------------------
@@ -158,6 +160,13 @@ class CoordinatorHandler:
         session.require_open()
         catalog = LineCatalog(self._node, self._privileges, session)
         await LineCheck(self._node, catalog, database).run(session.user, body, unit_ns)
+
+    async def require_site(self, session: Session) -> None:
+        await self._node.meta.barrier(self._node.write_deadline())
+        self._sites.site_of(session)
+
+    async def receive_from_site(self, session: Session, body: bytes) -> bytes:
+        return await self._sites.receive(session, body)
 
     async def execute_influxql(self, session: Session, text: str, database: str) -> list[dict[str, Any]]:
         return await self._influx.execute(session, text, database)

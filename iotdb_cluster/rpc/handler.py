@@ -312,6 +312,14 @@ class ClientHandler(Protocol):
         """Raise CallerError if a line is invalid, forbidden or does not fit its table. Nothing is written."""
         ...
 
+    async def require_site(self, session: Session) -> None:
+        """Raise CallerError unless the session's user is that of a site."""
+        ...
+
+    async def receive_from_site(self, session: Session, body: bytes) -> bytes:
+        """Handle one request of a site's link, and return the response. Raises CallerError for other users."""
+        ...
+
     async def execute_influxql(self, session: Session, text: str, database: str) -> list[dict[str, Any]]:
         """Execute InfluxQL statements until one fails, and return the `results` of InfluxDB's response."""
         ...

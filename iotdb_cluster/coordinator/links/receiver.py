@@ -57,16 +57,21 @@ class SiteReceiver:
         self._traffic: dict[str, _Traffic] = {}
         self._node.calls.serve(SITE_CONTACTS, self._serve_contacts)
 
+    def site_of(self, session: Session) -> Site:
+        """Return the site of a session's user. Raises CallerError if it has none."""
+        site = self._node.meta.state.sites.of_user(session.user)
+        if site is None or session.has_ended:
+            text = f"the user {session.user} belongs to no site: run CREATE SITE at the center"
+            raise CallerError(Status.NO_PERMISSION, text)
+        return site
+
     async def receive(self, session: Session, body: bytes) -> bytes:
         """Return the response to a request of an authenticated user. Raises CallerError if that is no site's."""
         try:
             await self._node.meta.barrier(self._node.write_deadline())
         except CallerError as error:
             return messages.encode(Refusal(Reason.UNAVAILABLE, error.message))
-        site = self._node.meta.state.sites.of_user(session.user)
-        if site is None or session.has_ended:
-            text = f"the user {session.user} belongs to no site: run CREATE SITE at the center"
-            raise CallerError(Status.NO_PERMISSION, text)
+        site = self.site_of(session)
         try:
             cost = len(body) / INLINE_REQUEST_BYTES_MAX
             request = await run_by_cost(self._node.world.workers, cost, messages.decode_request, body)

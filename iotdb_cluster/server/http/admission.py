@@ -19,7 +19,14 @@ from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS, SMALL_REQUEST_BY
 from iotdb_cluster.runtime.fair_pool import FairPool
 from iotdb_cluster.server.http.connections import HttpConnection, HttpConnections
 from iotdb_cluster.server.http.rest.bodies import HttpError
-from iotdb_cluster.server.http.transfers import TransferBudget, content_encoding, decompress, too_large
+from iotdb_cluster.server.http.transfers import (
+    DEFAULT_UPLOAD,
+    TransferBudget,
+    UploadRules,
+    content_encoding,
+    decompress,
+    too_large,
+)
 
 T = TypeVar("T")
 
@@ -89,13 +96,15 @@ class HttpAdmission:
         self._large_writes = FairPool(WEB_LARGE_BODIES_MAX, WEB_LARGE_BODIES_MAX - 1, on_wait)
         self._large_others = FairPool(2, 1, on_wait)
 
-    async def write(self, request: web.Request, store: Callable[[bytes], Awaitable[T]]) -> T:
+    async def write(
+        self, request: web.Request, store: Callable[[bytes], Awaitable[T]], rules: UploadRules = DEFAULT_UPLOAD
+    ) -> T:
         """Call `store` with the decompressed body when the write may run. Raises HttpError."""
         connection, encoding, content = self._connections.of(request), content_encoding(request), request.content
         if not encoding and content.is_eof() and content.total_bytes <= SMALL_REQUEST_BYTES and not content.exception():
             return await self._small_write(connection, content.read_nowait(), store)
         with self._write_bodies.transfer(connection.client) as transfer:
-            data = await self._write_bodies.receive(request, transfer)
+            data = await self._write_bodies.receive(request, transfer, rules)
             body = await decompress(data, encoding, SMALL_REQUEST_BYTES) if len(data) <= SMALL_REQUEST_BYTES else data
             if len(body) <= SMALL_REQUEST_BYTES:
                 return await self._small_write(connection, body, store)

@@ -10,6 +10,7 @@ from aiohttp import web
 
 from iotdb_cluster.cluster.config import is_loopback
 from iotdb_cluster.common.addresses import client_host, format_host_ports
+from iotdb_cluster.common.limits import LINK_IDLE_MS_MAX, WEB_IDLE_MS_MAX
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.port_limits import (
     FILE_LIMIT,
@@ -26,7 +27,7 @@ UPLOADS_MAX = 1_000  # connections that have sent more than SMALL_REQUEST_BYTES 
 class HttpConnection(asyncio.Protocol):
     """Passes a connection's events to aiohttp's `protocol`, and holds its last login."""
 
-    def __init__(self, pool: HttpConnections, protocol: asyncio.Protocol) -> None:
+    def __init__(self, pool: HttpConnections, protocol: web.RequestHandler) -> None:
         self._pool = pool
         self._protocol = protocol
         self.authorization: str | None = None
@@ -34,6 +35,7 @@ class HttpConnection(asyncio.Protocol):
         self.received_bytes = 0  # size of the current request so far
         self.is_protected = False  # exempt from eviction while a request waits for the server
         self.on_lost: Callable[[], None] | None = None  # set while a statement waits for its response
+        self._idle_timer: asyncio.TimerHandle | None = None  # replaces that of aiohttp between the requests of a link
 
     @property
     def is_local(self) -> bool:
@@ -42,6 +44,17 @@ class HttpConnection(asyncio.Protocol):
     def log_in(self, authorization: str | None, session: Session) -> None:
         self.authorization, self.session = authorization, session
         self.client = f"{session.user} at {self.host}"
+
+    def stay_open(self) -> None:
+        """Allow `LINK_IDLE_MS_MAX` until the next request. Call this when the current one is complete."""
+        if self._idle_timer is not None:  # the requests were pipelined
+            self._idle_timer.cancel()
+        # aiohttp starts its own timer only after the response, and `keep_alive` cancels it.
+        self._idle_timer = asyncio.get_running_loop().call_later(WEB_IDLE_MS_MAX / 2000, self._replace_idle_timer)
+
+    def _replace_idle_timer(self) -> None:
+        self._protocol.keep_alive(True)
+        self._idle_timer = asyncio.get_running_loop().call_later(LINK_IDLE_MS_MAX / 1000, self.evict)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -53,19 +66,24 @@ class HttpConnection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._pool.discard(self)
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
         if self.on_lost is not None:
             self.on_lost()
         self._protocol.connection_lost(error)
 
     def data_received(self, data: bytes) -> None:
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+            self._idle_timer = None
         self._pool.evictable.touch(self)
         self._protocol.data_received(data)
         self.received_bytes += len(data)
         if self.received_bytes > SMALL_REQUEST_BYTES:
             self._pool.track_upload(self)
 
-    def eof_received(self) -> bool | None:
-        return self._protocol.eof_received()
+    def eof_received(self) -> None:
+        self._protocol.eof_received()
 
     def pause_writing(self) -> None:
         self._protocol.pause_writing()

@@ -1,4 +1,4 @@
-"""The web port of a node's process: the console, `/metrics`, `/health`, the REST interface and InfluxDB's API.
+"""The web port of a node's process: the console, `/metrics`, `/health`, REST, links and InfluxDB's API.
 
 The HTTP server has its own thread and event loop, so that `/health` and `/metrics` respond while the node's loop is
 busy, and JSON conversion does not delay the node. The calls themselves run on the node's loop, like those of the client
@@ -30,6 +30,7 @@ from iotdb_cluster.rpc.deliveries import Delivery
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES, LimitLog
 from iotdb_cluster.rpc.rejected_writes import WriteInterface
+from iotdb_cluster.runtime.channels import LINK_PATH
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
@@ -38,6 +39,7 @@ from iotdb_cluster.server.http.connections import HttpConnection, HttpConnection
 from iotdb_cluster.server.http.console_routes import Handler, OverviewSource, add_console
 from iotdb_cluster.server.http.downloads import Download
 from iotdb_cluster.server.http.influx_routes import add_influx_api, add_influx_probes
+from iotdb_cluster.server.http.link_route import serve_link
 from iotdb_cluster.server.http.machine_metrics import MachineMetrics
 from iotdb_cluster.server.http.metrics import MetricsPage
 from iotdb_cluster.server.http.query_responses import QueryResponse, ResponseResources
@@ -48,7 +50,7 @@ from iotdb_cluster.server.http.rest.logins import login
 from iotdb_cluster.server.http.rest.queries import Consumer, QueryCall, ResultTail, run_query
 from iotdb_cluster.server.http.rest.routes import CALLS, LOGINS, PING
 from iotdb_cluster.server.http.spool_files import SpoolSpace
-from iotdb_cluster.server.http.transfers import TransferBudget
+from iotdb_cluster.server.http.transfers import DEFAULT_UPLOAD, TransferBudget, UploadRules
 from iotdb_cluster.server.local_zone import machine_zone
 from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.port_threads import STOP_S_MAX, NodeLoop, PortThread
@@ -128,6 +130,7 @@ class _Site:
             router.add_get(path, self._serve_login)
         for path, call in CALLS.items():
             router.add_post(path, self._handler(path, call))
+        router.add_post(LINK_PATH, partial(serve_link, self))
         add_console(router, node, self._handler)
 
     # --- monitoring ---------------------------------------------------------------------------------------------------
@@ -185,9 +188,11 @@ class _Site:
         connection.log_in(authorization, session)
         return session
 
-    def admit_write(self, request: web.Request, store: Callable[[bytes], Awaitable[T]]) -> Awaitable[T]:
+    def admit_write(
+        self, request: web.Request, store: Callable[[bytes], Awaitable[T]], rules: UploadRules = DEFAULT_UPLOAD
+    ) -> Awaitable[T]:
         """Call `store` with the body of a write when it may run."""
-        return self._admission.write(request, store)
+        return self._admission.write(request, store, rules)
 
     async def change(self, path: str, session: Session, work: Callable[[CallService], Awaitable[T]]) -> T:
         """Run a change on the node's loop, counted under `path`. It is completed even if the client disconnects."""

@@ -60,8 +60,19 @@ async def decompress(data: bytes, encoding: str, limit: int) -> bytes:
         raise HttpError(400, Status.ILLEGAL_PARAMETER, text) from None
 
 
-def too_large() -> HttpError:
-    text = f"the body exceeds {WEB_BODY_BYTES_MAX // MIB} MiB: send fewer rows per request"
+@dataclass(frozen=True, slots=True)
+class UploadRules:
+    """The limits of a route's bodies. One that `may_be_slow` is cut off only when no more bytes arrive."""
+
+    bytes_max: int = WEB_BODY_BYTES_MAX
+    may_be_slow: bool = False
+
+
+DEFAULT_UPLOAD = UploadRules()
+
+
+def too_large(bytes_max: int = WEB_BODY_BYTES_MAX) -> HttpError:
+    text = f"the body exceeds {bytes_max // MIB} MiB: send fewer rows per request"
     return HttpError(413, Status.ILLEGAL_PARAMETER, text)
 
 
@@ -167,15 +178,16 @@ class TransferBudget:
         self._log.reached(_KEY, "ending stalled transfers", stalled.client)
         return True
 
-    async def receive(self, request: web.Request, transfer: Transfer) -> bytes:
+    async def receive(self, request: web.Request, transfer: Transfer, rules: UploadRules = DEFAULT_UPLOAD) -> bytes:
         """Read a request's body within the budget, without decompressing it. Raises HttpError."""
-        if (request.content_length or 0) > WEB_BODY_BYTES_MAX:
-            raise too_large()
+        if (request.content_length or 0) > rules.bytes_max:
+            raise too_large(rules.bytes_max)
         loop = asyncio.get_running_loop()
         parts: list[bytes] = []
         size, remaining_s = 0, WEB_BODY_MS_MAX / 1000  # waiting for memory does not count
         while not request.content.at_eof():
-            goal, began_s = size + PROGRESS_BYTES, loop.time()
+            goal = size + (1 if rules.may_be_slow else PROGRESS_BYTES)
+            began_s = loop.time()
             try:
                 async with asyncio.timeout(min(STALL_S, remaining_s)):
                     while size < goal and (part := await request.content.readany()):
@@ -191,8 +203,10 @@ class TransferBudget:
             except web.RequestPayloadError:
                 text = "the body is not valid HTTP: check its chunked encoding"
                 raise HttpError(400, Status.ILLEGAL_PARAMETER, text) from None
-            if size > WEB_BODY_BYTES_MAX:
-                raise too_large()
+            if size > rules.bytes_max:
+                raise too_large(rules.bytes_max)
             remaining_s -= loop.time() - began_s
+            if rules.may_be_slow and size >= goal:
+                remaining_s = WEB_BODY_MS_MAX / 1000
             await self.reserve(transfer, size)
         return b"".join(parts)
