@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import socket
 import threading
 import time
@@ -12,10 +13,15 @@ from iotdb_cluster.runtime.sockets import connect
 
 PIECE_BYTES = 16_384
 CONNECT_S_MAX = 5
+SEGMENT_BYTES = 1_448  # the payload of a TCP packet on Ethernet
+PACKET_HEADER_BYTES = 52  # IPv4, and TCP with timestamps
 
 
 class Relay:
-    """Forwards each connection to the first of `targets` that accepts it, at up to `bytes_per_s` in each direction."""
+    """Forwards each connection to the first of `targets` that accepts it, at up to `bytes_per_s` in each direction.
+
+    The two sides must take turns. `delay_s` is added whenever the direction changes.
+    """
 
     def __init__(self, targets: Sequence[int], bytes_per_s: float = float("inf")) -> None:
         self.targets = list(targets)
@@ -23,12 +29,21 @@ class Relay:
         self.is_cut = False  # new connections are closed at once
         self.drops_responses = False  # requests take effect, but their connections end instead of a response
         self.connections = 0
+        self.delay_s = 0.0
+        self.requests = 0
         self.forwarded_bytes = 0
+        self._packets = 0
+        self._speakers: dict[frozenset[socket.socket], bool] = {}  # whether the last piece was part of a response
         self._sockets: set[socket.socket] = set()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, PIECE_BYTES)
         self.port: int = self._listener.getsockname()[1]
         threading.Thread(target=self._accept, daemon=True).start()
+
+    @property
+    def wire_bytes(self) -> int:
+        """The forwarded bytes, with the headers of their packets and of an acknowledgment for every second one."""
+        return self.forwarded_bytes + PACKET_HEADER_BYTES * self._packets
 
     def cut(self) -> None:
         """End all connections, and refuse new ones until `is_cut` is cleared."""
@@ -64,12 +79,20 @@ class Relay:
                 self._forward(client, server, False)
                 responses.join()
                 self._sockets.difference_update((client, server))
+                self._speakers.pop(frozenset((client, server)), None)
 
     def _forward(self, source: socket.socket, target: socket.socket, is_response: bool) -> None:
+        connection = frozenset((source, target))
         with suppress(OSError):  # either end is gone
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while (piece := source.recv(PIECE_BYTES)) and not (self.is_cut or (is_response and self.drops_responses)):
+                if self._speakers.get(connection) is not is_response:
+                    self._speakers[connection] = is_response
+                    self.requests += not is_response
+                    time.sleep(self.delay_s)
                 time.sleep(len(piece) / self.bytes_per_s)
+                segments = math.ceil(len(piece) / SEGMENT_BYTES)
+                self._packets += segments + math.ceil(segments / 2)
                 self.forwarded_bytes += len(piece)
                 target.sendall(piece)
         _shut_down(source, target)

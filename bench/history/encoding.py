@@ -10,11 +10,11 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from bench.harness.thrift import DOUBLE, FIELD, INT64, STRING, TAG, THRIFT
+from bench.harness.thrift import BOOLEAN, DOUBLE, FIELD, INT64, STRING, TAG, THRIFT
 
 Chunk = dict[str, pa.Table]  # rows that arrive in the same period, by table
 TABLET_CELLS, LINES_PER_REQUEST = 400_000, 10_000
-_FIELD_TYPES = {pa.int64(): INT64, pa.string(): STRING}
+_FIELD_TYPES = {pa.bool_(): BOOLEAN, pa.int64(): INT64, pa.string(): STRING}
 
 
 def tag_column(values: Sequence[str], codes: np.ndarray, nulls: np.ndarray | None = None) -> pa.Array:
@@ -32,6 +32,8 @@ def _concatenated(strings: pa.Array) -> bytes:
 
 
 def _tablet_cells(column: pa.Array) -> bytes:
+    if pa.types.is_boolean(column.type):
+        column = column.cast(pa.int8())
     if pa.types.is_string(column.type):
         column = column.dictionary_encode()
     if not pa.types.is_dictionary(column.type):

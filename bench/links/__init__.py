@@ -1,0 +1,1 @@
+"""The lag, CPU time and traffic of replication from sites to a center."""
