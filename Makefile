@@ -167,7 +167,7 @@ bench-shapes: env ## sparse, wide, text and short-lived data, compared with Clic
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt
 	$(PY) -m bench.shapes --seed $(SEED) $(if $(SHAPES),--shapes $(SHAPES)) $(ARGS)
 
-bench-links: env ## replication from sites to a center: lag, CPU time and bytes; PARTS="live idle sites backfill outage shapes"; ARGS=--help
+bench-links: env ## replication from sites to a center: lag, CPU time and bytes; PARTS="live clocks idle sites backfill outage shapes"; ARGS=--help
 	$(PY) -m bench.links --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(ARGS)
 
 bench-files: env ## the CPU time of importing and exporting CSV and Parquet: ROWS=4000000; PREVIOUS=checkout; ARGS=--help

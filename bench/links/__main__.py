@@ -16,7 +16,10 @@ from bench.history.run import WrongResult
 from bench.links import bulk, live
 from bench.shapes.data import GENERATORS
 
-PARTS = {part.__name__: part for part in (live.live, live.idle, live.sites, bulk.backfill, bulk.outage, bulk.shapes)}
+PARTS = {
+    part.__name__: part
+    for part in (live.live, live.clocks, live.idle, live.sites, bulk.backfill, bulk.outage, bulk.shapes)
+}
 SIZES = {"devices": 1_000, "sites": 100, "seconds": 60, "scale": 0.1}
 
 

@@ -85,7 +85,7 @@ def _tracker_bytes(edge: Node) -> int:
 def _resumption_s(network: Network, edge: Node, meters: Meters) -> float:
     """Write a row per second, and return the time until the center has one of them."""
     began = time.monotonic()
-    first_ms = now_ms() - 1
+    first_ms = now_ms()
     for time_ms, second in seconds(LAG_S_MAX):
         edge.write(*lines(meters.rows([time_ms]), meters.count))
         while time.monotonic() < second + 1:

@@ -161,9 +161,9 @@ def now_ms() -> int:
 
 
 def seconds(count: int) -> Iterator[tuple[int, float]]:
-    """Yield once a second, `count` times: an even time for that second's rows, and its start on the monotonic clock."""
+    """Yield once a second, `count` times: the time of that second's rows, and its start on the monotonic clock."""
     began = time.monotonic()
-    first_ms = now_ms() & ~1
+    first_ms = now_ms()
     for number in range(count):
         sleep_until(began + number)
         yield first_ms + 1_000 * number, began + number

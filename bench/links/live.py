@@ -82,12 +82,21 @@ def live(options: argparse.Namespace) -> Iterator[Figure]:
         yield Figure("edge CPU added by a link, %", 100 * (linked_ms / unlinked_ms - 1), 20)
         yield Figure("bytes per point at interval=1s", sizes[0] / points, 1.9)
         yield Figure("bytes per point at interval=60s", sizes[1] / points, 0.7)
-        errors_ms = np.random.default_rng(options.seed).integers(-CLOCK_ERROR_MS, CLOCK_ERROR_MS, meters.count)
-        meters.offsets_ms = errors_ms | 1  # odd times overwrite no earlier row, so counts still show the lag
-        lags = lags_s(network, sites[0], [linked], meters, max(1, duration_s // 2))
-        yield Figure("p99 lag with wrong device clocks, s", np.quantile(lags, 0.99), 2)
         for edge, site in zip(edges, sites, strict=False):
             network.check(edge, site)
+
+
+def clocks(options: argparse.Namespace) -> Iterator[Figure]:
+    """Measure the lag of devices whose clocks are early or late."""
+    meters = Meters(options.devices, options.seed)
+    meters.offsets_ms = np.random.default_rng(options.seed).integers(-CLOCK_ERROR_MS, CLOCK_ERROR_MS, meters.count)
+    with Network() as network:
+        edge = network.edge()
+        site = network.link(edge, network.relay(ROUND_TRIP_MS))
+        write_live([edge], meters, WARM_UP_S, random.Random(options.seed))
+        lags = lags_s(network, site, [edge], meters, max(1, options.seconds // 2))
+        yield Figure("p99 lag with wrong device clocks, s", np.quantile(lags, 0.99), 2)
+        network.check(edge, site)
 
 
 def idle(options: argparse.Namespace) -> Iterator[Figure]:
