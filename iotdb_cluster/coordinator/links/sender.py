@@ -309,10 +309,10 @@ class Sender:
     async def _wait(self) -> None:
         """Wait until something is due, a statement asks for a round, or a buffer is filling up."""
         due_ms = min(self._round_due_ms, self._rows_sent_ms + self._interval_ms, self._report_due_ms())
-        wait_ms = due_ms - self._clock.monotonic_ms()
+        wait_ms = max(1.0, due_ms - self._clock.monotonic_ms())  # after rounding, nothing may be due at `due_ms`
         if self._verification is not None or not all(table.is_complete for table in self._tables.values()):
             wait_ms = min(wait_ms, RESTING_CHECK_MS)
-        if wait_ms <= 0 or self._progress.wake.is_set():
+        if self._progress.wake.is_set():
             return
         filling = asyncio.create_task(self._trackers.wait_for_rows(self._new_rows.cursors, wait_ms + BUSY_INTERVAL_MS))
         woken = asyncio.create_task(self._progress.wake.wait())
