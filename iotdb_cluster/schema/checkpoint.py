@@ -6,8 +6,8 @@ are described in docs/design/schema.md. Version 2 lists each set once. Version 1
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from itertools import pairwise
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain, pairwise
 from sys import intern
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
@@ -17,9 +17,10 @@ import zstandard
 
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.cache import Memo
+from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
-from iotdb_cluster.schema.device_index import DeviceIndexPage
+from iotdb_cluster.schema.device_index import StoredPage
 from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
 from iotdb_cluster.schema.series_declaration import (
     Labels,
@@ -30,6 +31,7 @@ from iotdb_cluster.schema.series_declaration import (
 )
 
 ZSTD_LEVEL = 3
+DECODED_BYTES_PER_STEP = 1 << 20  # of paths, so that they need not all be strings at once
 
 _ENVELOPE = packing.ChecksumEnvelope("a schema checkpoint", b"TREE", 1, 2)
 
@@ -44,19 +46,20 @@ _FULL_DECLARATION = msgspec.json.Decoder(tuple[DataType, Encoding, Compressor, s
 class DecodedSchema(NamedTuple):
     """A deserialized schema checkpoint.
 
-    Device i has item `set_of[i]` of `sets` and item `labels_of[i]` of `labels`. Both can be iterated only once.
+    Device i has item `set_of[i]` of `sets` and item `labels_of[i]` of `labels`. These and `devices` can be
+    iterated only once.
     """
 
     database: str
-    devices: list[str]  # sorted
+    devices: Iterable[str]  # sorted
     set_of: list[int]
     labels_of: list[int]
     sets: Iterator[Mapping[str, SeriesDeclaration]]
     labels: Iterator[Mapping[str, Labels]]
 
 
-def encode_schema(database: str, devices: DeviceIndexPage) -> bytes:
-    return _ENVELOPE.seal(_encode_v2(database, devices))
+def encode_schema(database: str, pages: Sequence[StoredPage]) -> bytes:
+    return _ENVELOPE.seal(_encode_v2(database, pages))
 
 
 def decode_schema(data: bytes | memoryview) -> DecodedSchema:
@@ -88,25 +91,48 @@ def _labels_line(labels: LabelSet) -> bytes:
     return msgspec.json.encode([(*pair, sharing) for pair, sharing in names.items()])
 
 
-def _dictionary_encode(column: list[T], line_of: Callable[[T], bytes]) -> tuple[bytes, bytes]:
+def _dictionary_encode(pages: Iterable[list[T]], line_of: Callable[[T], bytes]) -> tuple[bytes, bytes]:
     """Dictionary-encode a column with one item per device. Return the distinct lines and each device's index.
 
     The indexes are stored as four byte planes, which compress better.
     """
     lines = _numbering()
     number_of: Memo[T, int] = Memo(lambda shared: lines[line_of(shared)])
-    numbers = np.array([number_of[shared] for shared in column], "<u4")
+
+    def numbers_of(page: list[T]) -> Array:
+        if page and page.count(page[0]) == len(page):
+            return np.full(len(page), number_of[page[0]], "<u4")
+        return np.array([number_of[shared] for shared in page], "<u4")
+
+    numbers = np.concatenate(list(map(numbers_of, pages)), dtype="<u4")
     return b"\n".join(lines), numbers.view(np.uint8).reshape(-1, 4).T.tobytes()
 
 
-def _encode_v2(database: str, devices: DeviceIndexPage) -> bytes:
-    sections = (
-        "\n".join(devices.paths).encode(),
-        *_dictionary_encode(devices.sets, _set_line),
-        *_dictionary_encode(devices.labels, _labels_line),
-    )
+def _path_lines(pages: Sequence[StoredPage]) -> Iterator[bytes]:
+    """Yield the paths page by page, with a line feed between every two."""
+    for page in pages:
+        lines = page.lines().encode()
+        yield lines[:-1] if page is pages[-1] else lines
+
+
+def _encode_v2(database: str, pages: Sequence[StoredPage]) -> bytes:
     compressor = zstandard.ZstdCompressor(level=ZSTD_LEVEL)
-    return packing.pack({"storage_group": database}, [compressor.compress(section) for section in sections])
+    paths = compressor.compressobj(size=sum(map(len, _path_lines(pages))))  # a reader needs the size in the frame
+    frames = [
+        b"".join([*map(paths.compress, _path_lines(pages)), paths.flush()]),
+        *map(compressor.compress, _dictionary_encode((page.sets for page in pages), _set_line)),
+        *map(compressor.compress, _dictionary_encode((page.labels for page in pages), _labels_line)),
+    ]
+    return packing.pack({"storage_group": database}, frames)
+
+
+def _split_paths(lines: bytes) -> Iterator[list[str]]:
+    begin = 0
+    while begin < len(lines):
+        end = lines.find(b"\n", begin + DECODED_BYTES_PER_STEP)
+        end = len(lines) if end < 0 else end
+        yield lines[begin:end].decode().split("\n")
+        begin = end + 1
 
 
 def _decode_v2(head: Any, buffers: list[memoryview]) -> DecodedSchema:
@@ -118,10 +144,9 @@ def _decode_v2(head: Any, buffers: list[memoryview]) -> DecodedSchema:
         np.frombuffer(np.frombuffer(planes, np.uint8).reshape(4, -1).T.tobytes(), "<u4").tolist()
         for planes in (set_planes, label_planes)
     )
-    devices = paths.decode().split("\n") if paths else []
     return DecodedSchema(
         head["storage_group"],
-        devices,
+        chain.from_iterable(_split_paths(paths)),
         set_of,
         labels_of,
         (

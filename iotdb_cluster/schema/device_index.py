@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator, Sequence
-from itertools import compress
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from itertools import compress, islice
 from typing import NamedTuple, TypeAlias
 
+from iotdb_cluster.common.cache import grown
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.schema.device_patterns import DevicePattern
 from iotdb_cluster.schema.measurement_sets import NO_LABELS, NO_MEASUREMENTS, LabelSet, MeasurementSet
+from iotdb_cluster.schema.packed_paths import PackedPaths
 
 PAGE_DEVICES_MAX = 1_024  # a fuller page is split in half
+UNPACKED_PAGES_MAX = 640  # per GiB of the node, for at least 320,000 devices; a larger index packs its paths
 PUT_DEVICES_MAX = 32  # for more devices of one page, rebuilding the page is faster
 
 Span: TypeAlias = tuple[str, str | None]  # the paths from low up to, not including, high; None: no limit
@@ -42,13 +45,47 @@ class DeviceIndexPage(NamedTuple):
         )
 
 
+class StoredPage(NamedTuple):
+    """A page as the index holds it."""
+
+    paths: list[str] | PackedPaths
+    sets: list[MeasurementSet]
+    labels: list[LabelSet]
+
+    @classmethod
+    def of(cls, page: DeviceIndexPage, page_count: int) -> StoredPage:
+        """Return a page in the form that suits an index with this many pages."""
+        is_packed = page_count > grown(UNPACKED_PAGES_MAX)
+        return cls(PackedPaths.of(page.paths) if is_packed else page.paths, page.sets, page.labels)
+
+    def copy(self) -> StoredPage:
+        return StoredPage(self.paths.copy(), self.sets.copy(), self.labels.copy())
+
+    def sliced(self, start: int, stop: int | None = None) -> DeviceIndexPage:
+        paths = self.paths[start:stop] if isinstance(self.paths, list) else self.paths.unpack(start, stop)
+        return DeviceIndexPage(paths, self.sets[start:stop], self.labels[start:stop])
+
+    def between(self, low: str, high: str) -> DeviceIndexPage:
+        """Return the devices with low <= path < high."""
+        return self.sliced(bisect_left(self.paths, low), bisect_left(self.paths, high))
+
+    def lines(self) -> str:
+        """Return the paths, each followed by a line feed."""
+        return "\n".join([*self.paths, ""]) if isinstance(self.paths, list) else self.paths.text
+
+
 class DeviceIndex:
     """Maps the path of each device, a node with a series directly below it, to its measurements and labels."""
 
-    def __init__(self, devices: DeviceIndexPage | None = None) -> None:
+    def __init__(
+        self, paths: Iterable[str] = (), sets: Sequence[MeasurementSet] = (), labels: Sequence[LabelSet] = ()
+    ) -> None:
+        """Create an index of devices with these sorted paths."""
         size = PAGE_DEVICES_MAX // 2
-        devices = devices or DeviceIndexPage([], [], [])
-        self._pages = [devices.sliced(start, start + size) for start in range(0, len(devices.paths) or 1, size)]
+        unread = iter(paths)
+        ranges = [slice(start, start + size) for start in range(0, len(sets) or 1, size)]
+        pages = (DeviceIndexPage(list(islice(unread, size)), list(sets[each]), list(labels[each])) for each in ranges)
+        self._pages = [StoredPage.of(page, len(ranges)) for page in pages]
         self._bounds = [page.paths[0] for page in self._pages[1:]]  # page i + 1 has the paths from _bounds[i] on
         self._shared = [False] * len(self._pages)  # whether each page is shared with a snapshot
 
@@ -71,11 +108,11 @@ class DeviceIndex:
         """Return whether there is a device at or below this path."""
         return next(self.scan(DevicePattern(path, (), True)), None) is not None
 
-    def pages(self) -> Sequence[DeviceIndexPage]:
+    def pages(self) -> Sequence[StoredPage]:
         """Return the pages of all devices. The caller must not modify them."""
         return self._pages
 
-    def _pages_in_range(self, low: str, high: str) -> list[DeviceIndexPage]:
+    def _pages_in_range(self, low: str, high: str) -> list[StoredPage]:
         return self._pages[bisect_right(self._bounds, low) : bisect_left(self._bounds, high) + 1]
 
     def count_candidates(self, pattern: DevicePattern) -> int:
@@ -90,22 +127,24 @@ class DeviceIndex:
         pattern: DevicePattern,
         span: Span = ALL_DEVICES,
         predicate: Callable[[MeasurementSet], object] | None = None,
+        substrings: Collection[str] = (),
     ) -> Iterator[DeviceIndexPage]:
         """Yield the matching devices in order, as non-empty copies of parts of pages.
 
         A page may be skipped if `predicate` rejects all its measurement sets, which is faster than matching paths.
+        If there are `substrings`, it is also skipped unless one of its paths contains one of them.
         """
         low, high = pattern.bounds()
         low, high = max(low, span[0]), high if span[1] is None else min(high, span[1])
-        for page in self._pages_in_range(low, high):
+        for stored in self._pages_in_range(low, high):
             interruption_point()
-            if predicate is not None and pattern.rest and not any(map(predicate, set(page.sets))):
+            if predicate is not None and pattern.rest and not any(map(predicate, set(stored.sets))):
                 continue
-            if span != ALL_DEVICES:
-                page = page.sliced(bisect_left(page.paths, low), bisect_left(page.paths, high))
-            positions = pattern.positions(page.paths)
-            if positions:
-                yield page.take(positions)
+            if substrings and not any(map(stored.lines().__contains__, substrings)):
+                continue
+            page = stored.between(low, high)
+            if positions := pattern.positions(page.paths):
+                yield page if len(positions) == len(page.paths) else page.take(positions)
 
     def span_end(self, low: str, pages: int) -> str | None:
         """Return the exclusive end of a path range that starts at `low` and covers at most `pages` pages.
@@ -119,7 +158,7 @@ class DeviceIndex:
         """Add or replace a device; one without measurements is removed."""
         page_index = bisect_right(self._bounds, path)
         if self._shared[page_index]:
-            self._pages[page_index], self._shared[page_index] = self._pages[page_index].sliced(0), False
+            self._pages[page_index], self._shared[page_index] = self._pages[page_index].copy(), False
         page = self._pages[page_index]
         index = bisect_left(page.paths, path)
         if index == len(page.paths) or page.paths[index] != path:
@@ -131,7 +170,7 @@ class DeviceIndex:
         if measurements is NO_MEASUREMENTS:
             del page.paths[index], page.sets[index], page.labels[index]
         if not 0 < len(page.paths) <= PAGE_DEVICES_MAX:
-            self._store(page_index, page)
+            self._store(page_index, page.sliced(0))
 
     def put_scanned(self, devices: DeviceIndexPage) -> None:
         """Replace the devices of one page that `scan` has yielded, removing those without measurements."""
@@ -151,11 +190,15 @@ class DeviceIndex:
 
     def _store(self, page_index: int, page: DeviceIndexPage) -> None:
         """Replace a page; split it if it is too large and drop it if it is empty."""
-        self._pages[page_index], self._shared[page_index] = page, False
+        count = len(self._pages)
+        self._shared[page_index] = False
         if len(page.paths) > PAGE_DEVICES_MAX:
             half = len(page.paths) // 2
-            self._pages[page_index : page_index + 1] = page.sliced(0, half), page.sliced(half)
+            halves = page.sliced(0, half), page.sliced(half)
+            self._pages[page_index : page_index + 1] = [StoredPage.of(part, count) for part in halves]
             self._shared.insert(page_index, False)
             self._bounds.insert(page_index, page.paths[half])
         elif not page.paths and self._bounds:
             del self._pages[page_index], self._shared[page_index], self._bounds[max(page_index - 1, 0)]
+        else:
+            self._pages[page_index] = StoredPage.of(page, count)

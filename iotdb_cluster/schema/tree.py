@@ -60,7 +60,7 @@ class SchemaTree(SchemaView):
         labels = [tree._change_labels(NO_LABELS, items, users[i]) for i, items in enumerate(decoded.labels)]
         device_sets = [sets[i] for i in decoded.set_of]
         device_labels = [labels[i] for i in decoded.labels_of]
-        tree._index = DeviceIndex(DeviceIndexPage(decoded.devices, device_sets, device_labels))
+        tree._index = DeviceIndex(decoded.devices, device_sets, device_labels)
         return tree
 
     def snapshot(self) -> TreeSnapshot:

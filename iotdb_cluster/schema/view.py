@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, islice
@@ -57,11 +58,11 @@ class SchemaView:
 
     def dump(self) -> bytes:
         """Serialize the schema for a checkpoint."""
-        return encode_schema(self._path, self.all_devices())
+        return encode_schema(self._path, self._index.pages())
 
     def all_devices(self) -> DeviceIndexPage:
         """Return all devices, sorted, with their measurements and labels."""
-        columns = zip(*self._index.pages(), strict=True)
+        columns = zip(*(page.sliced(0) for page in self._index.pages()), strict=True)
         return DeviceIndexPage(*(list(chain.from_iterable(column)) for column in columns))
 
     def device_count(self) -> int:
@@ -69,7 +70,8 @@ class SchemaView:
 
     def device_pages(self, *, with_labels: bool) -> Iterator[Sequence[str]]:
         """Yield the device paths in one or more pages, omitting those with tags or attributes unless `with_labels`."""
-        for page in self._index.pages():
+        for stored in self._index.pages():
+            page = stored.sliced(0)
             yield page.paths if with_labels else page.where([not labels.items for labels in page.labels]).paths
 
     # --- named series -------------------------------------------------------------------------------------------------
@@ -104,9 +106,16 @@ class SchemaView:
         """Return an upper bound of the number of devices at or below these paths, without reading them."""
         return sum([self._index.count_candidates(DevicePattern(prefix, (), True)) for prefix in prefixes])
 
-    def pages_below(self, prefix: str, after: str = "") -> Iterator[DeviceIndexPage]:
-        """Yield the devices at or below a path that sort after `after`."""
-        return self._index.scan(DevicePattern(prefix, (), True), (after and after + "\0", None))
+    def pages_below(self, prefix: str, after: str = "", nodes: Sequence[str] = ()) -> Iterator[DeviceIndexPage]:
+        """Yield the devices at or below a path that sort after `after` and, if there are `nodes`, have one of them."""
+        substrings = [f".{node}" for node in nodes]
+        span = after and after + "\0", None
+        pages = self._index.scan(DevicePattern(prefix, (), True), span, substrings=substrings)
+        if not nodes:
+            return pages
+        search = re.compile(rf"(?:{'|'.join(map(re.escape, substrings))})(?![^.])").search
+        matching = (page.where(list(map(search, page.paths))) for page in pages)
+        return (page for page in matching if page.paths)
 
     def labels(self, device: str) -> LabelSet:
         """Return the tags and attributes of a device's series."""
@@ -126,7 +135,7 @@ class SchemaView:
                 for labels in set(page.labels)
             }
             if any(matching.values()):
-                for device, labels in zip(page.paths, page.labels, strict=True):
+                for device, labels in zip(page.sliced(0).paths, page.labels, strict=True):
                     for key in matching[labels]:
                         devices.setdefault(key, []).append(device)
         return devices
