@@ -24,6 +24,8 @@ REUSE_DELAY_MS = 3_000  # the next scan reuses the pages meanwhile; mapping them
 CHECK_EVERY_MS = 100
 CHECK_AGAIN_MS = 5  # while caches are being shrunk, which is done in steps
 # An account gives way when the resident memory is this many margins below the limit. Queries are cancelled at 1.
+LARGE_CACHE_MARGINS = 2  # leaves room for a flush, which allocates faster than caches can shrink, ...
+LARGE_CACHE_SHARE = 1 / 3  # ... at the expense of what the caches hold beyond this share of their limit
 CACHE_MARGINS = 1.5
 BUFFER_MARGINS = 1.5  # buffers still displace caches, whose memory counts as room for them
 MEMTABLE_MARGINS = 0.75
@@ -97,7 +99,9 @@ class MemoryPressure:
             return memory.limit_bytes - int(margins * memory.margin_bytes) - resident
 
         over_budget = memory.root.measure() - int(memory.root.limit() * SHRINK_BUDGET_SHARE)
-        freed = self._reclaim(max(over_budget, -room_bytes(CACHE_MARGINS)))
+        surplus = memory.caches.measure() - int(memory.caches.limit() * LARGE_CACHE_SHARE)
+        early = min(surplus, -room_bytes(LARGE_CACHE_MARGINS))
+        freed = self._reclaim(max(over_budget, early, -room_bytes(CACHE_MARGINS)))
         self.reclaimed_bytes += freed
         reclaimable = memory.caches, memory.log
         memory.reclaimable_bytes = sum(max(0, each.measure() - each.guaranteed_bytes) for each in reclaimable)

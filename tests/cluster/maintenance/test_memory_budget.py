@@ -101,6 +101,10 @@ def test_the_largest_cache_shrinks_first_then_the_log_and_memtables_keep_a_minim
 def test_memory_outside_the_accounts_also_shrinks_them() -> None:
     async def main() -> None:
         node = Node()
+        node.resident_mb = 600
+        assert await node.settled_mb() == (300, 10, 60)
+        node.resident_mb = 650
+        assert await node.settled_mb() == (118, 10, 60)
         node.resident_mb = 750
         assert await node.settled_mb() == (54, 10, 31)
         assert node.memory.memtables.fits(100 * MIB)
