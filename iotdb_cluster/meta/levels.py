@@ -9,8 +9,8 @@ Every release supports a level. The level of a cluster is the highest one that a
 6. Release 0.4.0: materialized views, backup repositories, table fragments, cleanup and page statistics.
 7. Release 0.5.0: corrections, MQTT rules, repairs of views, wider fields and the grace period of expiry.
 8. Release 0.6.0: comparisons of replicas, log positions in messages, receipts of corrections, zones in fragments,
-   text patterns in fragments, filters of pages, sparse columns in inserts, MQTT sessions, links, sites and saved
-   queries.
+   text patterns in fragments, filters of pages, sparse columns in inserts, MQTT sessions, links, sites, saved
+   queries and searches for devices.
 
 `FEATURE_LEVELS` gives each flag its level. A flag at or below `PREVIOUS_LEVEL` is true in every running cluster, and
 remains only if it changes how a meta command is applied, because old logs must replay to the same state.
@@ -44,6 +44,7 @@ class Features(NamedTuple):
     mqtt_records: bool  # the meta group stores MQTT sessions and digests of retained messages
     links: bool  # the meta group stores links and sites, and data groups track the changes that links have to send
     saved_queries: bool  # the catalog has views that are defined by a query
+    device_searches: bool  # a request for a table's devices can name values of a tag that does not lead their paths
 
 
 FEATURE_LEVELS: Final = {
@@ -63,6 +64,7 @@ FEATURE_LEVELS: Final = {
     "mqtt_records": 8,
     "links": 8,
     "saved_queries": 8,
+    "device_searches": 8,
 }
 
 

@@ -12,3 +12,4 @@ def pack_all_names(monkeypatch):
     monkeypatch.setattr("iotdb_cluster.storage.rows.packed_names.BLOCK_NAMES", 3)
     monkeypatch.setattr("iotdb_cluster.storage.rows.device_names.BLOCK_NAMES", 3)
     monkeypatch.setattr("iotdb_cluster.tables.scans.devices.UNPACKED_DEVICES_MAX", 5)
+    monkeypatch.setattr("iotdb_cluster.schema.device_index.UNPACKED_PAGES_MAX", 1)

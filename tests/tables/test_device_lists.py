@@ -86,6 +86,31 @@ def test_a_query_lists_the_devices_with_rows_in_its_range(sql: SqlSession, monke
     check()
 
 
+@pytest.mark.parametrize("sql", ["packed"], indirect=True)
+def test_a_long_list_is_searched_for_the_values_of_a_later_tag(
+    sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    listed, build = [], listings.DevicePages.build
+    monkeypatch.setattr(listings.DevicePages, "build", lambda *args: listed.append(build(*args)) or listed[-1])
+    values = ["k1", "k10", "k1.x", "k1+", "ü", "", "s", "common"]
+    rows = churn(300) + [(5, site, k, "a", 1) for site in ("s", "k1", None) for k in (*values, None)]
+    rows += [(5, f"site{number}", "common", "a", 1) for number in range(100)]
+    sql.insert("m", COLUMNS, rows)
+
+    def devices_listed_for(*wanted: str) -> int:
+        found = sql(f"SELECT time, site, k, a, v FROM m WHERE k IN ({', '.join(map(repr, wanted))})")
+        assert Counter(found) == Counter(row for row in rows if row[2] in wanted)
+        return len(listed[-1])
+
+    for _ in range(2):  # the second time, the first page of the whole list is cached
+        assert [devices_listed_for(value) for value in ("k10", "k1.x", "k1+", "ü", "", "k007", "k")] == [3] * 5 + [1, 0]
+        assert devices_listed_for("k1", "k299") == 12  # with those whose site is k1
+        assert devices_listed_for("common") == 427  # they do not fit in one page
+    sql.insert("m", COLUMNS, added := [(6, "u", "k007", "a", 2)])
+    rows += added
+    assert devices_listed_for("k007") == 2
+
+
 def test_queries_over_all_devices_share_lookups_while_devices_arrive(
     sql: SqlSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -27,7 +27,7 @@ from iotdb_cluster.tables.scans.schema_reads import NamedTableDevices, TableDevi
 
 LISTING_PAGE_CHARS = 4 * MIB
 
-TableListings: TypeAlias = Cache[tuple[int, tuple[str, ...], str], TableListing]
+TableListings: TypeAlias = Cache[tuple[int, tuple[str, ...], str, tuple[str, ...]], TableListing]
 
 
 async def list_live_devices(
@@ -64,7 +64,7 @@ def _merge_pages(pages: Sequence[DevicePage]) -> tuple[list[str], bool]:
 
 async def list_table_devices(routing: RoutingContext, cache: TableListings, request: ListTableDevices) -> TableListing:
     database = routing.catalog.table_storage(request.storage_path)
-    key = database.id, request.prefixes, request.after
+    key = database.id, request.prefixes, request.after, request.nodes
     cached = None if request.named else cache.get(key)
     if cached is not None and request.prefers_cached and len(cached.devices) >= request.counted_from:
         check = TableDevices(request.prefixes, cached.version, request.after, chars_max=0)
@@ -75,7 +75,9 @@ async def list_table_devices(routing: RoutingContext, cache: TableListings, requ
     read: SchemaRead[Any] = (
         NamedTableDevices(request.prefixes, LISTING_PAGE_CHARS)
         if request.named
-        else TableDevices(request.prefixes, version, request.after, LISTING_PAGE_CHARS, request.counted_from)
+        else TableDevices(
+            request.prefixes, version, request.after, LISTING_PAGE_CHARS, request.counted_from, request.nodes
+        )
     )
     (response,) = await routing.transport.read_schemas([database], read)
     if cached is not None and response is None:

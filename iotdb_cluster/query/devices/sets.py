@@ -71,6 +71,16 @@ def measurement_of(series: SeriesInfo) -> MeasurementInfo:
     return MeasurementInfo(series.measurement, series.type, series.declared_type, series.alias, series.decimals)
 
 
+def shared_zeros(count: int) -> Int64Array:
+    """Return a read-only array of zeros that takes no memory."""
+    return np.ndarray(count, np.int64, bytes(8), 0, (0,))
+
+
+def _numbers_at(numbers: Int64Array, positions: Array) -> Int64Array:
+    is_shared = numbers.strides == (0,) and len(positions) <= len(numbers)
+    return numbers[: len(positions)] if is_shared else numbers[positions]
+
+
 @dataclass(frozen=True, slots=True)
 class DeviceSelection:
     """The devices that a statement matches. `set_of` has the index in `sets` of each device's measurement set.
@@ -91,7 +101,8 @@ class DeviceSelection:
     def take(self, positions: Array) -> DeviceSelection:
         """Return a selection with only the devices at `positions`, in that order."""
         devices = subset_of(self.devices, positions)
-        return DeviceSelection(devices, self.set_of[positions], self.origins[positions], self.sets, self.matched)
+        set_of = _numbers_at(self.set_of, positions)
+        return DeviceSelection(devices, set_of, _numbers_at(self.origins, positions), self.sets, self.matched)
 
     def by_set(self, low: int = 0, high: int | None = None) -> Iterator[tuple[int, Int64Array]]:
         """Yield (set index, ascending device positions) for the devices in [low, high), ordered by first device."""

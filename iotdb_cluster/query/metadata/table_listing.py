@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
-from iotdb_cluster.query.devices.sets import DEVICE_BYTES
+from iotdb_cluster.query.devices.sets import DEVICE_BYTES, shared_zeros
 from iotdb_cluster.query.requests import ListTableDevices
 from iotdb_cluster.storage.rows.packed_names import PackedNames
 
@@ -41,7 +41,7 @@ class TableListing:
     def of_paths(cls, database_id: int, devices: list[str]) -> TableListing:
         """Return a listing of these devices without attributes."""
         chars = sum(map(len, devices))
-        numbers = np.zeros(len(devices), np.int64)
+        numbers = shared_zeros(len(devices))
         return cls(database_id, "", devices, numbers, [{}], DEVICE_BYTES * len(devices) + chars, chars)
 
     @classmethod
@@ -54,7 +54,9 @@ class TableListing:
         next_request = None
         if unfinished:
             prefixes = request.prefixes[unfinished[0] :]
-            next_request = ListTableDevices(request.storage_path, prefixes, paths.devices[-1], is_long=request.is_long)
+            next_request = replace(
+                request, prefixes=prefixes, after=paths.devices[-1], counted_from=0, prefers_cached=False
+            )
         attribute_bytes = sum([ATTRIBUTE_BYTES + len(value) for pairs in attributes for _, value in pairs])
         listing = replace(
             paths,

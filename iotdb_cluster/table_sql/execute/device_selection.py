@@ -68,7 +68,9 @@ def _positions(
 ) -> Int64Array:
     """Return the positions of the devices that satisfy the tests, or the required ones if an optional one fails."""
     labels = {name: label for test in tests for name, label in test.labels.items()}
-    inputs = {"devices": device_input(devices, labels)}
+    source = device_input(devices, labels)
+    batches = list(source.batches())
+    inputs = {"devices": EngineInput(source.schema, batches.__iter__)}
     required = [test for test in tests if not test.is_optional]
     rows = None
     if len(required) < len(tests):
@@ -78,6 +80,7 @@ def _positions(
             rows = connection.try_table(_selection_sql(tests), inputs)
     if rows is None:
         rows = connection.table(_selection_sql(required), inputs)
+    batches.clear()  # the connection keeps its inputs until the statement ends
     return np.sort(to_int64(rows[0]))
 
 

@@ -16,7 +16,7 @@ from iotdb_cluster.common.cache import Cache, grown
 from iotdb_cluster.common.limits import INT64_MIN, MIB
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.devices.sets import DEVICE_BYTES, DeviceSelection, MatchedMeasurementSet
+from iotdb_cluster.query.devices.sets import DEVICE_BYTES, DeviceSelection, MatchedMeasurementSet, shared_zeros
 from iotdb_cluster.query.metadata.table_listing import TableListing
 from iotdb_cluster.query.requests import ListLiveDevices, ListTableDevices, MatchSets, MeasurementInfo, Steps
 from iotdb_cluster.runtime.cancellation import Abandoned, interruptible, is_inline
@@ -41,6 +41,7 @@ PREFIXES_MAX = 1_000  # combinations of leading tag values that may narrow a tab
 VIEW_PREFIXES_MAX = 32  # the same for a view
 SEARCHED_DEVICES_MIN = 10_000  # from this many devices on, a query requests only those that have rows
 IDLE_DEVICES_MAX = 75_000  # devices without rows that a query accepts in order to use the cached list
+SEARCHED_VALUES_MAX = 16  # of a tag, for which the schema slot searches the paths of a long list
 INLINE_LISTED_MAX = 120_000  # cached devices that a query on the event loop searches
 UNPACKED_DEVICES_MAX = 300_000  # per GiB of the node; the names of a longer list are packed
 NAMED_DEVICES_MAX = 5_000  # devices whose attributes are requested at once
@@ -71,8 +72,11 @@ def _prefixes(
     return prefixes, depth
 
 
-def table_devices(table: Table, wanted: DeviceFilter, visible_from: int) -> Steps[DeviceList]:
-    """List the devices of a table for a scan, and charge the list to the query until it ends."""
+def table_devices(table: Table, wanted: DeviceFilter, visible_from: int, *, may_search: bool) -> Steps[DeviceList]:
+    """List the devices of a table for a scan, and charge the list to the query until it ends.
+
+    `may_search` says that the schema slot can search for the values of any tag.
+    """
     paths, depth = _prefixes(table.storage_path, table, wanted.tags, tag_node, PREFIXES_MAX)
     prefixes = tuple(paths)
     is_narrowed = len(wanted.tags) > depth  # searching the list for the other tags costs less than finding live devices
@@ -80,17 +84,33 @@ def table_devices(table: Table, wanted: DeviceFilter, visible_from: int) -> Step
     page: TableListing = yield ListTableDevices(
         table.storage_path, prefixes, counted_from=SEARCHED_DEVICES_MIN, prefers_cached=is_narrowed
     )
+    is_long = page.next_request.is_long if page.next_request else page.unlisted_count > grown(UNPACKED_DEVICES_MAX)
+    if may_search and is_long:
+        page = (yield from _search(table, prefixes, table.tags[depth:], wanted)) or page
     pages.add(page)
     request = page.next_request
     if count := page.unlisted_count:
         enough = count - max(count // 10, min(count * 3 // 4, IDLE_DEVICES_MAX))
         live = ListLiveDevices(page.database_id, prefixes, max(wanted.low, visible_from), wanted.high, "", enough)
         if not (yield from pages.add_live(live)):
-            request = ListTableDevices(table.storage_path, prefixes, is_long=count > grown(UNPACKED_DEVICES_MAX))
+            request = ListTableDevices(table.storage_path, prefixes, is_long=is_long)
     while request is not None:
         pages.add(page := (yield request))
         request = page.next_request
     return pages.build(page.database_id, visible_from)
+
+
+def _search(
+    table: Table, prefixes: tuple[str, ...], tags: Sequence[TableColumn], wanted: DeviceFilter
+) -> Steps[TableListing | None]:
+    """List the devices that have a wanted value of one of these tags. Return None unless they are few."""
+    for tag in reversed(tags):  # later tags usually have more distinct values
+        if 0 < len(values := wanted.tags.get(tag.name, ())) <= SEARCHED_VALUES_MAX:
+            nodes = tuple(sorted(map(tag_node, values)))
+            page: TableListing = yield ListTableDevices(table.storage_path, prefixes, nodes=nodes)
+            if page.next_request is None and len(page.devices) <= IDLE_DEVICES_MAX:
+                return page
+    return None
 
 
 def device_page(table: Table, request: ListTableDevices | None) -> Steps[tuple[DeviceList, ListTableDevices | None]]:
@@ -174,7 +194,7 @@ class DevicePages:
             arrays.clear()
         self._reservation.add(-self._shared_bytes)  # otherwise concurrent queries would each pay for the same names
         members = MatchedMeasurementSet(_measurements(table), (), table.storage_path, database_id, visible_from)
-        zeros = np.zeros(self._count, np.int64)
+        zeros = shared_zeros(self._count)
         return DeviceList(table, labels, DeviceSelection(self._names(), zeros, zeros, [members], frozenset()))
 
     def _names(self) -> Sequence[str]:

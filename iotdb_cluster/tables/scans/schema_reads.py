@@ -26,7 +26,8 @@ class TableDevices(SchemaRead[list[Any] | int | None], frozen=True):
     """Lists the devices at or below the paths for `TableListing.of`. Returns None if the version is still `cached`.
 
     The list starts after the device `after` of the first path, and ends after about `chars_max` characters. If there
-    may be `counted_from` or more devices, and that is not 0, the result is an upper bound of their number.
+    may be `counted_from` or more devices, and that is not 0, the result is an upper bound of their number. If there are
+    `nodes`, only the devices whose paths have one of them are listed.
     """
 
     paths: tuple[str, ...]
@@ -34,6 +35,7 @@ class TableDevices(SchemaRead[list[Any] | int | None], frozen=True):
     after: str = ""
     chars_max: int | None = None
     counted_from: int = 0
+    nodes: tuple[str, ...] = ()
 
     def _count_over_limit(self, tree: SchemaView) -> int:
         count = tree.devices_below_max(self.paths) if self.counted_from else 0
@@ -53,7 +55,7 @@ class TableDevices(SchemaRead[list[Any] | int | None], frozen=True):
             return None
         devices, labels, chars = list[str](), list[LabelSet](), 0
         for index, prefix in enumerate(self.paths):
-            for page in tree.pages_below(prefix, "" if index else self.after):
+            for page in tree.pages_below(prefix, "" if index else self.after, self.nodes):
                 devices += page.paths
                 labels += page.labels
                 chars += sum(map(len, page.paths)) + sum(map(_attribute_chars, set(page.labels)))
