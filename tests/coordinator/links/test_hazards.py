@@ -1,0 +1,428 @@
+"""Accidents at an edge or a center, and on the link between them, must neither lose nor revive a row."""
+
+import asyncio
+from collections.abc import Iterator
+from unittest.mock import patch
+
+import msgspec
+import pytest
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.coordinator.links import sender
+from iotdb_cluster.coordinator.links.tables import TableRowStore
+from iotdb_cluster.data import link_buffers
+from iotdb_cluster.links import messages
+from iotdb_cluster.simulation.links.wan import Fate, SentRequest
+from tests.support.linked_clusters import PASSWORD, LinkedClusters
+from tests.support.linked_meters import (
+    DAY_MS,
+    HOUR_MS,
+    assert_equal,
+    center_rows,
+    create_meters,
+    edge_rows,
+    insert,
+    link_status,
+    verify,
+)
+
+NO_GRACE = {"ttl_grace_ms": 0}
+
+
+@pytest.fixture
+def pair() -> Iterator[LinkedClusters]:
+    """Clusters whose link has sent two meters' rows at the times 0 to 9, and has found its buffer complete."""
+    with LinkedClusters(site_options="deletes_per_day=25", edge_settings=NO_GRACE) as clusters:
+        create_meters(clusters.edge)
+        insert(clusters.edge, range(10))
+        clusters.link()
+        for _ in range(3):
+            insert(clusters.edge, [0])
+            clusters.flush()
+        yield clusters
+
+
+def site_status(pair: LinkedClusters) -> dict:
+    return pair.center.records("SHOW SITES")[0]
+
+
+def flush_error(pair: LinkedClusters) -> str:
+    with pytest.raises(CallerError) as failure:
+        pair.flush()
+    return failure.value.message
+
+
+def respond(pair: LinkedClusters, body: bytes) -> messages.Response:
+    last = pair.wan.requests[-1]
+    return messages.decode_response(pair.run(pair.wan.deliver(SentRequest(last.endpoint, last.node, body))))
+
+
+# --- the center's history ---------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_ttl_raised", [False, True])
+def test_expiry_at_the_edge_is_no_delete(pair: LinkedClusters, is_ttl_raised: bool) -> None:
+    insert(pair.edge, [now := pair.now_ms])
+    pair.flush()
+    pair.edge("FLUSH")
+    pair.edge(f"ALTER TABLE meters SET PROPERTIES ttl={DAY_MS}")
+    pair.wait(30_000)
+    if is_ttl_raised:
+        pair.edge("ALTER TABLE meters SET PROPERTIES ttl='INF'")
+    assert len(edge_rows(pair)) == 2
+    pair.edge("DELETE DEVICES FROM meters WHERE meter = 'a'")
+    pair.flush()
+    rows = center_rows(pair)
+    assert len(rows) == 21
+    assert rows[-1] == (now, "b", 1.0, None)
+    assert verify(pair)["meters"][0] == "EQUAL"
+
+
+def test_an_empty_replacement_erases_nothing(pair: LinkedClusters) -> None:
+    pair.run(pair.edge.wipe())
+    pair.edge("CREATE DATABASE plant")
+    create_meters(pair.edge)
+    pair.link()
+    pair.flush()
+    insert(pair.edge, [3, 20, now := pair.now_ms + HOUR_MS], 2.0)
+    pair.flush()
+    pair.edge("DELETE FROM meters")
+    pair.flush()
+    assert [row[0] for row in center_rows(pair)[::2]] == [*range(10), 20]
+    assert 20 < site_status(pair)["horizon"] < now
+
+
+def test_a_restored_edge_stays_paused_and_then_reverts_nothing(pair: LinkedClusters) -> None:
+    backup = pair.run(pair.edge.back_up())
+    assert not any(PASSWORD.encode() in content for content in backup.values())
+    insert(pair.edge, [5, 10], 2.0)
+    pair.flush()
+    expected = center_rows(pair)
+    pair.run(pair.edge.restore(backup))
+    sent = len(pair.wan.requests)
+    pair.wait(20_000)
+    assert link_status(pair.edge)["state"] == "PAUSED"
+    assert len(pair.wan.requests) == sent
+    pair.edge(f"ALTER LINK center PASSWORD '{PASSWORD}'")
+    pair.edge("ALTER LINK center RESUME")
+    pair.edge("DELETE FROM meters WHERE time >= 9")
+    pair.flush()
+    assert center_rows(pair) == expected
+    assert verify(pair) == {"meters": ("DIFFERENT", 18, 0, 0, 2)}
+
+
+def test_rows_are_removed_only_where_a_delete_was_recorded(pair: LinkedClusters) -> None:
+    pair.center("INSERT INTO meters VALUES (15, 'north', 'a', 1.0, NULL), (25, 'north', 'a', 1.0, NULL)")
+    pair.wan.is_cut = True
+    insert(pair.edge, [16])
+    pair.edge("DELETE FROM meters WHERE time >= 20")
+    pair.wait(5_000)
+    pair.wan.is_cut = False
+    pair.flush()
+    assert [row[0] for row in center_rows(pair)[20:]] == [15, 16, 16]
+
+
+@pytest.mark.parametrize("decision", ["ACCEPT", "REJECT"])
+def test_a_mass_delete_is_held_while_inserts_continue(pair: LinkedClusters, decision: str) -> None:
+    insert(pair.edge, range(0, 100 * DAY_MS, 10 * DAY_MS))
+    pair.flush()
+    pair.edge("DELETE FROM meters")
+    assert "holds the deletion of 38 rows" in flush_error(pair)
+    insert(pair.edge, [pair.now_ms])
+    pair.wait(2_000)
+    assert len(center_rows(pair)) == 40
+    assert (site_status(pair)["held_deletes"], link_status(pair.edge)["state"]) == (38, "HELD")
+    pair.edge.restart()
+    pair.center.restart()
+    pair.advance_clocks(2 * DAY_MS)
+    assert "38 rows" in flush_error(pair)
+    pair.center(f"ALTER SITE north {decision} DELETES")
+    pair.flush()
+    assert len(center_rows(pair)) == (2 if decision == "ACCEPT" else 40)
+    assert (site_status(pair)["held_deletes"], link_status(pair.edge)["state"]) == (0, "CURRENT")
+
+
+def test_small_deletes_add_up_and_writing_the_rows_again_ends_the_hold(pair: LinkedClusters) -> None:
+    pair.edge("DELETE FROM meters")
+    assert_equal(pair, 0)
+    insert(pair.edge, range(10))
+    pair.flush()
+    pair.edge("UPDATE meters SET kw = NULL")
+    assert "20 rows" in flush_error(pair)
+    insert(pair.edge, range(10), 2.0)
+    assert_equal(pair, 20)
+    assert site_status(pair)["held_deletes"] == 0
+
+
+def test_an_edge_that_announces_too_few_deletes_gains_nothing(pair: LinkedClusters) -> None:
+    insert(pair.edge, range(10, 20))
+    pair.flush()
+    last = pair.requests()[-1]
+    piece, grid = messages.Slice(0, 100), messages.Grid(1, 1, 0, 100)
+    request = messages.Repair(last.token, "meters", piece, grid, b"\x80", None, True, 0, 1)
+    assert respond(pair, messages.encode(request)).is_held
+    assert len(center_rows(pair)) == 40
+
+
+def test_drops_are_not_sent_and_a_new_table_or_column_is_a_break(pair: LinkedClusters) -> None:
+    expected = center_rows(pair)
+    pair.edge("ALTER TABLE meters DROP COLUMN kw")
+    pair.flush()
+    assert center_rows(pair) == expected
+    pair.edge("ALTER TABLE meters ADD COLUMN kw DOUBLE")
+    pair.edge("DELETE FROM meters WHERE meter = 'nobody'")
+    pair.flush()
+    assert center_rows(pair) == expected
+    pair.edge("DROP TABLE meters")
+    pair.flush()
+    assert link_status(pair.edge)["state"] == "DROPPED"
+    create_meters(pair.edge)
+    insert(pair.edge, [10])
+    pair.flush()
+    pair.edge("DELETE FROM meters WHERE time < 10")
+    pair.flush()
+    assert center_rows(pair) == [*expected, *edge_rows(pair)]
+
+
+def test_a_site_that_is_created_again_keeps_its_history(pair: LinkedClusters) -> None:
+    pair.center("DROP SITE north")
+    pair.center("CREATE SITE north USER north_gw INTO DATABASE fleet")
+    pair.edge("DELETE FROM meters")
+    pair.flush()
+    assert len(center_rows(pair)) == 20
+
+
+# --- buffers and delayed requests -------------------------------------------------------------------------------------
+
+
+def test_a_buffered_row_does_not_revive_a_deleted_one(pair: LinkedClusters) -> None:
+    pair.edge("ALTER LINK center SET (interval=60s)")
+    pair.flush()
+    insert(pair.edge, [20])
+    pair.edge("DELETE FROM meters WHERE time = 20")
+    pair.flush()
+    pair.wait(65_000, 70_000)
+    assert_equal(pair, 20)
+
+
+def test_rows_that_overflow_the_buffer_are_compared(pair: LinkedClusters) -> None:
+    with patch.object(link_buffers, "BUFFER_BYTES_MAX", 2_000):
+        insert(pair.edge, range(10, 500))
+        assert_equal(pair, 1_000)
+
+
+@pytest.mark.parametrize("fate", [Fate.LOST, Fate.UNANSWERED])
+def test_rows_of_a_failed_request_are_compared(pair: LinkedClusters, fate: Fate) -> None:
+    pair.next_request(messages.Append, fate)
+    insert(pair.edge, [10])
+    pair.wait(2_000)
+    assert_equal(pair, 22)
+
+
+def test_rows_that_were_buffered_at_a_crash_are_compared(pair: LinkedClusters) -> None:
+    insert(pair.edge, [10])
+    pair.edge.restart()
+    assert_equal(pair, 22)
+
+
+def test_a_delayed_request_overwrites_nothing(pair: LinkedClusters) -> None:
+    pair.next_request(messages.Append, Fate.HELD)
+    insert(pair.edge, [10], 1.0)
+    pair.wait(lambda: bool(pair.wan.held))
+    insert(pair.edge, [10], 2.0)
+    pair.flush()
+    pair.run(pair.wan.deliver_held())
+    assert_equal(pair, 22)
+
+
+def test_a_delayed_hello_does_not_displace_the_edge(pair: LinkedClusters) -> None:
+    hellos = [request for request in pair.wan.requests if isinstance(messages.decode_request(request.body), messages.Hello)]
+    pair.edge.restart()
+    pair.flush()
+    assert respond(pair, hellos[0].body).reason is messages.Reason.UNKNOWN_EDGE
+    insert(pair.edge, [10])
+    assert_equal(pair, 22)
+
+
+def test_a_write_in_flight_inside_the_center_is_compared_again(pair: LinkedClusters) -> None:
+    append = TableRowStore.append
+
+    async def slow_append(store: TableRowStore, batches: list) -> None:
+        delaying.stop()
+        await asyncio.sleep(15)
+        await append(store, batches)
+
+    delaying = patch.object(TableRowStore, "append", slow_append)
+    delaying.start()
+    pair.next_request(messages.Append, Fate.ABANDONED)
+    insert(pair.edge, [10], 1.0)
+    pair.wait(3_000)
+    insert(pair.edge, [10], 2.0)
+    pair.wait(20_000)
+    assert center_rows(pair)[-1][2] == 1.0
+    assert_equal(pair, 22)
+
+
+# --- outages and rollbacks --------------------------------------------------------------------------------------------
+
+
+def test_rows_that_expire_during_an_outage_still_arrive(pair: LinkedClusters) -> None:
+    pair.edge(f"ALTER TABLE meters SET PROPERTIES ttl={HOUR_MS}")
+    pair.wan.is_cut = True
+    insert(pair.edge, [now := pair.now_ms])
+    pair.edge("FLUSH")
+    pair.advance_clocks(21 * DAY_MS)
+    pair.wait(50_000)
+    assert edge_rows(pair) == []
+    pair.wan.is_cut = False
+    pair.flush()
+    assert [row[0] for row in center_rows(pair)[20:]] == [now, now]
+    assert link_status(pair.edge)["gaps"] is None
+
+
+def test_rows_that_expire_after_a_month_are_reported_as_a_gap(pair: LinkedClusters) -> None:
+    pair.edge(f"ALTER TABLE meters SET PROPERTIES ttl={HOUR_MS}")
+    pair.wan.is_cut = True
+    insert(pair.edge, [pair.now_ms])
+    pair.edge("FLUSH")
+    pair.advance_clocks(32 * DAY_MS)
+    pair.wait(50_000)
+    pair.wan.is_cut = False
+    pair.flush()
+    assert link_status(pair.edge)["gaps"] is not None
+    assert "expired at the edge" in site_status(pair)["error"]
+
+
+def test_a_rolled_back_edge_pauses_and_resumes_with_a_break(pair: LinkedClusters) -> None:
+    images = pair.edge.images()
+    with patch.object(sender, "RENEWAL_MS", 5_000):
+        insert(pair.edge, [10])
+        pair.wait(8_000)
+    pair.run(pair.edge.roll_back(images))
+    pair.edge("DELETE FROM meters WHERE time > 8")
+    pair.wait(5_000)
+    assert link_status(pair.edge)["state"] == "PAUSED"
+    assert "rolled back" in link_status(pair.edge)["error"]
+    pair.edge("ALTER LINK center RESUME")
+    pair.flush()
+    assert len(center_rows(pair)) == 22
+
+
+def test_a_replaced_edge_that_is_still_running_pauses(pair: LinkedClusters) -> None:
+    replacement = pair.add_edge(11)
+    create_meters(replacement)
+    pair.link(edge=replacement)
+    replacement("FLUSH LINK center")
+    insert(pair.edge, [10])
+    insert(replacement, [11])
+    pair.wait(10_000)
+    assert link_status(pair.edge)["state"] == "PAUSED"
+    assert [row[0] for row in center_rows(pair)[20:]] == [11, 11]
+
+
+@pytest.mark.parametrize("accident", ["rollback", "restore", "drop table", "drop column"])
+def test_a_center_that_has_lost_rows_gets_them_again(pair: LinkedClusters, accident: str) -> None:
+    images, backup = pair.center.images(), pair.run(pair.center.back_up())
+    pair.edge.restart()
+    insert(pair.edge, [0, 10], 2.0)
+    pair.flush()
+    if accident.startswith("drop"):
+        pair.center("DROP TABLE meters" if accident == "drop table" else "ALTER TABLE meters DROP COLUMN kw")
+    else:
+        pair.run(pair.center.roll_back(images) if accident == "rollback" else pair.center.restore(backup))
+    insert(pair.edge, [DAY_MS])
+    assert_equal(pair, 24)
+
+
+# --- several sites, and schemas ---------------------------------------------------------------------------------------
+
+
+def test_a_site_changes_only_its_own_rows(pair: LinkedClusters) -> None:
+    pair.add_site("south")
+    south = pair.add_edge(11)
+    create_meters(south)
+    south("CREATE TABLE forged (site TAG, v INT32)")
+    insert(south, range(5), 2.0)
+    pair.link(site="south", edge=south)
+    pair.wait(3_000)
+    assert len(center_rows(pair, site="south")) == 10
+    assert "another tag" in link_status(south, "forged")["error"]
+    south("DROP TABLE forged")
+    south("DELETE FROM meters")
+    south("FLUSH LINK center")
+    assert center_rows(pair, site="south") == []
+    assert_equal(pair, 20)
+
+
+def test_a_table_that_receives_rows_is_not_passed_on(pair: LinkedClusters) -> None:
+    pair.center.open_channel = pair.wan.open_channel
+    pair.center.restart()
+    pair.add_site("loop")
+    login = f"TO 'https://center.test' USER loop_gw PASSWORD '{PASSWORD}'"
+    with pytest.raises(CallerError, match="receives"):
+        pair.center(f"CREATE LINK back FOR TABLE meters {login}")
+    pair.center(f"CREATE LINK back FOR DATABASE fleet {login}")
+    pair.wait(3_000)
+    assert "cannot pass them on" in link_status(pair.center)["error"]
+    assert pair.center("SELECT count(*) FROM meters") == [(20,)]
+
+
+def test_the_center_widens_and_a_conflict_stops_only_its_table(pair: LinkedClusters) -> None:
+    pair.center("CREATE TABLE pumps (site TAG, meter TAG, speed BOOLEAN)")
+    pair.edge("CREATE TABLE pumps (meter TAG, speed DOUBLE)")
+    pair.edge("INSERT INTO pumps VALUES (1, 'a', 2.5)")
+    pair.edge("ALTER TABLE meters ALTER COLUMN state SET DATA TYPE INT64")
+    pair.edge(f"INSERT INTO meters VALUES (1, 'a', 1.0, {2**60 + 1})")
+    assert "DOUBLE FIELD at the edge, but BOOLEAN FIELD at the center" in flush_error(pair)
+    assert center_rows(pair) == edge_rows(pair)
+    assert "pumps" in site_status(pair)["error"]
+    pair.center("ALTER TABLE pumps RENAME COLUMN speed TO was_running")
+    assert_equal(pair, 1, "speed", "pumps")
+    assert site_status(pair)["error"] is None
+    pair.edge("ALTER TABLE meters ALTER COLUMN state SET DATA TYPE DOUBLE")
+    assert "DOUBLE would round" in flush_error(pair)
+    assert center_rows(pair)[2][3] == 2**60 + 1
+
+
+def test_renames_at_the_edge_change_nothing_at_the_center(pair: LinkedClusters) -> None:
+    pair.edge("ALTER TABLE meters RENAME COLUMN kw TO power")
+    pair.edge("ALTER TABLE meters RENAME TO readings")
+    pair.edge("INSERT INTO readings VALUES (10, 'a', 2.0, 1)")
+    pair.flush()
+    assert center_rows(pair) == edge_rows(pair, "power, state", "readings")
+    pair.edge("ALTER TABLE readings ADD COLUMN kw INT32")
+    assert "another name" in flush_error(pair)
+    pair.edge("ALTER TABLE readings RENAME COLUMN kw TO kw2")
+    create_meters(pair.edge)
+    insert(pair.edge, [11])
+    pair.flush()
+    assert len(center_rows(pair)) == 23
+    assert center_rows(pair, "kw, state", "readings") == edge_rows(pair, "power, state", "readings")
+
+
+def test_a_later_version_is_answered_with_this_one_and_garbage_is_refused(pair: LinkedClusters) -> None:
+    hello = msgspec.msgpack.encode([1, 7, "new edge", None, "token", "ms", "a later field"])
+    assert respond(pair, b"\x01" + hello).version == 1
+    for body in (b"", b"\x07" + hello, b"\x01\xc1", b"\x01" + b"\x91" * 100_000):
+        assert respond(pair, body).reason is messages.Reason.INCOMPATIBLE
+
+
+def test_a_coarser_precision_is_refused() -> None:
+    with LinkedClusters(edge_settings={"timestamp_precision": "us"}) as pair:
+        pair.link()
+        assert "same or a finer precision" in flush_error(pair)
+
+
+def test_a_finer_precision_and_a_shorter_ttl_are_applied() -> None:
+    with LinkedClusters(center_settings={"timestamp_precision": "ns"}) as pair:
+        pair.center(f"ALTER DATABASE fleet SET PROPERTIES ttl={DAY_MS}")
+        create_meters(pair.edge)
+        now = pair.now_ms
+        insert(pair.edge, [5, now - 2, now - 1])
+        pair.link()
+        pair.flush()
+        insert(pair.edge, [6, now])
+        pair.edge(f"DELETE FROM meters WHERE time = {now - 1}")
+        pair.flush()
+        assert [row[0] for row in center_rows(pair)[::2]] == [(now - 2) * 10**6, now * 10**6]
+        assert verify(pair) == {"meters": ("EQUAL", 4, 0, 0, 0)}
