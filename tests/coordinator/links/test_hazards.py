@@ -236,7 +236,9 @@ def test_a_delayed_request_overwrites_nothing(pair: LinkedClusters) -> None:
 
 
 def test_a_delayed_hello_does_not_displace_the_edge(pair: LinkedClusters) -> None:
-    hellos = [request for request in pair.wan.requests if isinstance(messages.decode_request(request.body), messages.Hello)]
+    hellos = [
+        request for request in pair.wan.requests if isinstance(messages.decode_request(request.body), messages.Hello)
+    ]
     pair.edge.restart()
     pair.flush()
     assert respond(pair, hellos[0].body).reason is messages.Reason.UNKNOWN_EDGE
@@ -249,7 +251,7 @@ def test_a_write_in_flight_inside_the_center_is_compared_again(pair: LinkedClust
 
     async def slow_append(store: TableRowStore, batches: list) -> None:
         delaying.stop()
-        await asyncio.sleep(15)
+        await asyncio.sleep(8)  # longer than a write's timeout
         await append(store, batches)
 
     delaying = patch.object(TableRowStore, "append", slow_append)
@@ -258,7 +260,7 @@ def test_a_write_in_flight_inside_the_center_is_compared_again(pair: LinkedClust
     insert(pair.edge, [10], 1.0)
     pair.wait(3_000)
     insert(pair.edge, [10], 2.0)
-    pair.wait(20_000)
+    pair.wait(8_000)
     assert center_rows(pair)[-1][2] == 1.0
     assert_equal(pair, 22)
 
