@@ -30,7 +30,8 @@ def replay(requests: list[bytes]) -> tuple[list[bytes], list[list[object]]]:
 def values(times: range) -> str:
     return ", ".join(
         f"({time}, 'u{time % 7}', 'm{time % 7}', {time % 2 == 0}, {time}, {time**5}, {time / 4}, {time / 10}, "
-        f"'é{time}', {'NULL' if time % 50 else repr('rare')}, X'41{time % 10 + 30}', '2026-01-{time % 28 + 1:02}', {time})"
+        f"'é{time}', {'NULL' if time % 50 else repr('rare')}, X'41{time % 10 + 30}', "
+        f"'2026-01-{time % 28 + 1:02}', {time})"
         for time in times
     )
 

@@ -124,13 +124,13 @@ def test_rows_are_removed_only_where_a_delete_was_recorded(pair: LinkedClusters)
 
 @pytest.mark.parametrize("decision", ["ACCEPT", "REJECT"])
 def test_a_mass_delete_is_held_while_inserts_continue(pair: LinkedClusters, decision: str) -> None:
-    insert(pair.edge, range(0, 100 * DAY_MS, 10 * DAY_MS))
+    insert(pair.edge, range(0, 100 * DAY_MS, 10 * DAY_MS), meters="abc")
     pair.flush()
-    pair.edge("DELETE FROM meters")
+    pair.edge("DELETE FROM meters WHERE meter IN ('a', 'b')")  # no partition alone exceeds the allowance
     assert "holds the deletion of 38 rows" in flush_error(pair)
     insert(pair.edge, [pair.now_ms])
     pair.wait(2_000)
-    assert len(center_rows(pair)) == 40
+    assert len(center_rows(pair)) == 50
     assert (site_status(pair)["held_deletes"], link_status(pair.edge)["state"]) == (38, "HELD")
     pair.edge.restart()
     pair.center.restart()
@@ -138,7 +138,7 @@ def test_a_mass_delete_is_held_while_inserts_continue(pair: LinkedClusters, deci
     assert "38 rows" in flush_error(pair)
     pair.center(f"ALTER SITE north {decision} DELETES")
     pair.flush()
-    assert len(center_rows(pair)) == (2 if decision == "ACCEPT" else 40)
+    assert len(center_rows(pair)) == (12 if decision == "ACCEPT" else 50)
     assert (site_status(pair)["held_deletes"], link_status(pair.edge)["state"]) == (0, "CURRENT")
 
 
@@ -206,9 +206,13 @@ def test_a_buffered_row_does_not_revive_a_deleted_one(pair: LinkedClusters) -> N
 
 
 def test_rows_that_overflow_the_buffer_are_compared(pair: LinkedClusters) -> None:
-    with patch.object(link_buffers, "BUFFER_BYTES_MAX", 2_000):
-        insert(pair.edge, range(10, 500))
-        assert_equal(pair, 1_000)
+    with patch.object(link_buffers, "BUFFER_BYTES_MAX", 5_000):
+        pair.edge.restart()
+        for _ in range(2):
+            insert(pair.edge, [0])
+            pair.flush()
+    insert(pair.edge, range(10, 500))
+    assert_equal(pair, 1_000)
 
 
 @pytest.mark.parametrize("fate", [Fate.LOST, Fate.UNANSWERED])
