@@ -19,6 +19,7 @@ from iotdb_cluster.tables.catalog import Category
 
 VERSION: Final = 1  # the highest that this release speaks; `Hello` and its response always have version 1
 BATCHES_MAX: Final = 256
+DECLARATIONS_MAX: Final = 256
 COLUMNS_MAX: Final = 65_535
 PROBLEMS_MAX: Final = 8
 PROBLEM_CHARS_MAX: Final = 400
@@ -43,10 +44,25 @@ class DeclaredColumn(_Message, frozen=True):
     category: Category
 
 
-class Batch(_Message, frozen=True):
-    """New rows of a table, as a `RowEncoder` writes them."""
+class TableKey(_Message, frozen=True):
+    """A table's name and the random number of its declaration. A node of the center may know only an earlier one."""
 
-    table: Name
+    name: Name
+    number: Count
+
+
+class Declaration(_Message, frozen=True):
+    """The columns of a table. Another `origin` than last time is a break."""
+
+    table: TableKey
+    origin: Token
+    columns: Annotated[tuple[DeclaredColumn, ...], msgspec.Meta(max_length=COLUMNS_MAX)]
+
+
+class Batch(_Message, frozen=True):
+    """New rows of a table, as a `RowEncoder` writes them. Without any, it asks whether the declaration still holds."""
+
+    table: TableKey
     rows: bytes
 
 
@@ -70,11 +86,9 @@ class _Request(_Message, frozen=True):
 
 
 class Declare(_Request, frozen=True, tag=2):
-    """Describes a table, before its rows are sent. Another `origin` than last time is a break. See `Declared`."""
+    """Describes tables, before their rows are sent. The response is `Declarations`."""
 
-    table: Name
-    origin: Token
-    columns: Annotated[tuple[DeclaredColumn, ...], msgspec.Meta(max_length=COLUMNS_MAX)]
+    tables: Annotated[tuple[Declaration, ...], msgspec.Meta(max_length=DECLARATIONS_MAX)]
     now_ms: Int64
 
 
@@ -88,7 +102,7 @@ class Append(_Request, frozen=True, tag=3):
 class Compare(_Request, frozen=True, tag=4):
     """Asks whether a slice has this `checksum` at the center. The response is `Checksums` or `Oversized`."""
 
-    table: Name
+    table: TableKey
     piece: Slice
     grid: Grid
     checksum: Annotated[bytes, msgspec.Meta(min_length=8, max_length=8)]
@@ -101,7 +115,7 @@ class Repair(_Request, frozen=True, tag=5):
     from `complete_from` on, and removes them if the edge has `announced` how many it is going to remove in all.
     """
 
-    table: Name
+    table: TableKey
     piece: Slice
     grid: Grid
     cells: Annotated[bytes, msgspec.Meta(max_length=GROUPS_MAX * STEPS_MAX // 8)]
@@ -114,7 +128,7 @@ class Repair(_Request, frozen=True, tag=5):
 class Announce(_Request, frozen=True, tag=6):
     """Asks whether `rows`, counted from `horizon` up to `newest`, may be removed. The response is `Decision`."""
 
-    table: Name
+    table: TableKey
     rows: Count
     newest: Int64
     horizon: Int64
@@ -159,6 +173,12 @@ class Declared(_Message, frozen=True, tag=3):
     held: Count
 
 
+class Declarations(_Message, frozen=True, tag=9):
+    """The outcome for each table of a `Declare`."""
+
+    tables: tuple[Declared | Refusal, ...]
+
+
 class Appended(_Message, frozen=True, tag=4):
     """Confirms that all batches are durable, except those of the `refused` tables."""
 
@@ -196,7 +216,7 @@ class Decision(_Message, frozen=True, tag=8):
 
 TableRequest: TypeAlias = Compare | Repair | Announce
 Request: TypeAlias = Hello | Declare | Append | TableRequest
-Response: TypeAlias = Refusal | Welcome | Declared | Appended | Checksums | Oversized | Repaired | Decision
+Response: TypeAlias = Refusal | Welcome | Declarations | Appended | Checksums | Oversized | Repaired | Decision
 
 _REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)
 _RESPONSES: Final[msgspec.msgpack.Decoder[Response]] = msgspec.msgpack.Decoder(Response)

@@ -740,7 +740,9 @@ LinkCommand: TypeAlias = (
 SiteCommand: TypeAlias = (
     CreateSite | DropSite | DecideDeletes | AcceptConnection | RecordSiteSource | ChargeDeletes | RecordSiteContact
 )
-ProgressCommand: TypeAlias = ChangeMqttRecords | RecordLinkProgress | RecordSiteContact  # frequent, and in no cache
+SenderCommand: TypeAlias = OfferConnection | ConfirmConnection | RecordLinkedTable | RecordLinkProgress
+ReceiverCommand: TypeAlias = AcceptConnection | RecordSiteSource | ChargeDeletes | RecordSiteContact
+ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand  # frequent, and in no cache
 FullRestoreCommand: TypeAlias = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore
 PartialRestoreCommand: TypeAlias = BeginPartialRestore | StageTable | PublishTables | PublishTree | AbortPartialRestore
 UserCommand: TypeAlias = CreateUser | DropUser | AlterPassword | GrantUserPrivileges | RevokeUserPrivileges

@@ -178,8 +178,9 @@ def _with_progress(
 def _with_table(link: Link, table: LinkedTable, catalog: TableCatalog) -> Link:
     """Record a table. It replaces a dropped one of the same name, and the oldest of too many dropped ones."""
     others = [other for other in link.tables if other.id != table.id]
-    existing = [other for other in others if catalog.by_id(link.database, other.id) is not None]
-    dropped = [other for other in others if other not in existing and other.name != table.name]
+    present = {item.id for item in catalog.tables(link.database)} if catalog.database(link.database) else set()
+    existing = [other for other in others if other.id in present]
+    dropped = [other for other in others if other.id not in present and other.name != table.name]
     tables = sorted([*existing, *dropped[-DROPPED_TABLES_MAX:], table], key=lambda item: item.id)
     kept = {item.id for item in tables}
     return replace(link, tables=tuple(tables), gaps=tuple(gap for gap in link.gaps if gap[0] in kept))

@@ -3,26 +3,29 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
 
 from msgspec import structs
 
+from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.time_ranges import coarsen, intersect, unite
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.links.comparison import ALL_ATTRIBUTES, Compared, Comparer, Mode, SliceQueue
 from iotdb_cluster.coordinator.links.connection import CenterConnection, TableRefused
-from iotdb_cluster.coordinator.links.linked_table import DeclaredTable
+from iotdb_cluster.coordinator.links.linked_table import DeclaredTable, send_declarations
 from iotdb_cluster.coordinator.links.progress import LinkProgress
 from iotdb_cluster.coordinator.links.removal import Removal
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.data.link_tracking import TableChanges
-from iotdb_cluster.links.messages import Reason
+from iotdb_cluster.links.messages import DECLARATIONS_MAX, Declaration, Reason
 from iotdb_cluster.runtime.world import Clock
 
 logger = logging.getLogger(__name__)
 
+DECLARED_COLUMNS = 10_000  # from which no more tables are added to a request
 RETRY_MS = 1_000
 STOPPED_RETRY_MS = 10_000
 QUIET_FAILURES_MAX = 5  # in a row, before a temporary error is reported
@@ -128,20 +131,33 @@ class TableBacklog:
     async def _declare(self) -> None:
         await self.declared.declare()
 
-    async def run(self, step: Callable[[], Awaitable[Compared | None]]) -> Compared | None:
-        """Run a step, and record its outcome. Errors that concern only this table are not raised."""
+    @property
+    def awaits_declaration(self) -> bool:
+        return self.declared.mapping is None and self._clock.monotonic_ms() >= self.retry_ms
+
+    @contextmanager
+    def recording_failures(self) -> Iterator[None]:
+        """Record an error that concerns only this table, instead of raising it."""
         try:
-            compared = await step()
+            yield
         except (CallerError, TableRefused) as error:
             self._record_failure(error)
-            return None
+
+    async def run(self, step: Callable[[], Awaitable[Compared | None]]) -> Compared | None:
+        """Run a step, and record its outcome."""
+        compared = None
+        with self.recording_failures():
+            compared = await step()
+            self._record_success(compared)
+        return compared
+
+    def _record_success(self, compared: Compared | None) -> None:
         if compared is not None:
             self.progress.sent_bytes += compared.size
             self.progress.sent_rows += 0 if compared.piece.of_attributes else compared.repaired.written
         if compared is not None or self.is_complete:
             self._failures = 0
             self.progress.error = None
-        return compared
 
     def _record_failure(self, error: CallerError | TableRefused) -> None:
         if isinstance(error, CallerError):
@@ -190,3 +206,20 @@ class TableBacklog:
         self.progress.unsent = declared.local_ranges(intersect([rows, ((declared.first_wanted(), INT64_MAX),)]))
         self.progress.held_rows = self._removal.held_rows
         self.progress.name = declared.name
+
+
+async def declare_tables(node: NodeContext, connection: CenterConnection, tables: Iterable[TableBacklog]) -> None:
+    """Declare those of some tables that are due for it, in few round trips."""
+    waiting = [table for table in tables if table.awaits_declaration]
+    while waiting:
+        declarations: dict[TableBacklog, Declaration] = {}
+        columns = 0
+        while waiting and len(declarations) < DECLARATIONS_MAX and columns < DECLARED_COLUMNS:
+            table = waiting.pop()
+            columns += len(table.declared.table.columns)
+            with table.recording_failures():
+                declarations[table] = await table.declared.declaration()
+        outcomes = await send_declarations(node, connection, list(declarations.values())) if declarations else ()
+        for table, outcome in zip(declarations, outcomes, strict=True):
+            with table.recording_failures():
+                await table.declared.accept(outcome)

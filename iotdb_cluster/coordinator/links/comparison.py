@@ -132,7 +132,7 @@ class Comparer:
             return Compared(piece, 0, Repaired(), 0)
         grid, checksums = await node.world.workers.run(_checksums, mapping, piece, rows, pool=Pool.LONG)
         total = checksums.sum(keepdims=True).tobytes()
-        question = Compare(self._connection.token, table.name, piece, grid, total)
+        question = Compare(self._connection.token, table.key, piece, grid, total)
         response, size = await self._connection.request(question, Checksums)
         if response.cells is None:
             return Compared(piece, len(rows), Repaired(), size)
@@ -144,7 +144,7 @@ class Comparer:
         differs = np.not_equal(checksums, np.frombuffer(response.cells or bytes(checksums.nbytes), "<u8"))
         cells = np.packbits(differs).tobytes()
         bounds = mode.overwrites, complete_from if counts_surplus else None, mode.announced
-        request = Repair(self._connection.token, table.name, piece, grid, cells, None, *bounds)
+        request = Repair(self._connection.token, table.key, piece, grid, cells, None, *bounds)
         outcome = await self._repair(table, mapping, request, rows, differs)
         return outcome._replace(size=outcome.size + size) if isinstance(outcome, Compared) else outcome
 

@@ -6,7 +6,6 @@ import logging
 from collections.abc import Callable
 from datetime import UTC
 
-from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.link_records import Site
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import from_ms
@@ -16,7 +15,8 @@ from iotdb_cluster.coordinator.links.tables import TableRowStore
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.links.messages import Declare, Declared
+from iotdb_cluster.links.messages import Declaration, Declare, Declared
+from iotdb_cluster.links.pages import OutdatedColumns
 from iotdb_cluster.links.rows import TableMapping
 from iotdb_cluster.links.schemas import copy_version, needed_change
 from iotdb_cluster.meta import commands
@@ -49,37 +49,39 @@ class Declarations:
         self._node = services.refreshing.node
         self._store = store
 
-    async def declare(self, current: Callable[[], Site], request: Declare) -> tuple[TableMapping, Declared]:
+    async def declare(
+        self, current: Callable[[], Site], request: Declare, declaration: Declaration
+    ) -> tuple[TableMapping, Declared]:
         """Prepare a table for a site's rows, and record a break if they come from another history."""
         node = self._node
-        table = await self._fitting_table(current, request)
-        sent = [column.name for column in request.columns if column.category is not Category.TIME]
+        table = await self._fitting_table(current, declaration)
+        sent = [column.name for column in declaration.columns if column.category is not Category.TIME]
         mapping = mapping_of(current(), table, sent)
         await self._store.settle(mapping)  # a committed removal of an earlier connection must precede its rows
-        record = current().table(request.table)
-        if record is None or record.source != request.origin:
+        origin = declaration.origin
+        if (record := current().table(table.name)) is None or record.source != origin:
             has_rows = await self._store.has_rows(mapping)
             now_ms = node.world.clock.wall_ms()
-            now = from_ms(
-                max(now_ms, min(request.now_ms, now_ms + CLOCK_LEAD_MS_MAX)), node.settings.timestamp_precision
-            )
-            source = commands.RecordSiteSource(current().name, request.token, table.name, request.origin, has_rows, now)
+            now_ms = max(now_ms, min(request.now_ms, now_ms + CLOCK_LEAD_MS_MAX))
+            now = from_ms(now_ms, node.settings.timestamp_precision)
+            source = commands.RecordSiteSource(current().name, request.token, table.name, origin, has_rows, now)
             await node.meta.propose(source, node.write_deadline())
             if has_rows:
                 logger.warning("site %s sends %s from a new history; earlier rows stay", source.site, table.full_name)
         site = current()
-        if (record := site.table(request.table)) is None or record.source != request.origin:
-            raise _keeps_changing(request)
-        types = tuple(mapping.types.get(column.name, column.type) for column in request.columns)
+        if (record := site.table(table.name)) is None or record.source != origin:
+            raise OutdatedColumns(table.full_name)
+        types = tuple(mapping.types.get(column.name, column.type) for column in declaration.columns)
         return mapping, Declared(types, copy_version(site, table), record.horizon, table.ttl_ms, record.held)
 
-    async def _fitting_table(self, current: Callable[[], Site], request: Declare) -> Table:
+    async def _fitting_table(self, current: Callable[[], Site], declaration: Declaration) -> Table:
         node = self._node
-        cost = len(request.columns) / INLINE_ITEMS_MAX
+        name = declaration.table.name
+        cost = len(declaration.columns) / INLINE_ITEMS_MAX
         for _ in range(CHANGES_MAX):
             site = current()
-            table = node.meta.state.tables.get(site.database, request.table)
-            arguments = site, request.table, table, request.columns
+            table = node.meta.state.tables.get(site.database, name)
+            arguments = site, name, table, declaration.columns
             change = await run_by_cost(node.world.workers, cost, needed_change, *arguments)
             if change is None and table is not None:
                 return table
@@ -89,7 +91,7 @@ class Declarations:
                 await change_catalog(node, change, node.write_deadline())
                 await node.meta.settle(node.write_deadline())
             await node.meta.barrier(node.write_deadline())
-        raise _keeps_changing(request)
+        raise OutdatedColumns(name)
 
     def _call(self, site: Site, text: str) -> StatementCall:
         administrator = self._node.meta.state.auth.administrator
@@ -114,7 +116,3 @@ class Declarations:
                 raise semantic_error(f"{text}: if that is acceptable, run {statement} there")
         await self._services.definitions.define(self._call(site, statement), st.Define(change))
         logger.info("site %s has widened %s of %s to %s", site.name, column, table.full_name, change.new_type.name)
-
-
-def _keeps_changing(request: Declare) -> CallerError:
-    return CallerError(Status.STORAGE_GROUP_NOT_READY, f"the table '{request.table}' is being altered at the center")

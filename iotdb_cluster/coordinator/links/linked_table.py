@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec import structs
 
 from iotdb_cluster.cluster.maintenance import source_databases
@@ -11,10 +13,10 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.link_records import Link, LinkedTable
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, unite
-from iotdb_cluster.coordinator.links.connection import CenterConnection
+from iotdb_cluster.coordinator.links.connection import CenterConnection, TableRefused
 from iotdb_cluster.coordinator.links.trackers import complete_from
 from iotdb_cluster.data.link_tracking import TrackedTable
-from iotdb_cluster.links.messages import Declare, Declared, DeclaredColumn
+from iotdb_cluster.links.messages import Declaration, Declarations, Declare, Declared, DeclaredColumn, Refusal, TableKey
 from iotdb_cluster.links.pages import RowEncoder
 from iotdb_cluster.links.rows import TableMapping
 from iotdb_cluster.links.schemas import columns_by_sent_name, updated_record
@@ -22,6 +24,8 @@ from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.runtime.channels import ChannelError
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error
+
+KEY_BITS = 32
 
 
 def tracked_table(state: MetaState, link: Link, table: Table) -> TrackedTable:
@@ -32,6 +36,17 @@ def tracked_table(state: MetaState, link: Link, table: Table) -> TrackedTable:
     databases = tuple(sorted(database.id for database in source_databases(state, table)))
     version = f"{center_version} {link.options.since} {view_columns}"
     return TrackedTable(table.id, databases, version, is_buffered=table.view is None)
+
+
+async def send_declarations(
+    node: NodeContext, connection: CenterConnection, declarations: Sequence[Declaration]
+) -> Sequence[Declared | Refusal]:
+    """Send declarations in one request, and return the outcome of each."""
+    request = Declare(connection.token, tuple(declarations), node.world.clock.wall_ms())
+    response, _ = await connection.request(request, Declarations)
+    if len(response.tables) != len(declarations):
+        raise ChannelError("the center has responded to other declarations", is_lasting=True)
+    return response.tables
 
 
 class DeclaredTable:
@@ -46,7 +61,9 @@ class DeclaredTable:
         self.table = table
         self.name = name
         self.tracked = tracked_table(node.meta.state, connection.link(), table)
+        self.key = TableKey(name, 0)
         self.mapping: TableMapping | None = None
+        self._record = LinkedTable(table.id, name)
         self.encoder = RowEncoder()
         self.horizon = INT64_MIN
         self.holds_deletes = False
@@ -67,22 +84,33 @@ class DeclaredTable:
         """Return the mapping, after declaring the table if necessary. Raises CallerError or TableRefused."""
         if self.mapping is not None:
             return self.mapping
+        (outcome,) = await send_declarations(self._node, self._connection, [await self.declaration()])
+        return await self.accept(outcome)
+
+    async def declaration(self) -> Declaration:
+        """Record the names of new columns, and return the table's next declaration. Raises CallerError."""
         node = self._node
         table = self.table
         if node.meta.state.sites.receives(table.database, table.name):
             raise semantic_error("the table receives the rows of sites, and cannot pass them on: link other tables")
         link = self._connection.link()
-        record = next((item for item in link.tables if item.id == table.id), LinkedTable(table.id, self.name))
-        record = updated_record(structs.replace(record, name=self.name), table, self.tracked.databases)
-        await self._record(record)
-        columns = columns_by_sent_name(record, table)
+        record = next((item for item in link.tables if item.id == table.id), self._record)
+        await self._store(updated_record(structs.replace(record, name=self.name), table, self.tracked.databases))
+        columns = columns_by_sent_name(self._record, table)
         declared = tuple(DeclaredColumn(name, column.type, column.category) for name, column in columns.items())
-        origin = f"{link.identity}/{table.id}/{record.breaks}"
-        request = Declare(self._connection.token, self.name, origin, declared, node.world.clock.wall_ms())
-        response, _ = await self._connection.request(request, Declared)
+        self.key = TableKey(self.name, node.world.random.getrandbits(KEY_BITS))
+        return Declaration(self.key, f"{link.identity}/{table.id}/{self._record.breaks}", declared)
+
+    async def accept(self, response: Declared | Refusal) -> TableMapping:
+        """Apply the center's response to the last declaration. Raises CallerError or TableRefused."""
+        node = self._node
+        table = self.table
+        if isinstance(response, Refusal):
+            raise TableRefused(response)
+        columns = columns_by_sent_name(self._record, table)
         if len(response.types) != len(columns):
             raise ChannelError("the center has responded with the types of other columns", is_lasting=True)
-        await self._record(structs.replace(record, center_version=response.version))
+        await self._store(structs.replace(self._record, center_version=response.version))
         self.tracked = structs.replace(
             self.tracked, version=tracked_table(node.meta.state, self._connection.link(), table).version
         )
@@ -99,7 +127,8 @@ class DeclaredTable:
         )
         return self.mapping
 
-    async def _record(self, record: LinkedTable) -> None:
+    async def _store(self, record: LinkedTable) -> None:
+        self._record = record
         if record not in (link := self._connection.link()).tables:
             await self._node.meta.propose(commands.RecordLinkedTable(link.id, record), self._node.write_deadline())
             await self._connection.confirm()

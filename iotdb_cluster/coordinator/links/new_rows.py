@@ -10,7 +10,7 @@ from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.link_records import SiteReport
-from iotdb_cluster.coordinator.links.backlog import TableBacklog
+from iotdb_cluster.coordinator.links.backlog import TableBacklog, declare_tables
 from iotdb_cluster.coordinator.links.connection import CenterConnection
 from iotdb_cluster.coordinator.links.linked_table import DeclaredTable
 from iotdb_cluster.coordinator.links.trackers import BufferedRows, LinkTrackers
@@ -74,6 +74,12 @@ class NewRows:
         }
         return any(response.has_more for response in responses)
 
+    async def check_declarations(self) -> None:
+        """Ask whether the center still has each table as it was declared. Without new rows, nothing else would."""
+        tables = self._current_tables().values()
+        for request in _requests({table: (b"", 0) for table in tables if table.declared.mapping is not None}):
+            await self._append(request)
+
     async def _send_blocks(self, responses: Sequence[BufferedRows]) -> None:
         unsent: dict[TableBacklog, list[Block]] = {}
         for table in self._current_tables().values():
@@ -82,6 +88,7 @@ class NewRows:
             if blocks:
                 unsent[table] = blocks
         for _ in range(ATTEMPTS_MAX):
+            await declare_tables(self._node, self._connection, unsent)
             batches = {table: batch for table, blocks in unsent.items() if (batch := await self._encode(table, blocks))}
             repeated = [table for request in _requests(batches) for table in await self._append(request)]
             unsent = {table: unsent[table] for table in repeated}
@@ -91,8 +98,6 @@ class NewRows:
     async def _encode(self, table: TableBacklog, blocks: Sequence[Block]) -> tuple[bytes, int] | None:
         """Return the encoded rows and their number, or None if there are none or they have to be compared instead."""
         declared = table.declared
-        if declared.mapping is None and (declaration := table.next_step()) is not None:
-            await table.run(declaration)
         since = self._connection.link().options.since
         try:
             return await self._node.world.workers.run(_encode, declared, blocks, since, pool=Pool.SHORT)
@@ -104,7 +109,7 @@ class NewRows:
 
     async def _append(self, batches: Mapping[TableBacklog, tuple[bytes, int]]) -> list[TableBacklog]:
         """Send batches in one request, and return the tables whose rows have to be encoded and sent again."""
-        sent = tuple(Batch(table.declared.name, data) for table, (data, _) in batches.items())
+        sent = tuple(Batch(table.declared.key, data) for table, (data, _) in batches.items())
         request = Append(self._connection.token, sent, self._next_report())
         response, _ = await self._connection.request(request, Appended)
         repeated = []

@@ -106,7 +106,7 @@ class Removal:
         if not (self._rows or table.holds_deletes):
             self._is_allowed = True
             return
-        request = Announce(self._connection.token, table.name, self._rows, self._newest, self._horizon)
+        request = Announce(self._connection.token, table.key, self._rows, self._newest, self._horizon)
         decision, _ = await self._connection.request(request, Decision)
         table.horizon = decision.horizon
         if decision.horizon != self._horizon:  # the center has rejected the deletes

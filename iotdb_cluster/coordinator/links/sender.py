@@ -12,7 +12,7 @@ from operator import or_
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.link_records import SiteReport
 from iotdb_cluster.common.time_ranges import Intervals, unite
-from iotdb_cluster.coordinator.links.backlog import TableBacklog
+from iotdb_cluster.coordinator.links.backlog import TableBacklog, declare_tables
 from iotdb_cluster.coordinator.links.comparison import Comparer
 from iotdb_cluster.coordinator.links.connection import CenterConnection
 from iotdb_cluster.coordinator.links.linked_table import DeclaredTable
@@ -38,6 +38,9 @@ RESTING_CHECK_MS = 250  # while a table waits to repeat a step
 REPORT_MS = 30_000  # between the signs of life of an idle link, unless its interval is longer
 PROGRESS_RECORD_MS = 60_000
 RENEWAL_MS = 3_600_000  # between connections, so that a rollback of either end is noticed
+BUSY_RENEWAL_MS = 120_000  # the same while rows are sent, ...
+BUSY_RENEWAL_INTERVALS = 30  # ... unless this many intervals are longer
+PUBLISH_MS = 200  # between updates of the status during comparisons
 VERIFICATION_MS = 86_400_000
 VERIFIED_SPAN_MS = 7 * 86_400_000
 
@@ -71,6 +74,9 @@ class Sender:
         self._report: SiteReport | None = None
         self._reported_ms = -math.inf
         self._recorded_ms = -math.inf
+        self._published_ms = -math.inf
+        self._is_renewed = False
+        self._renewed_rows = 0
         self._verification: Verification | None = None
 
     async def run(self) -> None:
@@ -79,7 +85,7 @@ class Sender:
         while True:
             self._progress.wake.clear()
             now_ms = self._clock.monotonic_ms()
-            if now_ms - self._connection.opened_ms >= RENEWAL_MS:
+            if self._is_renewal_due():
                 await self._renew()
             if (
                 now_ms >= self._round_due_ms
@@ -90,14 +96,24 @@ class Sender:
             elif now_ms - self._rows_sent_ms >= min(self._interval_ms, BUSY_INTERVAL_MS if has_worked else math.inf):
                 await self._send_rows()
             has_worked = await self._work()
-            await self._publish()
+            if not has_worked or now_ms - self._published_ms >= PUBLISH_MS:
+                self._published_ms = now_ms
+                await self._publish()
             if not has_worked:
                 await self._wait()
 
     async def _renew(self) -> None:
         await self._connection.open()  # every request of the previous connection has been answered
-        for table in self._tables.values():
-            table.declared.mapping = None
+        self._is_renewed = True
+        self._renewed_rows = self._sent_rows()
+
+    def _sent_rows(self) -> int:
+        return sum(table.progress.sent_rows for table in self._tables.values())
+
+    def _is_renewal_due(self) -> bool:
+        age_ms = self._clock.monotonic_ms() - self._connection.opened_ms
+        busy_ms = max(BUSY_RENEWAL_MS, BUSY_RENEWAL_INTERVALS * self._interval_ms)
+        return age_ms >= RENEWAL_MS or (age_ms >= busy_ms and self._sent_rows() != self._renewed_rows)
 
     def _current_tables(self) -> Mapping[int, TableBacklog]:
         state = self._node.meta.state
@@ -141,9 +157,11 @@ class Sender:
         began_ms = self._clock.monotonic_ms()
         await self._connection.confirm()
         await self._release()
-        for table in list(self._current_tables().values()):
-            if table.declared.mapping is None and (declaration := table.next_step()) is not None:
-                await table.run(declaration)  # the center's version may ask for a comparison of all times
+        if is_awaited or self._is_renewed:
+            self._is_renewed = False
+            await self._new_rows.check_declarations()
+        # The center's version of a table may ask for a comparison of all times.
+        await declare_tables(node, self._connection, self._current_tables().values())
         tracked = self._tracked()
         slots = node.meta.state.members_changed
         groups = (await self._trackers.read(tracked)).values()

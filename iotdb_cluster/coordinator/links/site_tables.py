@@ -36,6 +36,7 @@ logger = logging.getLogger(__name__)
 
 DECLARED_BYTES_MAX = 64 * MIB
 COLUMN_BYTES = 400  # estimated memory of a declared column
+DECLARING_MS = 5_000  # after this, the remaining tables of a request have to be declared again
 SLICE_BYTES_MAX = 16 * MIB
 COMPARISONS_RUNNING_MAX = 2
 COMPARISON_WAIT_MS = 500  # a longer wait would delay the site's new rows
@@ -54,9 +55,9 @@ class _Refused(Exception):
 
 @dataclass(slots=True)
 class _DeclaredTable:
-    """What this node knows about a table of one connection. The edge declares it again if it is evicted."""
+    """What this node knows about a table of a site. The edge declares it again if it is evicted."""
 
-    token: str
+    number: int
     version: str
     mapping: TableMapping
     decoder: RowDecoder = field(default_factory=RowDecoder)
@@ -80,32 +81,47 @@ class SiteTables:
         """Return the response to a request. Raises CallerError if its outcome is unknown."""
         if isinstance(request, Append):
             return await self._append(current, request)
+        if isinstance(request, Declare):
+            return await self._declare(current, request)
         try:
-            if isinstance(request, Declare):
-                mapping, response = await self._declarations.declare(current, request)
-                self._remember(current(), _DeclaredTable(request.token, response.version, mapping))
-                return response
-            declared = self._declared_table(current(), request.token, request.table)
+            declared = self._declared_table(current(), request.table)
             if isinstance(request, Announce):
                 return await self._decide(current, request)
             return await self._compare(current, declared, request)
         except (_Refused, CallerError) as error:
             return _refusal(error)
 
+    async def _declare(self, current: CurrentSite, request: Declare) -> Response:
+        patience = self._node.deadline(DECLARING_MS)
+        outcomes: list[messages.Declared | Refusal] = []
+        for declaration in request.tables:
+            try:
+                if patience.passed:
+                    raise _Refused(Reason.BUSY)
+                mapping, outcome = await self._declarations.declare(current, request, declaration)
+                self._remember(current(), _DeclaredTable(declaration.table.number, outcome.version, mapping))
+                outcomes.append(outcome)
+            except (_Refused, CallerError) as error:
+                outcomes.append(_refusal(error))
+        return messages.Declarations(tuple(outcomes))
+
     def _remember(self, site: Site, declared: _DeclaredTable) -> None:
         size = declared.decoder.nbytes + COLUMN_BYTES * len(declared.mapping.table.columns)
         self._declared.put((site.name, declared.mapping.table.name), declared, size)
 
-    def _declared_table(self, site: Site, token: str, name: str) -> _DeclaredTable:
+    def _declared_table(self, site: Site, key: messages.TableKey) -> _DeclaredTable:
         """Return a table's declaration, unless a change at the center has outdated it."""
+        name = key.name
         declared = self._declared.get((site.name, name))
         table = self._node.meta.state.tables.get(site.database, name)
-        if declared is None or table is None or declared.token != token or site.table(name) is None:
+        if declared is None or table is None or declared.number != key.number or site.table(name) is None:
+            raise _Refused(Reason.UNDECLARED)
+        if declared.version != copy_version(site, table):
             raise _Refused(Reason.UNDECLARED)
         if table is not declared.mapping.table:
             earlier = declared.mapping.table.by_name
             names = list(declared.mapping.columns)
-            if declared.version != copy_version(site, table) or any(
+            if any(
                 (column := table.by_name.get(item)) is None
                 or (column.id, column.type) != (earlier[item].id, earlier[item].type)
                 for item in (*names, site.tag)
@@ -132,10 +148,11 @@ class SiteTables:
         batches: list[tuple[TableMapping, LinkRows]] = []
         for batch in request.batches:
             try:
-                declared = self._declared_table(current(), request.token, batch.table)
-                batches.append((declared.mapping, await self._decode(current(), declared, batch.rows)))
+                declared = self._declared_table(current(), batch.table)
+                if batch.rows:
+                    batches.append((declared.mapping, await self._decode(current(), declared, batch.rows)))
             except (_Refused, CallerError) as error:
-                refused[batch.table] = _refusal(error)
+                refused[batch.table.name] = _refusal(error)
             if sum(rows.nbytes for _, rows in batches) >= APPENDED_BYTES:
                 refused |= await self._store_batches(current, batches)
                 batches = []
@@ -178,7 +195,7 @@ class SiteTables:
                 return messages.Oversized(stored)
             if isinstance(request, Compare):
                 return await self._workers.run(_checksums, mapping, stored, request, pool=Pool.LONG)
-            horizon = _record_of(current(), request.table).horizon
+            horizon = _record_of(current(), request.table.name).horizon
             differences = await self._workers.run(
                 _differences, mapping, wanted, stored, request, horizon, pool=Pool.LONG
             )
@@ -207,23 +224,24 @@ class SiteTables:
     # --- deletes ------------------------------------------------------------------------------------------------------
 
     async def _decide(self, current: CurrentSite, request: Announce) -> Response:
-        record = _record_of(current(), request.table)
+        record = _record_of(current(), request.table.name)
         is_unchanged = record.horizon != request.horizon or 0 < record.held == request.rows
         is_allowed = not is_unchanged and await self._charge(
             current(), request, 0, request.rows, request.newest, request.horizon
         )
-        return messages.Decision(is_allowed, _record_of(current(), request.table).horizon)
+        return messages.Decision(is_allowed, _record_of(current(), request.table.name).horizon)
 
     async def _charge(
         self, site: Site, request: Announce | Repair, rows: int, announced: int, newest: int, horizon: int
     ) -> bool:
         node = self._node
         day = node.world.clock.wall_ms() // DAY_MS
-        command = commands.ChargeDeletes(site.name, request.token, request.table, rows, announced, newest, horizon, day)
+        table = request.table.name
+        command = commands.ChargeDeletes(site.name, request.token, table, rows, announced, newest, horizon, day)
         is_allowed = bool(await node.meta.propose(command, node.write_deadline()))
         if not is_allowed:
             text = "site %s wants to delete %d rows of %s.%s: run ALTER SITE %s ACCEPT DELETES, or REJECT DELETES"
-            logger.warning(text, site.name, max(rows, announced), site.database, request.table, site.name)
+            logger.warning(text, site.name, max(rows, announced), site.database, table, site.name)
         return is_allowed
 
 

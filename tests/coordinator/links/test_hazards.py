@@ -12,6 +12,7 @@ from iotdb_cluster.coordinator.links import sender
 from iotdb_cluster.coordinator.links.tables import TableRowStore
 from iotdb_cluster.data import link_buffers
 from iotdb_cluster.links import messages
+from iotdb_cluster.simulation.links import wan
 from iotdb_cluster.simulation.links.wan import Fate, SentRequest
 from tests.support.linked_clusters import PASSWORD, LinkedClusters
 from tests.support.linked_meters import (
@@ -157,9 +158,9 @@ def test_small_deletes_add_up_and_writing_the_rows_again_ends_the_hold(pair: Lin
 def test_an_edge_that_announces_too_few_deletes_gains_nothing(pair: LinkedClusters) -> None:
     insert(pair.edge, range(10, 20))
     pair.flush()
-    last = pair.requests()[-1]
+    last = next(request for request in reversed(pair.requests()) if isinstance(request, messages.Compare))
     piece, grid = messages.Slice(0, 100), messages.Grid(1, 1, 0, 100)
-    request = messages.Repair(last.token, "meters", piece, grid, b"\x80", None, True, 0, 1)
+    request = messages.Repair(last.token, last.table, piece, grid, b"\x80", None, True, 0, 1)
     assert respond(pair, messages.encode(request)).is_held
     assert len(center_rows(pair)) == 40
 
@@ -336,8 +337,22 @@ def test_a_center_that_has_lost_rows_gets_them_again(pair: LinkedClusters, accid
         pair.center("DROP TABLE meters" if accident == "drop table" else "ALTER TABLE meters DROP COLUMN kw")
     else:
         pair.run(pair.center.roll_back(images) if accident == "rollback" else pair.center.restore(backup))
-    insert(pair.edge, [DAY_MS])
-    assert_equal(pair, 24)
+    assert_equal(pair, 22)
+
+
+def test_a_node_of_the_center_does_not_use_an_earlier_declaration() -> None:
+    with LinkedClusters(center_nodes=2) as pair, patch.object(wan, "NEW_NODE_SHARE", 0.3):
+        create_meters(pair.edge)
+        pair.link()
+        for time in range(8):
+            insert(pair.edge, [time])
+            pair.flush()
+        expected = center_rows(pair)
+        pair.edge("ALTER TABLE meters DROP COLUMN kw")
+        for _ in range(8):
+            pair.edge("DELETE FROM meters WHERE meter = 'nobody'")
+            pair.flush()
+        assert center_rows(pair) == expected
 
 
 # --- several sites, and schemas ---------------------------------------------------------------------------------------

@@ -60,6 +60,7 @@ def test_a_healthy_link_compares_nothing_and_an_idle_one_sends_little(pair: Link
         pair.wait(1_000)
     assert_equal(pair, 62)
     assert kinds_since(pair, start) == {messages.Append}
+    pair.wait(sender.BUSY_RENEWAL_MS)
     start = len(pair.wan.requests)
     pair.wait(120_000, 121_000)
     assert len(pair.wan.requests) - start <= 4
@@ -188,7 +189,7 @@ def test_a_connection_is_renewed_without_comparing(pair: LinkedClusters) -> None
             insert(pair.edge, [time])
             pair.wait(1_000)
     assert_equal(pair, 42)
-    assert kinds_since(pair, start) == {messages.Hello, messages.Declare, messages.Append}
+    assert kinds_since(pair, start) == {messages.Hello, messages.Append}
 
 
 def test_a_paused_link_sends_nothing_and_a_read_only_edge_sends(pair: LinkedClusters) -> None:
@@ -202,6 +203,19 @@ def test_a_paused_link_sends_nothing_and_a_read_only_edge_sends(pair: LinkedClus
     pair.edge("SET SYSTEM TO READONLY", tables=False)
     pair.edge("ALTER LINK center RESUME")
     assert_equal(pair, 2)
+
+
+def test_many_tables_resume_within_a_few_round_trips(pair: LinkedClusters) -> None:
+    for number in range(100):
+        pair.edge(f"CREATE TABLE t{number} (v INT32)")
+    pair.link()
+    pair.flush()
+    pair.wan.round_trip_ms = 300
+    pair.edge.restart()
+    pair.wait(2_000)
+    insert(pair.edge, [1])
+    pair.wait(2_000)
+    assert center_rows(pair) == edge_rows(pair)
 
 
 def test_clusters_of_several_nodes_at_both_ends() -> None:
