@@ -27,6 +27,7 @@ from iotdb_cluster.cli.client.connection import RequestRefused
 from iotdb_cluster.cli.local_cluster import loopback
 from tests.support.processes import Processes
 from tests.table_sql.agree import QUERIES_PER_DATABASE, TableClient, table_script
+from tests.table_sql.bounded_queries import BoundedQueries
 from tests.table_sql.combined_queries import CombinedQueries
 from tests.table_sql.random_queries import FIELDS, random_rows, same_rows
 from tests.table_sql.series_queries import SeriesQueries
@@ -68,7 +69,7 @@ def generate_round(seed: int, number: int, count: int) -> tuple[list[str], list[
     if number % 4 >= 2:
         tables = {name: with_rare_values(rng, rows) for name, rows in tables.items()}
     script = [statement for name, rows in tables.items() for statement in table_script(name, rows)[0]]
-    generators = CombinedQueries(rng), SeriesQueries(rng), SeriesQueries(rng)
+    generators = CombinedQueries(rng), BoundedQueries(rng), SeriesQueries(rng), SeriesQueries(rng)
     return script, [rng.choice(generators).query() for _ in range(count)]
 
 

@@ -7,6 +7,7 @@ from iotdb_cluster.cli.main import main
 
 LIMITS = {
     "early_stops.COUNTED_DEVICES_MIN": 2,
+    "event_windows.ROWS_PER_REQUEST": 2,
     "execution.READ_AHEAD_BYTES": 2_000,
     "early_stops.FIRST_ROWS": 4,
     "stages.BATCH_BYTES": 4_000,

@@ -39,11 +39,11 @@ READS = {
         f"SELECT t, avg(kw) FROM {SECONDS} GROUP BY 1": [1],
         f"SELECT to_timestamp(t), avg(kw) FROM {SECONDS} GROUP BY t ORDER BY 1 LIMIT 1": [1],
         "table: SELECT t, avg(kw) FROM (SELECT date_bin(100ms, time) AS t, kw FROM readings) s GROUP BY 1": [2],
-        "SELECT count(*) FROM (SELECT CAST(time AS DATE) AS d FROM readings) s WHERE d > DATE '1970-02-01'": [0],
         "SELECT code, sum(kw) FROM alarms JOIN (SELECT meter, kw FROM readings) r USING (meter) GROUP BY 1": [3, 2],
         "SELECT code, sum(kw) FROM (SELECT code, kw FROM alarms JOIN readings USING (meter)) j GROUP BY 1": [3, 2],
     },
     "push_conditions": {
+        "SELECT d FROM (SELECT CAST(time AS DATE) AS d FROM readings) s WHERE d > DATE '1970-02-01'": [0],
         f"SELECT max(d) FROM (SELECT meter, kw - lag(kw) {BY_METER} AS d FROM readings) s WHERE meter = 'm2'": [TIMES],
         "SELECT * FROM (SELECT time, kw FROM readings UNION ALL SELECT time, code FROM alarms) u WHERE time > @180":
             [METERS, 0],
@@ -121,7 +121,7 @@ READS = {
         "WITH b AS (SELECT @20 AS low, @35 AS high) SELECT kw FROM readings, b WHERE time BETWEEN low AND high":
             [2 * METERS],
         "SELECT h, kw FROM generate_series(@20, @40, INTERVAL '20 ms') AS s(h) "
-        "LEFT JOIN readings ON time >= h AND time < h + INTERVAL '5 ms'": [3 * METERS],
+        "LEFT JOIN readings ON time >= h AND time < h + INTERVAL '5 ms'": [2 * METERS],
         "SELECT code, kw FROM alarms a JOIN readings r ON a.meter = r.meter": [3, BATCH + 2 * TIMES],
         "SELECT code, (SELECT sum(kw) FROM readings r WHERE r.time < a.time) FROM alarms a": [3, BATCH + 8 * METERS],
         # These joins read their right side twice, to return all rows with the nearest time.

@@ -274,6 +274,12 @@ def test_no_row_supersedes_one_with_a_null_tag(query):
     assert db.query(f"{query} ORDER BY 1")[1] == [(1, None), (2, None), (4, "d1")]
 
 
+def test_a_lookup_of_several_values_finds_them_all(db):
+    rows = f"SELECT temp FROM readings r WHERE {AT_ALARM} AND temp IS NOT NULL ORDER BY r.time DESC LIMIT 3"
+    for run, text in in_dialects(db, f"SELECT code, temp FROM alarms a, LATERAL ({rows}) x"):
+        check_without_pushdown(run, text)
+
+
 def test_lookups_at_different_times_share_a_row(db):
     rows = f"alarms a JOIN readings r ON {AT_ALARM}"
     ranked = f"SELECT code, kwh, rank() OVER (PARTITION BY code ORDER BY r.time DESC) AS n FROM {rows}"

@@ -341,9 +341,7 @@ def _comparison(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     symbol, left, right = COMPARISONS[type(node)], compiler.value(node.this), node.expression
     if isinstance(right, exp.All | exp.Any):
         return _quantified(compiler, left, symbol, right.this, is_all=isinstance(right, exp.All))
-    bound = compiler.value(right)
-    test = compiler.rules.compare(symbol, left, bound)
-    return compiler.workspace.time_keys.with_range(test, symbol, left, bound, compiler.rules)
+    return compiler.rules.compare(symbol, left, compiler.value(right))
 
 
 def _quantified(compiler: SqlCompiler, value: SqlValue, symbol: str, query: exp.Expr, *, is_all: bool) -> SqlValue:
@@ -361,10 +359,7 @@ def _distinct_from(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
 def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
     allow_only(node, "this", "low", "high")
     value, low, high = (compiler.value(node.args[part]) for part in ("this", "low", "high"))
-    test = operators.between(value, low, high, compiler.rules)
-    for symbol, bound in ((">=", low), ("<=", high)):
-        test = compiler.workspace.time_keys.with_range(test, symbol, value, bound, compiler.rules)
-    return test
+    return operators.between(value, low, high, compiler.rules)
 
 
 def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
@@ -373,9 +368,7 @@ def _in(compiler: SqlCompiler, node: exp.In) -> SqlValue:
         return _quantified(compiler, value, "=", node.args["query"], is_all=False)
     if not node.expressions:
         raise syntax_error("IN needs values or a subquery in parentheses")
-    candidates = [compiler.value(item) for item in node.expressions]
-    test = operators.is_in(value, candidates, compiler.rules)
-    return compiler.workspace.time_keys.with_range_of_list(test, value, candidates, compiler.rules)
+    return operators.is_in(value, [compiler.value(item) for item in node.expressions], compiler.rules)
 
 
 def _negate_if(value: SqlValue, negate: object) -> SqlValue:

@@ -14,6 +14,7 @@ from iotdb_cluster.table_sql.bind.scopes import GroupedSelect, Relation, Relatio
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.operators import all_of
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
+from iotdb_cluster.table_sql.expressions.range_tests import with_operands
 from iotdb_cluster.table_sql.expressions.temporal.arithmetic import POINTS
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import TIMESTAMP
@@ -108,6 +109,10 @@ class GroupByBinder:
         is_column = sql.name and (value.is_column or value.sql in self._variable_keys)
         return column_value(sql.name, value.type) if is_column else SqlValue(sql, value.type)
 
+    def _resolve_condition(self, condition: Condition) -> Condition:
+        tests = with_operands(condition.facts.range_tests, lambda sql: sql.replaced(self._variable_keys))
+        return replace(condition, sql=self.resolve(condition.sql), facts=replace(condition.facts, range_tests=tests))
+
     def resolve_window(self, call: WindowColumn) -> WindowColumn:
         return WindowColumn(
             self.resolve(call.sql) if isinstance(call.sql, Sql) else call.sql.rewritten(self.resolve),
@@ -150,7 +155,7 @@ class GroupByBinder:
             },
         )
         if having:
-            node = Filter(node, [replace(condition, sql=self.resolve(condition.sql)) for condition in having])
+            node = Filter(node, list(map(self._resolve_condition, having)))
         if state.gap_filled:
             node = self._fill_gaps(node, where)
         return with_added_columns(node, {self.resolve(sql): added for sql, added in state.group_columns.items()})

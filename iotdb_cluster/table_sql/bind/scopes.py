@@ -210,7 +210,6 @@ class Workspace:
         self.rules.system.catalog = self.catalog
         self.functions = self.dialect.functions_in(self.statement)
         scalars = [function for function in self.functions if isinstance(function, SqlScalarFunction)]
-        self.time_keys.needs_exact_ranges = any(function.fills_gaps for function in scalars)
         self.has_diff = any(function.reads_previous_row for function in scalars)
         self.has_column_patterns = any(function.expands_columns for function in scalars)
 

@@ -21,16 +21,13 @@ from iotdb_cluster.tables.catalog import Category, QuerySource, SavedQuery, Tabl
 @contextmanager
 def view_workspace(outer: Workspace, view: Table, query: SavedQuery, zone: tzinfo) -> Iterator[Workspace]:
     """Provide the workspace for a view's query. It shares the scans, column names and clock of the outer one."""
-    needs_exact_ranges = outer.time_keys.needs_exact_ranges
     calendar = Calendar(zone, outer.calendar.precision, is_portable=outer.calendar.is_portable)
     try:
         inner = replace(outer, dialect=TABLE_DIALECT, statement=TABLE_DIALECT.split(query.text), calendar=calendar)
-        inner.time_keys.needs_exact_ranges |= needs_exact_ranges
         yield inner
     except CallerError as error:
         error.message = f"in the view '{view.full_name}': {error.message}"
         raise
-    outer.time_keys.needs_exact_ranges = needs_exact_ranges
     outer.view_calendars.append(calendar)
     outer.computing_selects = inner.computing_selects
     views = *outer.statement.views, *inner.statement.views, replace(inner.statement, views=())

@@ -37,6 +37,8 @@ class LimitedCursor:
     Each range is read completely and has whole windows, so all ties of the last row are returned too.
     A fragment is first tried on all times, on condition that it has a `small_input`. While the cost of a range is
     bounded by that condition or by a limit for each device, the ranges *leap*: they grow from a week, not from seconds.
+
+    `cutoffs` has, for each union, the time until which one of its scans has found enough rows. The others stop there.
     """
 
     def __init__(
@@ -48,9 +50,11 @@ class LimitedCursor:
         open_range: Callable[[int, int], BatchCursor],
         open_fragment: Callable[[FragmentConditions, int, int], BatchCursor | None],
         small_input: FragmentConditions,
+        cutoffs: dict[str, int],
     ) -> None:
         self._plan, self._limit, self._extent, self._grid, self._open_range = plan, limit, extent, grid, open_range
         self.schema = open_range(0, 0).schema
+        self._cutoffs = cutoffs
         self._low, self._high = grid.low, grid.high  # the unread times
         self._whole_scan = open_fragment(small_input, grid.low, grid.high)
         self._open_leap = partial(open_fragment, FragmentConditions(small_input.cost_max))
@@ -86,6 +90,8 @@ class LimitedCursor:
                 self._tally(batch)
                 return batch
             self._missing -= self._count
+            if self._limit.union:
+                self._share_cutoff()
             is_leap = self._may_leap and self._width > 0
             self._before_range = self._low, self._high
             span = (yield from self._next_range()) if self._missing > 0 and self._low <= self._high else None
@@ -93,6 +99,17 @@ class LimitedCursor:
             if span is None:
                 return None
             self._cursor = (self._open_leap(*span) if is_leap else None) or self._open_range(*span)
+
+    def _share_cutoff(self) -> None:
+        """Tell the other scans of a union how far this one had to read, and skip the times that none needs."""
+        union = self._limit.union
+        if self._limit.newest:
+            cutoff = max(self._cutoffs.get(union, INT64_MIN), self._high + 1 if self._missing <= 0 else INT64_MIN)
+            self._low = max(self._low, cutoff)
+        else:
+            cutoff = min(self._cutoffs.get(union, INT64_MAX), self._low - 1 if self._missing <= 0 else INT64_MAX)
+            self._high = min(self._high, cutoff)
+        self._cutoffs[union] = cutoff
 
     def _tally(self, batch: pa.RecordBatch) -> None:
         if self._limit.bins is None:
@@ -166,10 +183,28 @@ def open_end_rows(reader: TableReader, per_second: int, scan: RowScan) -> BatchC
     return _EndRowCursor(reader, scan, span) if is_counted else reader.scan(scan)
 
 
-class _EndRowCursor:
-    """A `BatchCursor` that counts rows in growing time ranges from one end, and reads the devices that have enough."""
+def open_nearby_end_rows(reader: TableReader, per_second: int, scan: RowScan) -> BatchCursor:
+    """Open a scan with `rows_each`, whose rows are probably in the time partition at that end of its range."""
+    if scan.devices.table.view is not None:
+        return reader.scan(scan)
+    interval = reader.partition_interval
+    start = (scan.high if scan.rows_each < 0 else scan.low) // interval * interval
+    nearby = max(scan.low, start), min(scan.high, start + interval - 1)
+    if nearby == (scan.low, scan.high):
+        return reader.scan(scan)
+    return _EndRowCursor(reader, scan, END_SPAN_S * per_second, nearby)
 
-    def __init__(self, reader: TableReader, scan: RowScan, span: int) -> None:
+
+class _EndRowCursor:
+    """A `BatchCursor` that counts rows in growing time ranges from one end, and reads the devices that have enough.
+
+    The `first_range` must lie at that end. Otherwise, and afterwards, ranges start at the next row.
+    """
+
+    def __init__(
+        self, reader: TableReader, scan: RowScan, span: int, first_range: tuple[int, int] | None = None
+    ) -> None:
+        self._first_range = first_range
         self.schema = reader.scan(scan).schema
         self._reader = reader
         self._scan = scan
@@ -196,13 +231,17 @@ class _EndRowCursor:
         devices = scan.devices.take(positions)
         extent = RowTimeProbe(self._reader, devices)
         low, high = self._uncounted
-        if low > high or not len(edges := (yield from extent.edges(low, high, newest=newest, any_device=True))):
+        if self._first_range is not None:
+            first, last = self._first_range
+            self._first_range = None
+        elif low <= high and len(edges := (yield from extent.edges(low, high, newest=newest, any_device=True))):
+            edge = int(edges[0])
+            first, last = (max(low, edge - self._span), edge) if newest else (edge, min(high, edge + self._span))
+            self._span *= END_SPAN_GROWTH
+        else:
             self._missing[:] = 0
             return scan.low, scan.high
-        edge = int(edges[0])
-        first, last = (max(low, edge - self._span), edge) if newest else (edge, min(high, edge + self._span))
         self._uncounted = (low, first - 1) if newest else (last + 1, high)
-        self._span *= END_SPAN_GROWTH
         windows = np.array([first]), np.array([last])
         counts = self._reader.scan(AggregateScan(devices, (), *windows, np.arange(len(devices)), row_times=False))
         while (batch := (yield from counts.next())) is not None:

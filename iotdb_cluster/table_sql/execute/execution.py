@@ -163,10 +163,11 @@ class Execution:
         self._connection.python_functions = query.python_functions
         self._connection.vector_count = query.vector_count
         scans = [scan.for_range(*time_range) for scan in query.scans] if time_range else query.scans
+        cutoffs: dict[str, int] = {}
 
         def open_scan(scan: ScanPlan) -> Reads[OpenInput]:
             may_decline = not fallbacks.unreduced
-            return open_input(scan, self._reader, self._connection, query.statement, may_decline=may_decline)
+            return open_input(scan, self._reader, self._connection, query.statement, cutoffs, may_decline=may_decline)
 
         try:
             if query.statement.analyze or not query.statement.explain:

@@ -75,6 +75,12 @@ def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[
     bounds = [f"time >= {scan.low}"] * (scan.low > INT64_MIN) + [f"time <= {scan.high}"] * (scan.high < INT64_MAX)
     if bounds:
         yield "Pushed time range: " + " AND ".join(bounds)
+    if len(scan.spans) > 1:
+        yield f"Pushed time spans: {len(scan.spans)} within that range"
+    if scan.events is not None:
+        count, end = len(scan.events.spans), scan.events.end
+        rows = "" if end is None else f"{'last' if end.newest else 'first'} {end.rows} rows at "
+        yield f"Pushed lookups: {rows}{count} {'time windows' if end is None else 'times'}"
     tests = [
         shorten(f"{label} IN ({', '.join(map(repr, sorted(strings)))})") for label, strings in scan.choices.items()
     ]

@@ -21,9 +21,11 @@ from iotdb_cluster.table_sql.execute.device_batches import RenumberedCursor, dev
 from iotdb_cluster.table_sql.execute.device_selection import select_devices
 from iotdb_cluster.table_sql.execute.early_stops import SMALL_INPUT, LimitedCursor, open_end_rows
 from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineInput
+from iotdb_cluster.table_sql.execute.event_windows import EventCursor
 from iotdb_cluster.table_sql.execute.leading_devices import open_leading_devices
 from iotdb_cluster.table_sql.execute.nearest_rows import NearestRowCursor, lookup_groups, within_nearest_rows
 from iotdb_cluster.table_sql.execute.neighbor_edges import NeighborCursor, plan_edge_batches
+from iotdb_cluster.table_sql.execute.time_spans import SpanReader, skipping_spans
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe, WindowGrid
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US
@@ -204,22 +206,25 @@ class _MemoryCursor:
 
 
 def open_input(
-    plan: ScanPlan, reader: TableReader, connection: EngineConnection, statement: QueryText, *, may_decline: bool
+    plan: ScanPlan,
+    reader: TableReader,
+    connection: EngineConnection,
+    statement: QueryText,
+    cutoffs: dict[str, int],
+    *,
+    may_decline: bool,
 ) -> Reads[OpenInput]:
     """Select the devices and windows of a scan, and open it as an input. Raises SparseWindowsError.
 
-    With `may_decline`, the data groups decline a GROUP BY that hardly reduces their rows.
+    With `may_decline`, the data groups decline a GROUP BY that hardly reduces their rows. All scans of one attempt to
+    run a query share the `cutoffs` of `LimitedCursor`.
     """
-    table = plan.table
     if isinstance(plan.form, SystemRows):
         return (yield from _open_system_rows(plan, plan.form, reader))
-    columns = _columns_or(plan, table.time)
-    tags = {tag.name: plan.choices[tag.name] for tag in table.tags if tag.name in plan.choices}
-    tested = [label for test in plan.device_tests for label in test.labels.values()]
-    tested += [column.name for column in plan.fragment.inputs.values()] if plan.fragment else ()
-    tested += plan.neighbors.partition if plan.neighbors else ()
-    wanted = DeviceFilter(tags, {*columns.values(), *plan.choices, *plan.batch_labels, *tested}, plan.low, plan.high)
-    devices = select_devices((yield ClusterRead(reader.devices(table, wanted))), plan, connection, statement)
+    plan, reader = _by_spans(plan, reader)
+    columns = _columns_or(plan, plan.table.time)
+    listed = yield ClusterRead(reader.devices(plan.table, _wanted_devices(plan, columns.values())))
+    devices = select_devices(listed, plan, connection, statement)
     if any(devices.labels[label].null_count for label in plan.required_labels):
         raise DeclinedScansError(frozenset([plan.name]))
     labels = {name: column for name, column in columns.items() if column in devices.labels}
@@ -248,7 +253,7 @@ def open_input(
     def open_cursor() -> BatchCursor:
         if limit is None:
             return open_range(grid.low, grid.high)
-        return LimitedCursor(plan, limit, extent, grid, open_range, open_fragment, SMALL_INPUT)
+        return LimitedCursor(plan, limit, extent, grid, open_range, open_fragment, SMALL_INPUT, cutoffs)
 
     match form := plan.form:
         case LatestValues():
@@ -265,10 +270,26 @@ def open_input(
     if isinstance(form, WindowStates) and form.label:
         _add_window_labels(opened, form.label, grid)
     opened.is_complete = is_empty
-    opened.parts = parts
+    opened.parts = parts if plan.events is None else None
     if may_decline and limit is None and plan.fragment is not None and plan.fragment.has_keys:
         opened.conditional = open_fragment(FragmentConditions(must_reduce=True))
     return opened
+
+
+def _by_spans(plan: ScanPlan, reader: TableReader) -> tuple[ScanPlan, TableReader]:
+    """Return the plan with only the spans that are worth a request of their own, and a reader that sends those."""
+    if len(plan.spans) <= 1:
+        return plan, reader
+    spans = skipping_spans(plan.spans, reader.partition_interval)
+    return plan.changed(spans=spans), SpanReader(reader, spans) if len(spans) > 1 else reader
+
+
+def _wanted_devices(plan: ScanPlan, columns: Collection[str]) -> DeviceFilter:
+    tags = {tag.name: plan.choices[tag.name] for tag in plan.table.tags if tag.name in plan.choices}
+    tested = [label for test in plan.device_tests for label in test.labels.values()]
+    tested += [column.name for column in plan.fragment.inputs.values()] if plan.fragment else ()
+    tested += plan.neighbors.partition if plan.neighbors else ()
+    return DeviceFilter(tags, {*columns, *plan.choices, *plan.batch_labels, *tested}, plan.low, plan.high)
 
 
 def _columns_or(plan: ScanPlan, default: TableColumn) -> dict[str, str]:
@@ -292,6 +313,8 @@ def _without_lookups(plan: ScanPlan) -> ScanPlan:
 def _request_opener(parts: DeviceParts, connection: EngineConnection) -> Reads[Callable[[Any], BatchCursor]]:
     """Return the function that opens a cursor for a request of a scan. Raises DeclinedScansError."""
     plan = parts.plan
+    if plan.events is not None:
+        return partial(EventCursor, parts.reader, events=plan.events)
     if isinstance(plan.form, EndRows):
         open_rows = partial(open_end_rows, parts.reader, plan.form.per_second)
         return open_rows if plan.form.order is None else partial(open_leading_devices, open_rows, plan.form.order)

@@ -45,7 +45,7 @@ class LookupGroup(NamedTuple):
 
 def within_nearest_rows(plan: ScanPlan, nearest: NearestRows, extent: RowTimeProbe) -> Steps[ScanPlan]:
     """Close the open end of a scan's time range at the farthest row that is the nearest of some device."""
-    if nearest.field or nearest.is_equal:
+    if nearest.finds_values or nearest.is_equal:
         return plan
     if nearest.newest:
         first = nearest.times[0]
@@ -58,16 +58,23 @@ def within_nearest_rows(plan: ScanPlan, nearest: NearestRows, extent: RowTimePro
     return plan
 
 
+def device_keys_of(
+    labels: Sequence[tuple[str, Sequence[str | None]]], count: int, devices: DeviceList
+) -> tuple[Int64Array, Int64Array]:
+    """Number `count` listed values of some labels, and the devices, so that equal values get equal numbers."""
+    values = (
+        pa.concat_arrays([array_of(wanted, ClientType.STRING), devices.labels[label]]) for label, wanted in labels
+    )
+    keys = label_groups(values, count + len(devices))
+    return keys[:count], keys[count:]
+
+
 def lookup_groups(plan: ScanPlan, nearest: NearestRows, devices: DeviceList) -> list[LookupGroup] | None:
     """Divide the lookups into ascending time ranges, each with the devices that it needs. Return None if too many."""
     if not nearest.are_all:
         return None
     times = np.array(nearest.times, np.int64)
-    labels = (
-        pa.concat_arrays([array_of(wanted, ClientType.STRING), devices.labels[label]])
-        for label, wanted in nearest.labels
-    )
-    keys, device_keys = np.split(label_groups(labels, len(times) + len(devices)), [len(times)])
+    keys, device_keys = device_keys_of(nearest.labels, len(times), devices)
     can_match = np.isin(keys, device_keys) & (times >= plan.low if nearest.newest else times <= plan.high)
     keys_by_time: dict[int, set[int]] = {}
     for time, key in zip(times[can_match].clip(plan.low, plan.high).tolist(), keys[can_match].tolist(), strict=True):
@@ -157,12 +164,18 @@ class NearestRowCursor:
 
     def _matches(self, states: pa.RecordBatch, positions: Int64Array) -> pa.RecordBatch:
         of_row, of_value = f"{self._end}_time", f"{self._end}_time_0"
-        if not self._nearest.field:
+        if not self._nearest.finds_values:
             return self._rows(states, of_row, positions)
         if self._plan.filters:  # they only require that the field is not null
             return self._rows(states.filter(states[of_value].is_valid()), of_value, positions)
-        farther = states.filter(pc.not_equal(states[of_value], states[of_row]))
-        return pa.concat_batches([self._rows(farther, of_value, positions), self._rows(states, of_row, positions)])
+        batches = [self._rows(states, of_row, positions)]
+        returned = [to_int64(states[of_row])]
+        for name in (f"{self._end}_time_{index}" for index in range(len(self._fields))):
+            times = to_int64(pc.coalesce(states[name], states[of_row]))
+            is_new = (times != returned).all(axis=0)
+            batches.append(self._rows(states.take(integer_array(np.flatnonzero(is_new))), name, positions))
+            returned.append(times)
+        return pa.concat_batches(batches[::-1])
 
     def _rows(self, states: pa.RecordBatch, time_column: str, positions: Int64Array) -> pa.RecordBatch:
         """Return the rows at one of the states' times, without those that an earlier group has found."""

@@ -16,10 +16,11 @@ from iotdb_cluster.query.requests import Concurrent, Steps
 from iotdb_cluster.table_sql.execute.engine import EngineConnection
 from iotdb_cluster.table_sql.execute.footprint import Footprint
 from iotdb_cluster.table_sql.execute.inputs import ClusterRead, DeclinedScansError, OpenInput, Reads, SparseWindowsError
+from iotdb_cluster.table_sql.expressions.temporal.units import SECOND_US
 from iotdb_cluster.table_sql.expressions.times import Calendar
-from iotdb_cluster.table_sql.expressions.types import INSTANTS, TIMESTAMP
-from iotdb_cluster.table_sql.plan.query import PROBED_VALUES_MAX, Probe
-from iotdb_cluster.table_sql.plan.scans import AllRows, LatestValues, NearestRows, ScanPlan
+from iotdb_cluster.table_sql.expressions.types import INSTANTS, TIMESTAMP, Type
+from iotdb_cluster.table_sql.plan.query import PROBED_VALUES_MAX, Lookup, Probe, WindowEnd
+from iotdb_cluster.table_sql.plan.scans import AllRows, EndRows, EventWindows, LatestValues, NearestRows, ScanPlan
 from iotdb_cluster.table_sql.planner import Translation
 from iotdb_cluster.tables.scans.fragments import FragmentDeclinedError
 
@@ -85,7 +86,7 @@ class InputOpener:
         """Narrow the plan of a probe's target, and return whether the probe had a result with which to do so."""
         plan = self._plans[probe.target]
         form = plan.form
-        if probe.finds_nearest and isinstance(form, NearestRows):
+        if probe.lookup is not None and (isinstance(form, NearestRows) or plan.events is not None):
             return False
         inputs = {name: self._inputs[name] for name in sorted(probe.inputs)}
         footprint = Footprint(self.query, inputs)
@@ -94,12 +95,14 @@ class InputOpener:
         footprint.release()
         if result is None and probe.is_exact:
             raise UnknownBoundError
-        if result is None or len(result) > PROBED_VALUES_MAX or result.nbytes > PROBED_LABEL_BYTES_MAX:
+        if result is None or (probe.end is None and _is_long(result)):
             return False
-        if probe.is_exact:
+        if probe.end is not None:
+            plan = _within_windows(plan, probe, probe.end, result, self.query.calendar)
+        elif probe.is_exact:
             plan = _within_bound(plan, probe, result, self.query.calendar)
-        elif probe.finds_nearest and isinstance(form, AllRows):
-            plan = _with_lookups(plan, form, probe, result, self.query.calendar)
+        elif probe.lookup is not None and isinstance(form, AllRows):
+            plan = _with_lookups(plan, form, probe, probe.lookup, result, self.query.calendar)
         elif probe.type in INSTANTS:
             plan = _within_times(plan, probe, result, self.query.calendar)
         else:
@@ -139,9 +142,13 @@ def _combine_reads(reads: Sequence[ClusterRead]) -> ClusterRead:
     return ClusterRead(_concurrently([read.steps for read in reads]))
 
 
-def _extent(opened: OpenInput) -> tuple[int, int, int, NearestRows | None]:
+def _extent(opened: OpenInput) -> tuple[int, int, int, NearestRows | EventWindows | None]:
     plan = opened.plan
-    return opened.devices, plan.low, plan.high, plan.form if isinstance(plan.form, NearestRows) else None
+    return opened.devices, plan.low, plan.high, plan.form if isinstance(plan.form, NearestRows) else plan.events
+
+
+def _is_long(result: pa.Table) -> bool:
+    return bool(len(result) > PROBED_VALUES_MAX or result.nbytes > PROBED_LABEL_BYTES_MAX)
 
 
 def _within_times(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Calendar) -> ScanPlan:
@@ -157,11 +164,11 @@ def _within_times(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Cale
     )
 
 
-def _nearest_time(probe: Probe, symbol: str, value: int, calendar: Calendar) -> int:
+def _nearest_time(kind: Type, symbol: str, value: int, calendar: Calendar) -> int:
     """Return the stored time nearest to a probed value for which the inequality `time symbol value` holds."""
     # Each comparison divides the stored times after the greatest that is at most, or less than, the probed time.
     last = value - 1 if symbol in ("<", ">=") else value
-    last = last if probe.type is TIMESTAMP else calendar.units_of(last)
+    last = last if kind is TIMESTAMP else ((last + 1) * calendar.per_second - 1) // SECOND_US
     return last if symbol[0] == "<" else last + 1
 
 
@@ -170,12 +177,42 @@ def _within_bound(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Cale
     if not len(result) or (value := result[0][0].as_py()) is None:
         return plan.within(1, 0)
     lower, upper = (">=", "<=") if probe.symbol == "=" else (probe.symbol, probe.symbol)
-    low = _nearest_time(probe, lower, value, calendar) if lower[0] == ">" else INT64_MIN
-    high = _nearest_time(probe, upper, value, calendar) if upper[0] == "<" else INT64_MAX
+    low = _nearest_time(probe.type, lower, value, calendar) if lower[0] == ">" else INT64_MIN
+    high = _nearest_time(probe.type, upper, value, calendar) if upper[0] == "<" else INT64_MAX
     return plan.within(1, 0) if low > INT64_MAX or high < INT64_MIN else plan.within(low, high)
 
 
-def _with_lookups(plan: ScanPlan, rows: AllRows, probe: Probe, result: pa.Table, calendar: Calendar) -> ScanPlan:
+def _within_windows(plan: ScanPlan, probe: Probe, end: WindowEnd, result: pa.Table, calendar: Calendar) -> ScanPlan:
+    """Narrow a scan to the windows of a probe, or to their extent if they are too many."""
+    if not len(result):
+        return plan.within(1, 0)
+
+    def span(first: int, last: int) -> tuple[int, int]:
+        return _nearest_time(probe.type, probe.symbol, first, calendar), _nearest_time(
+            end.type, end.symbol, last, calendar
+        )
+
+    starts, ends, *labels, least, greatest = result.columns
+    low, high = span(least[0].as_py(), greatest[0].as_py())
+    plan = plan.within(low, high) if low <= INT64_MAX and high >= INT64_MIN else plan.within(1, 0)
+    if _is_long(result) or not isinstance(plan.form, AllRows):
+        return plan
+    spans = list(map(span, starts.to_pylist(), ends.to_pylist()))
+    return _with_events(
+        plan, EventWindows(spans, [(key, values.to_pylist()) for key, values in zip(probe.keys, labels, strict=True)])
+    )
+
+
+def _with_events(plan: ScanPlan, events: EventWindows) -> ScanPlan:
+    plan = plan.changed(events=events)
+    for label, values in events.labels:
+        plan.choose(label, frozenset(value for value in values if value is not None))
+    return plan
+
+
+def _with_lookups(
+    plan: ScanPlan, rows: AllRows, probe: Probe, lookup: Lookup, result: pa.Table, calendar: Calendar
+) -> ScanPlan:
     """Narrow a scan to the rows that are nearest to the times of a probe."""
     if not len(result):
         return plan.within(1, 0)
@@ -183,13 +220,17 @@ def _with_lookups(plan: ScanPlan, rows: AllRows, probe: Probe, result: pa.Table,
     symbol = "<=" if is_equal else probe.symbol
     newest = symbol[0] == "<"
     values, *others = (column.to_pylist() for column in result.columns)
-    times = [max(INT64_MIN, min(_nearest_time(probe, symbol, value, calendar), INT64_MAX)) for value in values]
+    times = [max(INT64_MIN, min(_nearest_time(probe.type, symbol, value, calendar), INT64_MAX)) for value in values]
     plan = plan.within(times[0] if is_equal or not newest else INT64_MIN, times[-1] if newest else INT64_MAX)
     if plan.low >= plan.high:
         return plan
     are_all = bool(probe.keys) or others[0][0] == len(times)
     labels = list(zip(probe.keys, others, strict=False))
-    return replace(plan, form=NearestRows(rows, times, newest, are_all, labels, probe.field, is_equal))
+    if lookup.rows == 1:
+        return replace(plan, form=NearestRows(rows, times, newest, are_all, labels, bool(lookup.field), is_equal))
+    spans = [(INT64_MIN, time) if newest else (time, INT64_MAX) for time in times]
+    events = EventWindows(spans, labels, EndRows(lookup.rows, newest, calendar.per_second))
+    return _with_events(plan, events) if are_all else plan
 
 
 def _stored_time(micros: int, calendar: Calendar) -> int:

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import re
 from datetime import date
+from fractions import Fraction
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.table_sql.errors import shorten, unsupported
+from iotdb_cluster.table_sql.expressions.monotonic import follows
 from iotdb_cluster.table_sql.expressions.nodes import Cast, Compare, Integer
+from iotdb_cluster.table_sql.expressions.preimages import DoubleRounding, Floor, Linear
+from iotdb_cluster.table_sql.expressions.temporal.preimages import conversion
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import Sql, SqlText, joined
 from iotdb_cluster.table_sql.expressions.types import (
@@ -26,6 +30,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     STRING,
     STRING_TYPES,
     TIMESTAMP,
+    WHOLE_NUMBERS,
     fits,
     type_name,
 )
@@ -92,7 +97,14 @@ def cast(value: SqlValue, target: ClientType, calendar: Calendar, *, safe: bool 
         text = "concat(v // 10000, '-', v // 100 % 100, '-', v % 100)"
         attempt = f"CASE WHEN v BETWEEN 10000101 AND 99991231 THEN TRY_CAST({text} AS DATE) END"
         return _try_convert(attempt, value, target, safe=safe)
-    return SqlValue(_between_numbers(value, target, calendar, safe=safe), target)
+    result = SqlValue(_between_numbers(value, target, calendar, safe=safe), target)
+    if {source, target} == {TIMESTAMP, DATE}:
+        return follows(result, value, *conversion(source, target, calendar))
+    if source in WHOLE_NUMBERS and target is DOUBLE:
+        return follows(result, value, DoubleRounding())
+    if source is DOUBLE and target in WHOLE_NUMBERS:
+        return follows(result, value, Linear(1, Fraction(1, 2)), DoubleRounding(), Floor())
+    return result
 
 
 def coerce_to_time(value: SqlValue, target: ClientType, calendar: Calendar) -> SqlValue:

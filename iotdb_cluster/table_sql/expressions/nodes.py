@@ -5,9 +5,12 @@ The accessors read `operands`, so they follow `Sql.rewritten`. All nodes but tho
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
+from iotdb_cluster.table_sql.expressions.preimages import Step
 from iotdb_cluster.table_sql.expressions.tree import EMPTY, HOLE, Sql
+
+PATH_NODES_MAX = 12  # between a `Monotonic` and its operand
 
 
 class Integer(Sql):
@@ -98,13 +101,38 @@ class Exists(_Unary):
 
 
 class Cast(_Unary):
-    """DuckDB's own conversion to one of its types."""
+    """DuckDB's own conversion to one of its types. For `steps`, see `Monotonic`."""
 
-    __slots__ = ("sql_type",)
+    __slots__ = ("sql_type", "steps")
 
-    def __init__(self, value: Sql, sql_type: str) -> None:
+    def __init__(self, value: Sql, sql_type: str, steps: Sequence[Step] | None = None) -> None:
         self._set(f"(CAST({HOLE} AS {sql_type}))", (value,))
         self.sql_type = sql_type
+        self.steps = steps
+
+
+class Monotonic(Sql):
+    """An expression whose value is the result of some `steps` for one of its parts, and is null if that is.
+
+    `path` leads to that part. It has the template of each node on the way, and the index of the next operand.
+    """
+
+    __slots__ = ("path", "steps")
+
+    def __init__(self, expression: Sql, path: Sequence[tuple[str, int]], steps: Sequence[Step]) -> None:
+        self._set(expression.template, expression.operands)
+        self.path = path
+        self.steps = steps
+
+    @property
+    def operand(self) -> Sql:
+        """The part, or an empty expression if something that contained it has been replaced."""
+        node: Sql = self
+        for template, index in self.path:
+            if node.template != template:
+                return EMPTY
+            node = node.operands[index]
+        return node
 
 
 class MeanOfState(Sql):
@@ -140,4 +168,37 @@ def null_test(condition: Sql) -> tuple[str, bool] | None:
         return negated[0], not negated[1]
     if isinstance(condition, NullTest) and condition.operand.name:
         return condition.operand.name, condition.is_null
+    return None
+
+
+def traced_operands(sql: Sql) -> Iterator[Sql]:
+    """Yield an expression, the operand from which it follows by some steps, the operand of that, and so on."""
+    yield sql
+    while isinstance(sql, Cast | Monotonic) and sql.steps is not None:
+        yield (sql := sql.operand)
+
+
+def traced_column(sql: Sql) -> tuple[str, list[Step]]:
+    """Return the column from which some steps compute an expression, and those steps. The name may be empty."""
+    *outer, innermost = traced_operands(sql)
+    nodes = (node for node in reversed(outer) if isinstance(node, Cast | Monotonic))
+    return innermost.name, [step for node in nodes for step in node.steps or ()]
+
+
+def with_steps(result: Sql, operand: Sql, steps: Sequence[Step]) -> Sql:
+    """Return an equal expression that records how it follows from an operand, if that follows from a column."""
+    if result is operand or not (operand.name or isinstance(operand, Cast | Monotonic)):
+        return result
+    if isinstance(result, Cast) and result.operand is operand:  # rules recognize its class
+        return Cast(operand, result.sql_type, steps)
+    path = _path_to(operand, result, PATH_NODES_MAX)
+    return result if path is None else Monotonic(result, path, steps)
+
+
+def _path_to(part: Sql, node: Sql, length_max: int) -> list[tuple[str, int]] | None:
+    if node is part:
+        return []
+    for index, operand in enumerate(node.operands if length_max and node.columns else ()):
+        if (rest := _path_to(part, operand, length_max - 1)) is not None:
+            return [(node.template, index), *rest]
     return None

@@ -12,7 +12,9 @@ from typing import Any, Protocol, TypeVar
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.text_patterns import TextPatterns, either, like_patterns, regex_patterns, stricter
 from iotdb_cluster.table_sql.expressions.casts import coerce_to_time
-from iotdb_cluster.table_sql.expressions.nodes import And, Compare, Not, Or
+from iotdb_cluster.table_sql.expressions.monotonic import is_exact_or_double
+from iotdb_cluster.table_sql.expressions.nodes import And, Compare, Not, Or, traced_column
+from iotdb_cluster.table_sql.expressions.range_tests import AnyBranch, RangeTest, RangeTests
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import EMPTY, Literal, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import (
@@ -23,6 +25,8 @@ from iotdb_cluster.table_sql.expressions.types import (
     FLOATS,
     INSTANTS,
     INT64,
+    INTEGERS,
+    INTERVAL,
     NUMBERS,
     STRING,
     STRING_TYPES,
@@ -129,9 +133,12 @@ def between(value: SqlValue, low: SqlValue, high: SqlValue, rules: ComparisonRul
         test = both(value, low, high)
         facts = replace(test.facts, between=value.name)
         return SqlValue(test.sql, BOOLEAN, facts=facts) if facts.comparisons else test
+    facts = NO_FACTS
+    if traced_column(value.sql)[0] and (low.is_constant or high.is_constant):
+        facts = ConditionFacts(range_tests=both(value, low, high).facts.range_tests)
     if all(side.type is TIMESTAMP for side in (value, low, high)):  # DuckDB can use this form for a range join
-        return computed_value(Sql("{} BETWEEN {} AND {}", value, low, high), BOOLEAN)
-    return computed_value(evaluate_once((value, low, high), lambda *sides: both(*sides).sql), BOOLEAN)
+        return computed_value(Sql("{} BETWEEN {} AND {}", value, low, high), BOOLEAN, facts)
+    return computed_value(evaluate_once((value, low, high), lambda *sides: both(*sides).sql), BOOLEAN, facts)
 
 
 def quantified(
@@ -202,19 +209,28 @@ def _excludes_zero(symbol: str, bound: object) -> bool:
 def comparison_facts(symbol: str, sides: Sequence[SqlValue], converted: Sequence[SqlValue]) -> ConditionFacts:
     """Return the facts of a comparison whose `sides` were `converted` to one type. A constant must be on the right."""
     column, other = converted
+    tests = _range_tests(symbol, column, [sides[1] if other.type is DOUBLE and sides[1].type in INTEGERS else other])
     if not other.is_constant:
         mirrored = _column_comparisons(sides[1], other, MIRRORED[symbol], column)
-        return ConditionFacts(comparisons=(*_column_comparisons(sides[0], column, symbol, other), *mirrored))
+        comparisons = *_column_comparisons(sides[0], column, symbol, other), *mirrored
+        return ConditionFacts(comparisons=comparisons, range_tests=tests)
     if sides[0].facts_if_positive is not NO_FACTS and assume(_excludes_zero, symbol, other.known):
         return sides[0].facts_if_positive
-    if not column.is_column or symbol == "<>":
-        return NO_FACTS
     bound = other.known
-    if column.type in STRING_TYPES and symbol == "=":
-        return ConditionFacts(choices={column.name: derive(_string_set, bound)}, exact=True)
-    if column.type not in (TIMESTAMP, INT64):
-        return NO_FACTS
-    return ConditionFacts({column.name: derive(_integer_range, symbol, bound)}, exact=True)
+    if column.is_column and column.type in STRING_TYPES and symbol == "=":
+        return ConditionFacts(choices={column.name: derive(_string_set, bound)}, exact=True, range_tests=tests)
+    if column.is_column and column.type in (TIMESTAMP, INT64) and symbol != "<>":
+        return ConditionFacts({column.name: derive(_integer_range, symbol, bound)}, exact=True, range_tests=tests)
+    return ConditionFacts(range_tests=tests) if tests else NO_FACTS
+
+
+def _range_tests(symbol: str, value: SqlValue, candidates: Sequence[SqlValue]) -> RangeTests:
+    """Return the comparison of a value with any of some candidates, if it could bound a time."""
+    is_ordered = is_exact_or_double(value.type) or value.type in (DATE, INTERVAL, *STRING_TYPES)
+    if symbol == "<>" or not is_ordered or not all(each.is_constant for each in candidates):
+        return ()
+    constants = [each.known for each in candidates]
+    return (RangeTest(value.sql, symbol, constants, value.type),) if traced_column(value.sql)[0] else ()
 
 
 def _column_comparisons(
@@ -250,11 +266,15 @@ def is_in(value: SqlValue, candidates: Sequence[SqlValue], rules: ComparisonRule
 
     # DuckDB copies the value for each candidate, unless it can look the value up among many constants.
     is_lookup = len(candidates) >= LOOKUP_CANDIDATES_MIN and all(each.is_constant for each in candidates)
-    if value.is_repeatable or is_lookup:
+    facts = NO_FACTS
+    if value.is_repeatable or is_lookup or traced_column(value.sql)[0]:
         tests = lists(value, *candidates)
-        if len(tests) == 1 or value.is_repeatable:
-            return tests[0] if len(tests) == 1 else any_of(tests)
-    return computed_value(evaluate_once((value, *candidates), lambda *values: any_of(lists(*values)).sql), BOOLEAN)
+        test = tests[0] if len(tests) == 1 else any_of(tests)
+        if value.is_repeatable or (is_lookup and len(tests) == 1):
+            return test
+        facts = ConditionFacts(range_tests=test.facts.range_tests)
+    sql = evaluate_once((value, *candidates), lambda *values: any_of(lists(*values)).sql)
+    return computed_value(sql, BOOLEAN, facts)
 
 
 def _in_list(value: SqlValue, candidates: Sequence[SqlValue]) -> SqlValue:
@@ -264,6 +284,7 @@ def _in_list(value: SqlValue, candidates: Sequence[SqlValue]) -> SqlValue:
             facts = ConditionFacts(choices={value.name: derive(_string_set, *constants)}, exact=True)
         elif value.type is TIMESTAMP:
             facts = ConditionFacts({value.name: derive(lambda *times: (min(times), max(times)), *constants)})
+    facts = replace(facts, range_tests=_range_tests("=", value, candidates))
     return computed_value(Sql("{} IN ({})", value, joined(candidates)), BOOLEAN, facts)
 
 
@@ -303,7 +324,10 @@ def _facts_of_all(parts: Sequence[ConditionFacts]) -> ConditionFacts:
     exact = all(facts.exact for facts in parts)
     comparisons = tuple(each._replace(is_whole=False) for facts in parts for each in facts.comparisons)
     disjunctions = tuple(branches for facts in parts for branches in facts.disjunctions)
-    return ConditionFacts(ranges, choices, exact, comparisons, bounds, disjunctions=disjunctions, patterns=patterns)
+    tests = tuple(test for facts in parts for test in facts.range_tests)
+    return ConditionFacts(
+        ranges, choices, exact, comparisons, bounds, disjunctions=disjunctions, patterns=patterns, range_tests=tests
+    )
 
 
 def _facts_of_any(branches: Sequence[ConditionFacts]) -> ConditionFacts:
@@ -315,7 +339,11 @@ def _facts_of_any(branches: Sequence[ConditionFacts]) -> ConditionFacts:
         for name in dict.fromkeys((*branches[0].choices, *branches[0].patterns))
         if name not in choices and all(name in facts.choices or name in facts.patterns for facts in branches)
     }
-    return ConditionFacts(ranges, choices, bounds=bounds, disjunctions=(branches,), patterns=patterns)
+    alternatives = [facts.range_tests for facts in branches]
+    tests = (AnyBranch(alternatives),) if all(alternatives) else ()
+    return ConditionFacts(
+        ranges, choices, bounds=bounds, disjunctions=(branches,), patterns=patterns, range_tests=tests
+    )
 
 
 def _united(branches: Sequence[Mapping[str, Late[T]]], union: Callable[..., T]) -> dict[str, Late[T]]:

@@ -16,7 +16,9 @@ from iotdb_cluster.table_sql.expressions.arrays import cast_array
 from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction
 from iotdb_cluster.table_sql.expressions.casts import cast
 from iotdb_cluster.table_sql.expressions.conventions import TABLE_CONVENTIONS, Conventions
+from iotdb_cluster.table_sql.expressions.monotonic import follows, follows_arithmetic
 from iotdb_cluster.table_sql.expressions.system_access import SystemAccess
+from iotdb_cluster.table_sql.expressions.temporal.preimages import month_shift, on_wall_clock
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import (
@@ -142,11 +144,10 @@ def arithmetic(symbol: str, left: SqlValue, right: SqlValue, calendar: Calendar)
             message = f"{left.constant} {symbol} {right.constant} overflows {type_name(kind)}"
             raise table_error(TableStatus.NUMERIC_OVERFLOW, message)
         return constant(number, kind)
-    symbol = "//" if symbol == "/" and kind not in FLOATS else symbol
     first, second = (widen(replace(value, ambiguous_text=""), kind).sql for value in (left, right))
-    return SqlValue(
-        Sql("({} {} {})", first, symbol, second), kind, is_repeatable=left.is_repeatable and right.is_repeatable
-    )
+    sql = Sql("({} {} {})", first, "//" if symbol == "/" and kind not in FLOATS else symbol, second)
+    result = SqlValue(sql, kind, is_repeatable=left.is_repeatable and right.is_repeatable)
+    return follows_arithmetic(result, symbol, left, right)
 
 
 def _result_type(symbol: str, left: Type, right: Type) -> Type:
@@ -195,6 +196,7 @@ def _with_months(symbol: str, time: SqlValue, duration: SqlValue, calendar: Cale
         moved = constant(timestamp, TIMESTAMP)
     else:
         moved = computed_value(calendar.add_months_sql(time.sql, months), TIMESTAMP)
+        moved = follows(moved, time, *on_wall_clock(month_shift(months), TIMESTAMP, TIMESTAMP, calendar))
     return arithmetic(symbol, moved, replace(duration, months=0), calendar)
 
 

@@ -19,6 +19,8 @@ from iotdb_cluster.common.text_patterns import TextPatterns, one_of
 from iotdb_cluster.table_sql.errors import too_complex
 from iotdb_cluster.table_sql.expressions.decimals import sortable_text
 from iotdb_cluster.table_sql.expressions.nodes import Cast
+from iotdb_cluster.table_sql.expressions.preimages import DoubleRounding, Step
+from iotdb_cluster.table_sql.expressions.range_tests import RangeTests
 from iotdb_cluster.table_sql.expressions.tree import (
     EMPTY,
     VOLATILE,
@@ -32,6 +34,7 @@ from iotdb_cluster.table_sql.expressions.tree import (
 )
 from iotdb_cluster.table_sql.expressions.types import (
     BOOLEAN,
+    DOUBLE,
     FLOATS,
     JSON_ROW,
     JSON_TYPES,
@@ -39,6 +42,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     SQL_TYPES,
     STRING_TYPES,
     TIMESTAMP,
+    WHOLE_NUMBERS,
     ArrayType,
     Interval,
     Type,
@@ -53,6 +57,7 @@ T = TypeVar("T")
 SQL_CHARS_MAX = 2 * MIB  # length of the generated SQL
 
 _ERROR = EngineFunction("error", VOLATILE)
+_WIDENING_STEPS: dict[Type, Sequence[Step]] = {**dict.fromkeys(WHOLE_NUMBERS, ()), DOUBLE: (DoubleRounding(),)}
 
 
 class ColumnComparison(NamedTuple):
@@ -77,7 +82,7 @@ class ConditionFacts:
     `ranges` are inclusive. If `exact`, the ranges and choices are equivalent to the condition. `bounds` are inclusive
     limits of numeric columns, which may be wider than the condition's, as may the `patterns` of strings. If the
     condition is a BETWEEN, `between` is the column that it tests. `disjunctions` has the facts of the branches of each
-    OR that must be true.
+    OR that must be true. `range_tests` has all comparisons with constants that can bound a time from which they follow.
     """
 
     ranges: Mapping[str, Late[tuple[int, int]]] = field(default_factory=dict)
@@ -88,6 +93,7 @@ class ConditionFacts:
     between: str = ""
     disjunctions: tuple[Sequence[ConditionFacts], ...] = ()
     patterns: Mapping[str, Late[TextPatterns]] = field(default_factory=dict)
+    range_tests: RangeTests = ()
 
     def patterns_of(self, column: str) -> Late[TextPatterns]:
         """Return the patterns of a column that has `choices` or `patterns`."""
@@ -99,7 +105,7 @@ class ConditionFacts:
         return own if self.between == column and len(own) == 2 else [each for each in own if each.is_whole]
 
     def renamed(self, columns: Mapping[str, str]) -> ConditionFacts:
-        """Return the facts about some columns under their new names. No comparison stays whole."""
+        """Return the facts about some columns under new names, without `range_tests`. No comparison stays whole."""
 
         def kept(by_column: Mapping[str, T]) -> dict[str, T]:
             return {columns[name]: fact for name, fact in by_column.items() if name in columns}
@@ -300,7 +306,8 @@ def widen(value: SqlValue, kind: Type) -> SqlValue:
     if kind not in FLOATS and assume(isinstance, value.known, int):
         return constant(value.known, kind)
     source = Sql("NULL") if value.type is None else value.sql
-    return SqlValue(Cast(source, SQL_TYPES[kind]), kind, is_repeatable=value.is_repeatable)
+    steps = _WIDENING_STEPS.get(kind) if value.type in WHOLE_NUMBERS else None
+    return SqlValue(Cast(source, SQL_TYPES[kind], steps), kind, is_repeatable=value.is_repeatable)
 
 
 def unify(values: Sequence[SqlValue], context: str) -> list[SqlValue]:

@@ -37,7 +37,7 @@ from iotdb_cluster.table_sql.plan.nodes import (
     With,
     expressions_of,
 )
-from iotdb_cluster.table_sql.plan.query import PROBED, PROBED_VALUES_MAX, Probe, QueryPlan, Stage
+from iotdb_cluster.table_sql.plan.query import PROBED, PROBED_END, PROBED_VALUES_MAX, Probe, QueryPlan, Stage
 from iotdb_cluster.table_sql.plan.scans import Reduction
 from iotdb_cluster.table_sql.plan.subqueries import Subquery
 from iotdb_cluster.tables.catalog import Category
@@ -98,15 +98,19 @@ def probe_sql(plan: QueryPlan, probe: Probe) -> Late[str]:
 def _probe_query(probe: Probe, values: str) -> str:
     """Return a query for a probe's distinct strings, or for the least and the greatest of its times.
 
-    If it `finds_nearest`, the query lists the distinct times with their number, or only the two if they are too many.
-    With `keys`, it lists their distinct combinations with the times. An exact probe returns its only value.
+    For a `lookup`, the query lists the distinct times with their number, or only the two if they are too many.
+    With `keys`, it lists their distinct combinations with the times. An exact probe returns its only value. One
+    with an `end` lists its distinct windows, each followed by the least start and the greatest end of all.
     """
     if probe.is_exact:
         return f"SELECT {PROBED} FROM {values}"
     distinct = f"SELECT DISTINCT * FROM {values} WHERE {PROBED} IS NOT NULL"
+    if probe.end is not None:
+        extent = f"min({PROBED}) OVER (), max({PROBED_END}) OVER ()"
+        return f"SELECT *, {extent} FROM ({distinct} AND {PROBED_END} IS NOT NULL) LIMIT {PROBED_VALUES_MAX + 1}"
     if probe.keys:
         return f"{distinct} ORDER BY 1 LIMIT {PROBED_VALUES_MAX + 1}"
-    if probe.finds_nearest:
+    if probe.lookup is not None:
         is_listed = f"total <= {PROBED_VALUES_MAX} OR row_number() OVER (ORDER BY {PROBED}) IN (1, total)"
         return f"SELECT {PROBED}, count(*) OVER () AS total FROM ({distinct}) QUALIFY {is_listed} ORDER BY 1"
     if probe.type in INSTANTS:

@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from operator import contains, itemgetter
 
+from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.table_sql.expressions.operators import narrow_bounds, narrow_patterns
+from iotdb_cluster.table_sql.expressions.range_tests import carried, satisfying_times
+from iotdb_cluster.table_sql.expressions.tree import ColumnRef
 from iotdb_cluster.table_sql.expressions.types import STRING_TYPES
 from iotdb_cluster.table_sql.expressions.variables import assume, derive
 from iotdb_cluster.table_sql.plan.conditions import Condition
@@ -43,6 +46,18 @@ def push_conditions(plan: QueryPlan) -> None:
         if isinstance(node, Join):
             for side, condition in tested_inputs(node):
                 _push(side, condition)
+    for scan in (scan for scan in plan.scans() if scan.range_tests):
+        spans = satisfying_times(scan.range_tests, scan.late("low"), scan.late("high"), plan.calendar.per_second)
+        scan.spans = spans
+        scan.narrow(derive(_first_time, spans), derive(_last_time, spans))
+
+
+def _first_time(spans: Intervals) -> int:
+    return spans[0][0] if spans else 1
+
+
+def _last_time(spans: Intervals) -> int:
+    return spans[-1][1] if spans else 0
 
 
 def simplify_outer_joins(plan: QueryPlan) -> None:
@@ -146,6 +161,7 @@ def _apply(scan: ScanPlan, condition: Condition) -> bool:
             narrow_patterns(scan.patterns, scan.columns[name].name, facts.patterns_of(name))
     if facts.exact and all(map(scan.is_time, facts.ranges)) and all(map(scan.is_label, facts.choices)):
         return True
+    scan.range_tests += carried(facts.range_tests, lambda name: ColumnRef(name) if scan.is_time(name) else None)
     if condition.can_fail or not (condition.is_whole and condition.sql.columns and scan.is_local(condition.sql)):
         return False
     if scan.is_per_device(condition.sql):

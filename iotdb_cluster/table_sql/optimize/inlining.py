@@ -10,6 +10,7 @@ from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.neighbor_rows import NeighborForm, NeighborRows, ReadingStep
 from iotdb_cluster.table_sql.expressions.operators import merged_facts
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm
+from iotdb_cluster.table_sql.expressions.range_tests import with_operands
 from iotdb_cluster.table_sql.expressions.tree import SUBQUERY, ColumnRef, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import NUMERIC
 from iotdb_cluster.table_sql.expressions.values import SqlValue, column_value
@@ -195,7 +196,9 @@ class _Substitution:
             for each in facts.comparisons
             if each.column in columns
         )
-        facts = replace(merged_facts(facts, columns), comparisons=comparisons, between=columns.get(facts.between, ""))
+        between = columns.get(facts.between, "")
+        tests = with_operands(facts.range_tests, self.sql)
+        facts = replace(merged_facts(facts, columns), comparisons=comparisons, between=between, range_tests=tests)
         computes = not all(name in columns for name in condition.sql.columns)
         return replace(condition, sql=self.sql(condition.sql), facts=facts, can_fail=condition.can_fail or computes)
 

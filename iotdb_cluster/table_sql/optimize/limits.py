@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, order_by
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.optimize.states import read_end_row
+from iotdb_cluster.table_sql.optimize.unions import branches
 from iotdb_cluster.table_sql.plan.nodes import Aggregate, Compute, Join, JoinKind, PlanNode, Select
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.table_sql.plan.scans import (
@@ -32,12 +34,22 @@ def push_limits(plan: QueryPlan) -> None:
     for node in plan.top_down():
         if not isinstance(node, Select) or node.limit is None or node.is_distinct:
             continue
-        source = _repeated_rows(node.input)
         count = max(node.limit + node.offset, 1)
-        if (rows := table_rows(source)) is not None:
-            _limit_rows(plan, node, rows, count)
-        elif isinstance(source, Aggregate) and node.order:
-            _limit_groups(plan, source, node.order[0], count)
+        sources = list(_sorted_sources(node.input, node.order))
+        for source, order in sources:
+            if (rows := table_rows(source)) is not None:
+                _limit_rows(plan, node, order, rows, count)
+                if len(sources) > 1 and isinstance(form := rows.scan.form, LimitedRows):
+                    form.limit = replace(form.limit, union=next(iter(node.outputs), ""))
+            elif isinstance(source, Aggregate) and order:
+                _limit_groups(plan, source, order[0], count)
+
+
+def _sorted_sources(node: PlanNode, order: Sequence[OrderTerm]) -> Iterator[tuple[PlanNode, Sequence[OrderTerm]]]:
+    """Yield the nodes whose first rows in an order give the first rows of a node, each with that order in its terms."""
+    for source, keys in branches(_repeated_rows(node), {str(index): key.sql for index, key in enumerate(order)}):
+        terms = [key._replace(sql=sql) for key, sql in zip(order, keys.values(), strict=True)]
+        yield from [(source, terms)] if _repeated_rows(source) is source else _sorted_sources(source, terms)
 
 
 def _repeated_rows(node: PlanNode) -> PlanNode:
@@ -51,8 +63,8 @@ def _repeated_rows(node: PlanNode) -> PlanNode:
             return node
 
 
-def _limit_rows(plan: QueryPlan, node: Select, rows: TableRows, count: int) -> None:
-    scan, order = rows.scan, node.order
+def _limit_rows(plan: QueryPlan, node: Select, order: Sequence[OrderTerm], rows: TableRows, count: int) -> None:
+    scan = rows.scan
     key = first_varying_key(order, scan.is_per_device)
     if key is not None and not scan.is_time(key.name):
         is_portable = all(scan.is_local(term.sql) and not term.sql.is_volatile for term in order)

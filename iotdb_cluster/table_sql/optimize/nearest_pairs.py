@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm
+from iotdb_cluster.table_sql.expressions.tree import ColumnRef
 from iotdb_cluster.table_sql.optimize.rankings import highest_ranks
 from iotdb_cluster.table_sql.optimize.states import ends_read
+from iotdb_cluster.table_sql.optimize.unions import Branch, branches
 from iotdb_cluster.table_sql.plan.nodes import (
     Aggregate,
     AggregateStep,
@@ -17,64 +20,110 @@ from iotdb_cluster.table_sql.plan.nodes import (
     PlanNode,
     Select,
     TableRead,
+    UnaryNode,
     Window,
     defined_columns,
 )
 from iotdb_cluster.table_sql.plan.passages import matched_sides, source_column
-from iotdb_cluster.table_sql.plan.query import QueryPlan
+from iotdb_cluster.table_sql.plan.query import Lookup, QueryPlan
 from iotdb_cluster.table_sql.plan.scans import ROWS_EACH_MAX, AllRows, EndRows, NearestRows
-from iotdb_cluster.table_sql.plan.table_rows import TableRows, first_varying_key, joined_parts
-from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.table_sql.plan.table_rows import TableRows, first_varying_key, joined_parts, table_rows
+from iotdb_cluster.tables.catalog import Category, TableColumn
+
+_COMPUTED = TableColumn("", ClientType.STRING, Category.FIELD)
 
 
 class _Choice(NamedTuple):
     """The rows that matter among those of a device with the same partner: the `newest` or oldest few.
 
-    With a `field`, so does the nearest one in which that is not null.
+    So does, for each of the `fields`, the nearest row in which that is not null.
     """
 
     newest: bool
     rows: int
-    field: str = ""
+    fields: frozenset[str] = frozenset()
 
 
 def read_nearest_pairs(plan: QueryPlan) -> None:
     """Read only each device's last rows, or its last before each partner's time, if all earlier pairs lose.
 
-    They lose to a LIMIT, a low rank, or aggregates such as `max(time)`. The same holds for the first rows.
+    They lose to a LIMIT, a low rank, or aggregates such as `max(time)`. The same holds for the first rows, and for the
+    tables of a union.
     """
     ranks = highest_ranks(plan)
     for node in plan.top_down():
-        if not isinstance(node, Aggregate | Select | Window) or not isinstance(node.input, Filter | Join):
+        if not isinstance(node, Aggregate | Select | Window):
             continue
-        parts = list(joined_parts(node.input))
-        scans = (part.scan for part in parts if isinstance(part, TableRead) and isinstance(part.scan.form, AllRows))
-        for scan in scans:
-            rows = TableRows(scan, ())
-            choice = None
-            if isinstance(node, Aggregate):
-                choice = _of_aggregate(plan, node, rows)
-            elif isinstance(node, Select) and node.limit and not node.is_distinct:
-                choice = _of_order(rows, node.order, node.limit + node.offset)
-            elif isinstance(node, Window) and node in ranks:
-                (column,) = node.columns.values()
-                if not any(rows.varies_within_devices(key.sql) for key in column.partition):
-                    choice = _of_order(rows, column.order, ranks[node])
-            if choice is None or (symbols := _time_comparisons(plan, parts, rows)) is None or "=" in symbols:
-                continue
-            # A bound on the far side removes the nearest rows last.
-            near_bounds = sum(symbol[0] == ("<" if choice.newest else ">") for symbol in symbols)
-            if near_bounds == 1 and choice.rows == 1:
-                plan.lookups[scan, choice.newest] = choice.field
-            elif not (near_bounds or choice.field or scan.filters) and choice.rows <= ROWS_EACH_MAX:
-                scan.form = _end_rows(plan, choice)
+        if isinstance(node.input, Filter | Join):
+            _reduce_joined_tables(plan, node, ranks)
+        elif isinstance(node, Aggregate) or node in ranks:
+            columns = {name: ColumnRef(name) for sql in node.expressions() for name in sql.columns}
+            for branch in branches(node.input, columns):
+                if branch.node is not node.input:
+                    _reduce_branch(plan, node, ranks, branch)
+
+
+def _reduce_joined_tables(plan: QueryPlan, node: UnaryNode, ranks: Mapping[Window, int]) -> None:
+    parts = list(joined_parts(node.input))
+    scans = (part.scan for part in parts if isinstance(part, TableRead) and isinstance(part.scan.form, AllRows))
+    for scan in scans:
+        rows = TableRows(scan, (), frozenset(defined_columns(node.input) - scan.columns.keys()))
+        choice = _choice(plan, node, ranks, rows)
+        if choice is None or len(choice.fields) > 1 or choice.rows > ROWS_EACH_MAX:
+            continue
+        if (symbols := _time_comparisons(plan, parts, rows)) is None or "=" in symbols:
+            continue
+        # A bound on the far side removes the nearest rows last.
+        near_bounds = sum(symbol[0] == ("<" if choice.newest else ">") for symbol in symbols)
+        if near_bounds == 1:
+            plan.lookups[scan, choice.newest] = Lookup(choice.rows, min(choice.fields, default=""))
+        elif not (near_bounds or choice.fields or scan.filters):
+            scan.form = _end_rows(plan, choice)
+
+
+def _reduce_branch(plan: QueryPlan, node: UnaryNode, ranks: Mapping[Window, int], branch: Branch) -> None:
+    """Reduce a table whose rows reach a node through subqueries and unions."""
+    rows = table_rows(branch.node)
+    if rows is None or not isinstance(rows.scan.form, AllRows) or not rows.keeps_whole_devices:
+        return
+    scan = rows.scan
+    # The node's expressions see a table with other names, in which a computed column counts as a field.
+    per_device = frozenset(name for name, sql in branch.definitions.items() if scan.is_per_device(sql))
+    columns = {
+        name: scan.columns.get(sql.name, _COMPUTED)
+        for name, sql in branch.definitions.items()
+        if name not in per_device
+    }
+    renamed = scan.changed(columns=columns)
+    if not any(map(renamed.is_time, columns)):
+        return
+    choice = _choice(plan, node, ranks, TableRows(renamed, (), per_device))
+    if choice is None or choice.rows > ROWS_EACH_MAX or (choice.fields and _COMPUTED in columns.values()):
+        return
+    scan.form = _end_rows(plan, choice)
+
+
+def _choice(plan: QueryPlan, node: UnaryNode, ranks: Mapping[Window, int], rows: TableRows) -> _Choice | None:
+    """Return the rows of a table that decide a node's result, or None if all may."""
+    if isinstance(node, Aggregate):
+        return _of_aggregate(plan, node, rows)
+    if isinstance(node, Select) and node.limit and not node.is_distinct:
+        return _of_order(rows, node.order, node.limit + node.offset)
+    if isinstance(node, Window) and node in ranks:
+        (column,) = node.columns.values()
+        if not any(rows.varies_within_devices(key.sql) for key in column.partition):
+            return _of_order(rows, column.order, ranks[node])
+    return None
 
 
 def _end_rows(plan: QueryPlan, choice: _Choice) -> EndRows | NearestRows:
     """Return the form for the chosen rows. A single one is looked up, since latest values are cheaper than rows."""
     rows = EndRows(choice.rows, choice.newest, plan.calendar.per_second)
+    if choice.rows > 1:
+        return rows
     end = INT64_MAX if choice.newest else INT64_MIN
-    return NearestRows(rows, [end], choice.newest, are_all=True) if choice.rows == 1 else rows
+    fallback = AllRows() if choice.fields else rows
+    return NearestRows(fallback, [end], choice.newest, are_all=True, finds_values=bool(choice.fields))
 
 
 def _of_order(rows: TableRows, order: Sequence[OrderTerm], count: int) -> _Choice | None:
@@ -83,13 +132,12 @@ def _of_order(rows: TableRows, order: Sequence[OrderTerm], count: int) -> _Choic
 
 
 def _of_aggregate(plan: QueryPlan, node: Aggregate, rows: TableRows) -> _Choice | None:
-    scan = rows.scan
     if node.step is not AggregateStep.ALL or any(rows.varies_within_devices(key.sql) for key in node.keys.values()):
         return None
-    ends = ends_read(plan, node, TableRows(scan, (), frozenset(defined_columns(node.input) - scan.columns.keys())))
+    ends = ends_read(plan, node, rows)
     keys = (key.name for call in node.calls if call.pick for key in call.pick.ranking.keys)
-    fields = {name for name in keys if scan.category_of(name) is Category.FIELD}
-    return _Choice("last" in ends, 1, min(fields, default="")) if len(ends) == 1 and len(fields) <= 1 else None
+    fields = frozenset(name for name in keys if rows.scan.category_of(name) is Category.FIELD)
+    return _Choice("last" in ends, 1, fields) if len(ends) == 1 else None
 
 
 def _time_comparisons(plan: QueryPlan, parts: Sequence[PlanNode], rows: TableRows) -> list[str] | None:

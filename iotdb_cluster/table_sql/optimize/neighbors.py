@@ -94,8 +94,8 @@ def _inline_chain(plan: QueryPlan, top: Aggregate | Filter) -> NeighborScan:
         raise NeedsSortError
     if node.scan.name in plan.fallbacks.unreduced:
         raise NeedsSortError
-    is_looked_up = any(probe.finds_nearest and probe.target == node.scan.name for probe in plan.probes)
-    if is_looked_up or any(probe.is_exact or probe.finds_nearest for probe in _probes_below(plan, top, node.scan)):
+    is_looked_up = any(probe.lookup and probe.target == node.scan.name for probe in plan.probes)
+    if is_looked_up or any(probe.is_exact or probe.lookup for probe in _probes_below(plan, top, node.scan)):
         raise NeedsSortError
     source = NeighborScan(node.scan, plan.names)
     for step in reversed(chain):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import islice
+from itertools import islice, product
 from typing import NamedTuple
 
 from iotdb_cluster.table_sql.expressions.nodes import Exists
@@ -15,7 +15,7 @@ from iotdb_cluster.table_sql.optimize.states import required_field
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import Aggregate, AsofJoin, Filter, Join, PlanNode, Select, TableRead
 from iotdb_cluster.table_sql.plan.passages import passages, scanned_columns, tested_inputs
-from iotdb_cluster.table_sql.plan.query import PROBED, Probe, QueryPlan
+from iotdb_cluster.table_sql.plan.query import PROBED, PROBED_END, Lookup, Probe, QueryPlan, WindowEnd
 from iotdb_cluster.table_sql.plan.scans import AllRows, LatestValues, Reduction, ScanPlan, WindowStates
 from iotdb_cluster.table_sql.plan.subqueries import Subquery, subqueries_in
 from iotdb_cluster.tables.catalog import Category
@@ -37,6 +37,10 @@ class _Comparison(NamedTuple):
     is_subquery: bool = False  # the only source is a subquery of the condition, or a part of one
     is_asof: bool = False  # of each device, only the nearest row can match
     conditions: Sequence[Condition] = ()  # which that row of the source must satisfy too
+    is_quantified: bool = False  # another ANY over the same subquery may hold for another row
+
+    def shares_row_with(self, other: _Comparison) -> bool:
+        return (self.tested, self.sources) == (other.tested, other.sources)
 
 
 def probe_small_sides(plan: QueryPlan) -> None:
@@ -54,17 +58,41 @@ def probe_small_sides(plan: QueryPlan) -> None:
     ]
     for comparison, scan, name in labels:
         _add_probe(plan, comparison, scan, name)
-    for comparison, scan, name in candidates:
-        if scan.is_time(name) and comparison.value.type in INSTANTS:
-            field = _looked_up_field(plan, comparison, scan)
-            keys = [
-                (scan.columns[label].name, each.value)
-                for each, target, label in labels
-                if target is scan and (each.tested, each.sources) == (comparison.tested, comparison.sources)
-            ]
-            if field is not None and keys:
-                _add_probe(plan, comparison, scan, name, field, keys)
-            _add_probe(plan, comparison, scan, name, field)
+    times = [
+        (each, scan, name) for each, scan, name in candidates if scan.is_time(name) and each.value.type in INSTANTS
+    ]
+    for scan in dict.fromkeys(scan for _, scan, _ in times):
+        bounds = [each for each, target, _ in times if target is scan]
+        _probe_times(plan, scan, bounds, [(each, name) for each, target, name in labels if target is scan])
+
+
+def _probe_times(
+    plan: QueryPlan, scan: ScanPlan, bounds: Sequence[_Comparison], labels: Sequence[tuple[_Comparison, str]]
+) -> None:
+    """Plan the probes for the comparisons of a scan's time: lookups, or else windows, or else plain bounds."""
+
+    def keys_of(bound: _Comparison) -> list[tuple[str, SqlValue]]:
+        return [(scan.columns[name].name, each.value) for each, name in labels if each.shares_row_with(bound)]
+
+    lookups = [_lookup_of(plan, each, scan) for each in bounds]
+    paired: tuple[_Comparison, ...] = ()
+    for start, end in () if any(lookups) or not isinstance(scan.form, AllRows) else _windows(bounds):
+        if _add_probe(plan, start, scan, scan.time, keys=keys_of(start), end=end):
+            paired = start, end
+            break
+    for comparison, lookup in zip(bounds, lookups, strict=True):
+        if lookup is not None and (keys := keys_of(comparison)):
+            _add_probe(plan, comparison, scan, scan.time, lookup, keys)
+        if not any(comparison is each for each in paired):
+            _add_probe(plan, comparison, scan, scan.time, lookup)
+
+
+def _windows(bounds: Sequence[_Comparison]) -> Iterator[tuple[_Comparison, _Comparison]]:
+    """Yield the pairs of a lower and an upper bound that come from the same row."""
+    varying = [each for each in bounds if each.value.sql.columns and not each.is_quantified]
+    for start, end in product(varying, repeat=2):
+        if start.symbol[0] == ">" and end.symbol[0] == "<" and start.shares_row_with(end):
+            yield start, end
 
 
 def _comparisons(plan: QueryPlan) -> Iterator[_Comparison]:
@@ -95,7 +123,9 @@ def _comparisons(plan: QueryPlan) -> Iterator[_Comparison]:
 def _implied_by(condition: Condition, tested: PlanNode, relations: tuple[PlanNode, ...]) -> Iterator[_Comparison]:
     for each in condition.facts.comparisons:
         roots = tuple(subquery.root for subquery in subqueries_in(each.rows))
-        yield _Comparison(tested, each.column, each.symbol, each.other, roots or relations, bool(roots))
+        yield _Comparison(
+            tested, each.column, each.symbol, each.other, roots or relations, bool(roots), is_quantified=bool(roots)
+        )
         if isinstance(each.other.sql, Subquery) and each.other.sql.columns and not each.other.sql.renamings:
             yield from _with_chosen_time(tested, each.column, each.symbol, each.other.sql)
     for subquery in subqueries_in(condition.sql.operand) if isinstance(condition.sql, Exists) else ():
@@ -141,21 +171,21 @@ def _asof_comparisons(node: AsofJoin) -> Iterator[_Comparison]:
         yield _Comparison(node.right, column or right.name, MIRRORED[symbol], left, (node.left,), is_asof=is_asof)
 
 
-def _looked_up_field(plan: QueryPlan, comparison: _Comparison, scan: ScanPlan) -> str | None:
-    """Return None unless lookups find all rows that a comparison of times needs; else the `field` of their probe."""
+def _lookup_of(plan: QueryPlan, comparison: _Comparison, scan: ScanPlan) -> Lookup | None:
+    """Return the lookups that find all rows that a comparison of times needs, if any do."""
     is_precise = comparison.value.type is TIMESTAMP or plan.calendar.precision != "ns"
     if comparison.symbol == "=":
-        field = "" if is_precise else None
+        lookup = Lookup() if is_precise else None
     else:
-        field = "" if comparison.is_asof else plan.lookups.get((scan, comparison.symbol[0] == "<"))
-    if field is None or not isinstance(scan.form, AllRows):
+        lookup = Lookup() if comparison.is_asof else plan.lookups.get((scan, comparison.symbol[0] == "<"))
+    if lookup is None or not isinstance(scan.form, AllRows):
         return None
-    field = required_field(scan) if scan.filters else field
-    if not field:
-        return field
-    # The states of one field do not have the other values of its row.
+    field = required_field(scan) if scan.filters else lookup.field
+    if field == "":
+        return lookup
+    # The states of one field do not have the other values of its row, nor any earlier ones.
     read = {name for name in plan.used_columns() if scan.category_of(name) is Category.FIELD}
-    return field if read == {field} else None
+    return Lookup(1, field) if field and read == {field} and lookup.rows == 1 else None
 
 
 def _add_probe(
@@ -163,12 +193,16 @@ def _add_probe(
     comparison: _Comparison,
     scan: ScanPlan,
     name: str,
-    field: str | None = None,
+    lookup: Lookup | None = None,
     keys: Sequence[tuple[str, SqlValue]] = (),
-) -> None:
-    """Plan a probe, if some relation can supply its values. Unless `field` is None, it lists lookups."""
+    end: _Comparison | None = None,
+) -> bool:
+    """Plan a probe, and return whether some relation can supply its values."""
     value = comparison.value
-    values = {PROBED: value} | {f"{PROBED}{index}": key for index, (_, key) in enumerate(keys)}
+    values = {PROBED: value} | ({PROBED_END: end.value} if end else {})
+    values |= {f"{PROBED}{index}": key for index, (_, key) in enumerate(keys)}
+    # Without its windows, the first request of the scan would cover the whole history.
+    lists_windows = end is not None or (lookup is not None and lookup.rows > 1)
     for select in queries_for(values, comparison.sources):
         if isinstance(source := select.input, Select):  # conditions may not have reached its scans
             select.input = Filter(source, [each for each in comparison.conditions if _tests_only(each, source)])
@@ -184,13 +218,18 @@ def _add_probe(
                 comparison.symbol,
                 value.type,
                 inputs,
-                is_awaited=comparison.is_subquery or not value.sql.columns or not inputs or is_costlier,
-                finds_nearest=field is not None,
-                field=field or "",
+                is_awaited=comparison.is_subquery
+                or not value.sql.columns
+                or not inputs
+                or is_costlier
+                or lists_windows,
+                lookup=lookup,
+                end=end and WindowEnd(end.symbol, end.value.type),
                 keys=tuple(label for label, _ in keys),
             )
             plan.probes[probe] = query
-            return
+            return True
+    return False
 
 
 def _tests_only(condition: Condition, rows: Select) -> bool:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeAlias
 
 from sqlglot import exp
 
 from iotdb_cluster.table_sql.expressions.nodes import null_test
+from iotdb_cluster.table_sql.expressions.range_tests import RangeTests, tested_columns
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.values import NO_FACTS, ConditionFacts
 
@@ -40,9 +41,10 @@ class Condition:
     def present_columns(self) -> set[str]:
         """The columns that are not null if it is true."""
         test = self.null_test
-        return self.facts.columns if test is None or test[1] else {*self.facts.columns, test[0]}
+        columns = {*self.facts.columns, *tested_columns(self.facts.range_tests)}
+        return columns if test is None or test[1] else {*columns, test[0]}
 
-    def renamed(self, renaming: Renaming) -> Condition:
+    def renamed(self, renaming: Renaming, carry: Callable[[RangeTests], RangeTests]) -> Condition:
         """Return what the condition says about the rows of an input. It stays whole if all its columns are there."""
         mentioned = self.sql.columns
         replaced = {name: sql for name in {*mentioned, *self.facts.columns} if (sql := renaming(name)) is not None}
@@ -52,4 +54,6 @@ class Condition:
         renamed = self.sql.with_columns(replaced) if is_whole else self.sql
         is_whole &= not computes or renamed.size <= RENAMED_CHARS_MAX
         sql = renamed if is_whole else self.sql
-        return Condition(sql, self.facts.renamed(columns), self.node, self.can_fail or computes, is_whole)
+        facts = self.facts.renamed(columns)
+        facts = replace(facts, range_tests=carry(self.facts.range_tests)) if self.facts.range_tests else facts
+        return Condition(sql, facts, self.node, self.can_fail or computes, is_whole)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.table_sql.expressions.range_tests import RangeTests, carried, of_keys
 from iotdb_cluster.table_sql.expressions.tree import EMPTY, ColumnRef, Sql
 from iotdb_cluster.table_sql.expressions.types import BLOB, BOOLEAN, DATE, INTEGERS, STRING_TYPES, TIMESTAMP
 from iotdb_cluster.table_sql.expressions.values import SqlValue
@@ -32,13 +33,18 @@ _IDENTICAL_IF_EQUAL = frozenset((*STRING_TYPES, *INTEGERS, TIMESTAMP, DATE, BOOL
 
 
 class Passage(NamedTuple):
-    """An input that a condition may enter. Without a `renaming`, all columns keep their names."""
+    """An input that a condition may enter. Without a `renaming`, all columns keep their names.
+
+    With a `renaming`, `carry_tests` returns those range tests that hold for the input, in terms of its columns. Unlike
+    whole conditions, they treat equal values alike, and so may test keys of any type.
+    """
 
     input: PlanNode
     renaming: Renaming | None = None
+    carry_tests: Callable[[RangeTests], RangeTests] = lambda _: ()
 
     def carry(self, condition: Condition) -> Condition:
-        return condition if self.renaming is None else condition.renamed(self.renaming)
+        return condition if self.renaming is None else condition.renamed(self.renaming, self.carry_tests)
 
 
 def passages(node: PlanNode) -> Sequence[Passage]:
@@ -47,13 +53,13 @@ def passages(node: PlanNode) -> Sequence[Passage]:
         case Filter() | Compute() | Expand():
             return [Passage(node.input)]
         case Select() if not node.skips_rows:
-            return [Passage(node.input, _columns_of(node.outputs, are_compared=node.is_distinct))]
+            return [_into(node.input, node.outputs, are_compared=node.is_distinct)]
         case Aggregate() if not node.has_subtotals:
-            return [Passage(node.input, _columns_of(node.keys, are_compared=True))]
+            return [_into(node.input, node.keys, are_compared=True)]
         case GapFill():
-            return [Passage(node.input, _shared_keys([node.keys]))]
+            return [_into_partitions(node.input, [node.keys])]
         case Window():
-            return [Passage(node.input, _shared_keys(column.partition for column in node.columns.values()))]
+            return [_into_partitions(node.input, [column.partition for column in node.columns.values()])]
         case Join():
             # An outer join would replace the removed rows of its other side with nulls.
             sides = (node.left, node.kind.keeps_right), (node.right, node.kind.keeps_left)
@@ -104,7 +110,7 @@ def scanned_columns(
         if isinstance(node, TableRead) and node.scan.is_stored and name in node.scan.columns:
             yield node.scan, name
         elif not is_opaque(node):
-            for source, renaming in passages(node):
+            for source, renaming, _ in passages(node):
                 if column := name if renaming is None else (renaming(name) or EMPTY).name:
                     pending.append((source, column))
 
@@ -114,17 +120,27 @@ def source_column(node: PlanNode, name: str) -> tuple[ScanPlan, str] | None:
     return next(scanned_columns(node, name, lambda below: isinstance(below, SetOperation)), None)
 
 
-def _columns_of(outputs: Mapping[str, SqlValue], *, are_compared: bool) -> Renaming:
+def _into(source: PlanNode, outputs: Mapping[str, SqlValue], *, are_compared: bool) -> Passage:
     def renaming(name: str) -> Sql | None:
         value = outputs.get(name)
         return None if value is None or (are_compared and value.type not in _IDENTICAL_IF_EQUAL) else value.sql
 
-    return renaming
+    def definition(name: str) -> Sql | None:
+        return outputs[name].sql if name in outputs else None
+
+    return Passage(source, renaming, lambda tests: carried(tests, definition))
 
 
 def _side_of(node: SetOperation, index: int) -> Passage:
     outputs = {name: sides[index] for name, sides in node.columns.items()}
-    return Passage(node.inputs()[index], _columns_of(outputs, are_compared=node.operator != "UNION ALL"))
+    return _into(node.inputs()[index], outputs, are_compared=node.operator != "UNION ALL")
+
+
+def _into_partitions(source: PlanNode, partitions: Sequence[Sequence[SqlValue]]) -> Passage:
+    def is_shared(sql: Sql) -> bool:
+        return all(any(key.sql == sql for key in partition) for partition in partitions)
+
+    return Passage(source, _shared_keys(partitions), lambda tests: of_keys(tests, is_shared))
 
 
 def _shared_keys(partitions: Iterable[Sequence[SqlValue]]) -> Renaming:

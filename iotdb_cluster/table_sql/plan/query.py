@@ -18,10 +18,25 @@ from iotdb_cluster.table_sql.plan.scans import ScanPlan
 from iotdb_cluster.table_sql.plan.subqueries import Subqueries
 
 PROBED = "probed"  # the column of a probe's values
+PROBED_END = "probed_end"  # and of the ends of its windows
 PROBED_VALUES_MAX = 10_000  # more strings do not narrow a scan, and more times only by their range
 
 Division: TypeAlias = Mapping[str, Sequence[str]]
 """The labels by which some scans are divided, by the name of the scan. The labels in the same position are equal."""
+
+
+class Lookup(NamedTuple):
+    """The number of nearest `rows` that matter. With a `field`, so does the nearest one in which that is not null."""
+
+    rows: int = 1
+    field: str = ""
+
+
+class WindowEnd(NamedTuple):
+    """The comparison `time symbol value` with values of a `type`."""
+
+    symbol: str
+    type: Type
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -30,9 +45,10 @@ class Probe:
 
     `column` is the time, a tag or an attribute, by its name in the table. The values have this `type`, and come from
     the scans in `inputs`. The target waits for a probe that `is_awaited`; any other runs only if the target turns out
-    to be large. If the probe `finds_nearest`, only each device's row with the nearest time to each value is needed;
-    see `NearestRows` for `field`. The query then also has a column for each of the `keys`, the tags or attributes that
-    a device must match. A probe that `is_exact` has at most one value, and replaces the query's own comparison.
+    to be large. With a `lookup`, only each device's rows with the nearest times to each value are needed. With an
+    `end`, the same row of the query has a second value, which bounds the time from above. In both cases the query also
+    has a column for each of the `keys`, the tags or attributes that a device must match. A probe that `is_exact` has at
+    most one value, and replaces the query's own comparison.
     """
 
     target: str
@@ -41,8 +57,8 @@ class Probe:
     type: Type
     inputs: frozenset[str]
     is_awaited: bool = False
-    finds_nearest: bool = False
-    field: str = ""
+    lookup: Lookup | None = None
+    end: WindowEnd | None = None
     keys: tuple[str, ...] = ()
     is_exact: bool = False
 
@@ -78,7 +94,7 @@ class QueryPlan:
 
     `results` are the columns of `root`, converted for the client if `converts_results`. With `direct`, the query
     may not need DuckDB. `probes` have the queries for their values. `lookups` has the scans of which only the newest
-    (True) or oldest row that passes a comparison of times matters, each with the `field` of its probe.
+    (True) or oldest rows that pass a comparison of times matter.
     """
 
     root: PlanNode
@@ -94,7 +110,7 @@ class QueryPlan:
     direct: Late[DirectPlan] | None = None
     formulas: Sequence[Mapping[str, Sql]] = ()  # the columns that each `EvaluateFormula` of `direct` computes
     probes: dict[Probe, PlanNode] = field(default_factory=dict)
-    lookups: dict[tuple[ScanPlan, bool], str] = field(default_factory=dict)
+    lookups: dict[tuple[ScanPlan, bool], Lookup] = field(default_factory=dict)
     stages: dict[PlanNode, Stage] = field(default_factory=dict)  # by their roots
 
     def top_down(self) -> Iterator[PlanNode]:

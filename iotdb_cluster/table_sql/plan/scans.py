@@ -10,10 +10,12 @@ import pyarrow as pa
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.text_patterns import TextPatterns
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm
 from iotdb_cluster.table_sql.expressions.picks import RowPick
+from iotdb_cluster.table_sql.expressions.range_tests import RangeTests
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.tree import EMPTY, Sql
 from iotdb_cluster.table_sql.expressions.variables import Late, LateField, derive
@@ -44,6 +46,7 @@ class TimeLimit:
     """A LIMIT pushed into a scan: only the oldest or newest `rows` rows and their ties are needed.
 
     With `bins`, it needs that many groups, which differ in the scan's column `window` or in one of the `labels`.
+    The scans with the same `union` name need that many rows together.
     """
 
     rows: int
@@ -52,6 +55,7 @@ class TimeLimit:
     bins: Bins | None = None
     window: str = ""
     labels: tuple[str, ...] = ()
+    union: str = ""
 
 
 @dataclass(slots=True)
@@ -126,8 +130,9 @@ class NearestRows:
     """Lookups of each device's last row at or before some times if `newest`, and otherwise its first at or after them.
 
     `times` ascend. Unless they `are_all`, they are only the first and the last. `labels` has, by tag or attribute, the
-    value of the devices to look up at each time. With a `field`, the nearest row in which that is not null is needed
-    too. If the lookup `is_equal`, only rows at these very times are. Too many lookups read the `fallback` instead.
+    value of the devices to look up at each time. If it `finds_values`, the nearest value of each field is needed too,
+    and may come in a row without other values. If the lookup `is_equal`, only rows at these very times are needed. Too
+    many lookups read the `fallback` instead.
     """
 
     fallback: AllRows | EndRows
@@ -135,8 +140,20 @@ class NearestRows:
     newest: bool
     are_all: bool
     labels: Sequence[tuple[str, Sequence[str | None]]] = ()
-    field: str = ""
+    finds_values: bool = False
     is_equal: bool = False
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class EventWindows:
+    """The inclusive `spans` in which rows matter, each only of the devices with its values of the `labels`.
+
+    With an `end`, only these rows of each span matter, and all spans are open on the other side.
+    """
+
+    spans: Sequence[tuple[int, int]]
+    labels: Sequence[tuple[str, Sequence[str | None]]]
+    end: EndRows | None = None
 
 
 @dataclass(slots=True)
@@ -216,6 +233,9 @@ class ScanPlan:
     `columns` are by their names in the plan. `choices` are the possible values of tags and attributes, and
     `device_tests` other conditions on them. A scan that `precedes_range` reads the rows before the time range of an
     execution, instead of those within it. No rule sets `fragment`, which is generated from the `form` and `filters`.
+
+    The scan may leave out the rows outside the `spans`, which follow from the `range_tests`, and those outside any
+    `events`, which a probe lists.
     """
 
     number: int
@@ -224,6 +244,9 @@ class ScanPlan:
     form: ScanForm
     low: LateField[int] = LateField(lambda: INT64_MIN)  # noqa: RUF009
     high: LateField[int] = LateField(lambda: INT64_MAX)  # noqa: RUF009
+    range_tests: RangeTests = ()
+    spans: LateField[Intervals] = LateField(lambda: ALL_TIME)  # noqa: RUF009
+    events: EventWindows | None = None
     precedes_range: bool = False
     choices: LateField[Mapping[str, frozenset[str]]] = LateField(dict)  # noqa: RUF009
     device_tests: list[DevicePredicate] = field(default_factory=list)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from decimal import Decimal
+from fractions import Fraction
 from functools import partial
 from typing import Any
 
@@ -14,9 +15,12 @@ from iotdb_cluster.common.postgres.doubles import MIDPOINT_RANGE
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.casts import INTEGER_TEXT
 from iotdb_cluster.table_sql.expressions.decimals import NUMERIC_DIGITS_MAX, calculate
+from iotdb_cluster.table_sql.expressions.monotonic import follows, is_exact_or_double
 from iotdb_cluster.table_sql.expressions.nodes import Cast
+from iotdb_cluster.table_sql.expressions.preimages import Deviation, DoubleRounding, Floor, Linear
 from iotdb_cluster.table_sql.expressions.temporal.arithmetic import add_interval
 from iotdb_cluster.table_sql.expressions.temporal.intervals import interval_text_sql, parse_interval
+from iotdb_cluster.table_sql.expressions.temporal.preimages import conversion
 from iotdb_cluster.table_sql.expressions.times import Calendar, floor_div, floor_mod
 from iotdb_cluster.table_sql.expressions.tree import Literal, Sql
 from iotdb_cluster.table_sql.expressions.types import (
@@ -58,6 +62,7 @@ from iotdb_cluster.table_sql.expressions.variables import assume, derive
 from iotdb_cluster.table_sql.postgres.numerics import (
     ALL_INTEGERS,
     NUMERIC_TEXT,
+    fixed_scale,
     from_text,
     numeric_operation,
     numeric_text,
@@ -106,7 +111,7 @@ def convert(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
         value = convert(value, MICRO_TIMESTAMP, calendar) if source is TIMESTAMP else value
         return _from_string(computed_value(_text_of(value, calendar), STRING), target, calendar)
     if (is_number(source) and is_number(target)) or {source, target} <= {OID, *ALL_INTEGERS}:
-        return _number(value, target)
+        return _traced_number(value, target)
     if {source, target} == {INT32, BOOLEAN}:
         return SqlValue(Cast(value.sql, SQL_TYPES[target]), target)
     if source in DATE_TIMES and (target in DATE_TIMES or (target is TIME_OF_DAY and source is not DATE)):
@@ -140,6 +145,20 @@ def apply_modifiers(value: SqlValue, modifiers: Sequence[int]) -> SqlValue:
         body = f"(v + sign(v) * CAST({unit // 2} AS BIGINT)) // {unit} * {unit} + {epoch}"
         return computed_value(bind(body, v=Sql("{} - {}", value, epoch)), value.type)
     raise unsupported(f"the type {sql_name(value)} with these modifiers")
+
+
+def _traced_number(value: SqlValue, target: Type) -> SqlValue:
+    result = _number(value, target)
+    if not (is_exact_or_double(value.type) and is_exact_or_double(target)):
+        return result
+    if target is DOUBLE:
+        return follows(result, value, DoubleRounding())
+    source_scale, target_scale = fixed_scale(value.type), fixed_scale(target)
+    if source_scale is not None and target_scale is not None and source_scale <= target_scale:
+        return follows(result, value)
+    if target not in ALL_INTEGERS:
+        return result
+    return follows(result, value, Deviation(Fraction(1, 4)), Linear(1, Fraction(1, 2)), Floor())  # halves go either way
 
 
 def _number(value: SqlValue, target: Type) -> SqlValue:
@@ -196,6 +215,8 @@ def _time(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
         step = computed_value(sql, kind) if not value.is_constant else constant(derive(fold, value.known), kind)
     except OverflowError:
         raise unsupported("a time outside the years 1 to 9999") from None
+    if kind is not TIME_OF_DAY:
+        step = follows(step, value, *conversion(source, kind, calendar))
     return convert(step, target, calendar)
 
 

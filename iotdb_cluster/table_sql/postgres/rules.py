@@ -18,6 +18,7 @@ from iotdb_cluster.table_sql.expressions import operators
 from iotdb_cluster.table_sql.expressions.arrays import map_elements, reserve_copy
 from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction
 from iotdb_cluster.table_sql.expressions.conventions import Conventions
+from iotdb_cluster.table_sql.expressions.monotonic import follows_arithmetic
 from iotdb_cluster.table_sql.expressions.nodes import Compare
 from iotdb_cluster.table_sql.expressions.operators import MIRRORED, comparison_facts, value_bounds
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
@@ -278,9 +279,10 @@ class PostgresRules(TypeRules):
         if not is_number(kind) or (symbol == "%" and kind in FLOATS):
             raise no_operator(symbol, left, right)
         if is_numeric(kind):
-            return numeric_operation(symbol, left, right)
+            return follows_arithmetic(numeric_operation(symbol, left, right), symbol, left, right)
         apply = float_arithmetic if kind in FLOATS else integer_arithmetic
-        return apply(symbol, self.cast(left, kind), self.cast(right, kind))
+        left, right = self.cast(left, kind), self.cast(right, kind)
+        return follows_arithmetic(apply(symbol, left, right), symbol, left, right)
 
     def negative(self, value: SqlValue) -> SqlValue:
         if value.type is INTERVAL:

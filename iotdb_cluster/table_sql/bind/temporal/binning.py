@@ -15,6 +15,7 @@ from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.errors import shorten, unsupported
+from iotdb_cluster.table_sql.expressions.monotonic import follows
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.temporal.arguments import constant_text, time_argument, zone_argument
 from iotdb_cluster.table_sql.expressions.temporal.arithmetic import truncate_interval
@@ -27,6 +28,7 @@ from iotdb_cluster.table_sql.expressions.temporal.conversions import (
     to_instant,
     to_local,
 )
+from iotdb_cluster.table_sql.expressions.temporal.preimages import window_steps
 from iotdb_cluster.table_sql.expressions.temporal.row_zones import is_row_zone, row_zone_label
 from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US, SECOND_US, UNITS
 from iotdb_cluster.table_sql.expressions.temporal.zones import fixed_offset
@@ -61,6 +63,7 @@ def window_label(workspace: Workspace, time: SqlValue, bins: Bins) -> SqlValue:
     ):
         return checked_time(derive(simple.label_of, time.known), time.type)
     label = computed_value(evaluate_once([time], lambda source: simple.label_sql(source.sql)), time.type)
+    label = follows(label, time, *window_steps(simple))
     if time.type is TIMESTAMP:
         workspace.time_keys.bins[label.sql] = simple
     return workspace.time_keys.record_steps(label, time, bins)

@@ -10,6 +10,8 @@ from datetime import date
 from sqlglot import exp
 
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
+from iotdb_cluster.table_sql.expressions.monotonic import follows
+from iotdb_cluster.table_sql.expressions.preimages import Deviation, Linear
 from iotdb_cluster.table_sql.expressions.temporal.arguments import constant_text, number_argument, time_argument
 from iotdb_cluster.table_sql.expressions.temporal.arithmetic import truncate_interval
 from iotdb_cluster.table_sql.expressions.temporal.bins import YEAR_2000_US
@@ -96,7 +98,8 @@ def from_epoch(compiler: SqlCompiler, seconds: SqlValue) -> SqlValue:
     if (label := time_keys.epochs.get(seconds.sql)) is not None:
         return label
     number = number_argument(seconds, compiler.rules, "to_timestamp", DOUBLE)
-    time = instant_from(_seconds_as_micros(number, YEAR_2000_US // SECOND_US), compiler.workspace.calendar)
+    micros = follows(_seconds_as_micros(number, YEAR_2000_US // SECOND_US), number, Linear(SECOND_US), Deviation(2))
+    time = instant_from(micros, compiler.workspace.calendar)
     return time_keys.record_epoch_time(time, seconds, compiler.rules)
 
 

@@ -9,6 +9,7 @@ from sqlglot import exp
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.errors import unsupported
+from iotdb_cluster.table_sql.expressions.monotonic import follows, follows_arithmetic
 from iotdb_cluster.table_sql.expressions.temporal.arguments import constant_text, time_argument
 from iotdb_cluster.table_sql.expressions.temporal.bins import unit_bins
 from iotdb_cluster.table_sql.expressions.temporal.conversions import (
@@ -21,6 +22,7 @@ from iotdb_cluster.table_sql.expressions.temporal.conversions import (
     with_repeatable,
 )
 from iotdb_cluster.table_sql.expressions.temporal.intervals import interval_parts
+from iotdb_cluster.table_sql.expressions.temporal.preimages import RecurringField, Year
 from iotdb_cluster.table_sql.expressions.temporal.units import (
     DAY_US,
     HOUR_US,
@@ -57,6 +59,7 @@ _DATE_FIELDS = {
     "dow": ("dayofweek", "day"),
     "doy": ("dayofyear", "day"),
 }
+_FIELD_STEPS = {"year": Year(), "quarter": RecurringField(3), "month": RecurringField(1), "day": RecurringField(0)}
 _SECOND_SCALES = {"second": 6, "millisecond": 3, "microsecond": 0}
 _OFFSET_FIELDS = ("timezone", "timezone_hour", "timezone_minute")
 # Table sessions have IoTDB's fields, in which Sunday is 7 and each field below a second is less than 1,000.
@@ -116,7 +119,8 @@ def _field(workspace: Workspace, name: str, value: SqlValue, *, as_double: bool)
 def _quotient(number: SqlValue, divisor: int) -> SqlValue:
     if number.is_constant:
         return constant(derive(lambda dividend: float(dividend) / divisor, number.known), DOUBLE)
-    return computed_value(Sql("CAST({} AS DOUBLE) / {}", number, divisor), DOUBLE)
+    quotient = computed_value(Sql("CAST({} AS DOUBLE) / {}", number, divisor), DOUBLE)
+    return follows_arithmetic(quotient, "/", number, constant(divisor, INT64))
 
 
 def _table_field(workspace: Workspace, name: str, value: SqlValue) -> SqlValue:
@@ -140,7 +144,8 @@ def _unscaled_field(workspace: Workspace, name: str, value: SqlValue) -> SqlValu
     """Return a field as an integer. The epoch, the second and its fractions are in microseconds."""
     calendar = workspace.calendar
     if value.type is INTERVAL:
-        return with_repeatable([value], partial(_interval_field, name))
+        field = with_repeatable([value], partial(_interval_field, name))
+        return follows(field, value) if name == "epoch" else field  # a difference of times has no months
     if name == "epoch":
         return micros_of(value, calendar)
     if name in _OFFSET_FIELDS and value.type in INSTANTS:
@@ -155,6 +160,7 @@ def _unscaled_field(workspace: Workspace, name: str, value: SqlValue) -> SqlValu
         if name.endswith("year") and not calendar.conventions.has_year_zero:
             sql = bind("y - CAST(y <= 0 AS BIGINT)", y=sql)
         number = computed_value(sql, INT64)
+        number = follows(number, local, _FIELD_STEPS[name]) if name in _FIELD_STEPS else number
     else:
         raise unsupported(f"EXTRACT of {name.upper()} from {type_name(value.type)}")
     if name in _SECOND_SCALES:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from zoneinfo import ZoneInfo
 
 from sqlglot import exp
@@ -12,6 +12,7 @@ from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.temporal.constructors import clock_from_fields, date_from_fields, from_epoch, within
 from iotdb_cluster.table_sql.bind.temporal.fields import utc_offset
 from iotdb_cluster.table_sql.errors import shorten, unsupported
+from iotdb_cluster.table_sql.expressions.monotonic import follows
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.system_access import CALL_PYTHON
 from iotdb_cluster.table_sql.expressions.temporal.arguments import constant_text, time_argument
@@ -29,6 +30,7 @@ from iotdb_cluster.table_sql.expressions.temporal.conversions import (
     with_repeatable,
 )
 from iotdb_cluster.table_sql.expressions.temporal.intervals import interval_of
+from iotdb_cluster.table_sql.expressions.temporal.preimages import SortedText, conversion
 from iotdb_cluster.table_sql.expressions.temporal.units import HOUR_US, MINUTE_US, SECOND_US
 from iotdb_cluster.table_sql.expressions.temporal.zones import abbreviation_at
 from iotdb_cluster.table_sql.expressions.times import Calendar
@@ -62,6 +64,7 @@ _NAMED_PERIODS = {  # by the fields of a pattern
     for month in ("MM", "MON", "MONTH")
     for unit, fields in {"year": ["YYYY"], "month": ["YYYY", month], "day": ["YYYY", month, "DD"]}.items()
 }
+_SORTED_FIELDS = {"YYYY": "{0:04}", "MM": "{1:02}", "DD": "{2:02}", "HH24": "{3:02}", "MI": "{4:02}", "SS": "{5:02}"}
 
 # The SQL and the number of digits of each numeric field of the wall-clock time or interval `w`.
 _CLOCK_NUMBERS = {
@@ -175,6 +178,8 @@ def to_char(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
         )
 
     result = with_repeatable([value], build)
+    if layout := _sorted_layout(tokens):
+        result = follows(result, value, *conversion(value.type, LOCAL_TIMESTAMP, calendar), SortedText(layout))
     if names & {"SS", "SSSS", "SSSSS", *_FRACTION_DIGITS} or not result.sql.is_portable:
         return result
     is_padded = not any("FM" in token[0].upper() for token in tokens)  # otherwise 111 may be two dates
@@ -182,6 +187,17 @@ def to_char(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
         return compiler.workspace.time_keys.record_name(result, value, period, calendar)
     unit = "minute" if "MI" in names else "hour" if names & _HOUR_FIELDS else "day"
     return compiler.workspace.time_keys.record_steps(result, value, unit_bins(unit, calendar, value.sql))
+
+
+def _sorted_layout(tokens: Sequence[re.Match[str]]) -> str:
+    """Return a pattern as a layout for `str.format` if its texts sort like their times, and else an empty string."""
+    fields = [token[0].upper() for token in tokens if token["name"]]
+    if not fields or fields != list(_SORTED_FIELDS)[: len(fields)]:
+        return ""
+    return "".join(
+        _SORTED_FIELDS[token[0].upper()] if token["name"] else re.sub("([{}])", r"\1\1", _literal_text(token))
+        for token in tokens
+    )
 
 
 def _zone_abbreviation(time: SqlValue, rules: TypeRules) -> Sql:

@@ -137,12 +137,7 @@ def _in_zone(compiler: SqlCompiler, node: exp.Expr, zone: SqlValue) -> SqlValue:
     rules, value = compiler.rules, _zone_operand(compiler, node)
     value = time_argument(value, rules, "AT TIME ZONE")
     if is_row_zone(zone):
-        converted = at_row_zone(
-            to_instant(value, rules.calendar) if value.type is DATE else value, zone, rules.calendar
-        )
-        if value.type is TIMESTAMP:
-            compiler.workspace.time_keys.dates[converted.sql] = value.sql
-        return converted
+        return at_row_zone(to_instant(value, rules.calendar) if value.type is DATE else value, zone, rules.calendar)
     calendar = zone_argument(zone, rules)
     if value.type is LOCAL_TIMESTAMP:
         return to_instant(value, calendar)

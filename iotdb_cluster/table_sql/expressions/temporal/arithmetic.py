@@ -10,6 +10,8 @@ from decimal import Decimal
 import numpy as np
 
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.table_sql.expressions.monotonic import follows
+from iotdb_cluster.table_sql.expressions.preimages import Linear, Step
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.temporal.bins import shift_months
 from iotdb_cluster.table_sql.expressions.temporal.conversions import (
@@ -30,6 +32,7 @@ from iotdb_cluster.table_sql.expressions.temporal.intervals import (
     interval_parts,
     interval_sql,
 )
+from iotdb_cluster.table_sql.expressions.temporal.preimages import month_shift, on_wall_clock
 from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US, MONTH_DAYS, UNIT_MICROS, UNIT_MONTHS
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import Sql
@@ -114,7 +117,8 @@ def _difference(left: SqlValue, right: SqlValue, calendar: Calendar) -> SqlValue
         return duration_from(micros, calendar)
     if left.type is TIME_OF_DAY:
         return interval_of(ZERO, ZERO, micros)
-    return with_repeatable([micros], lambda n: interval_of(ZERO, combine(n, "//", DAY_US), combine(n, "%", DAY_US)))
+    length = with_repeatable([micros], lambda n: interval_of(ZERO, combine(n, "//", DAY_US), combine(n, "%", DAY_US)))
+    return follows(length, micros)
 
 
 def negate_interval(value: SqlValue) -> SqlValue:
@@ -138,7 +142,8 @@ def add_interval(value: SqlValue, interval: SqlValue, calendar: Calendar) -> Sql
             return combine(
                 _add_days(_add_months(to_local(start, calendar), months), days), "+", micros, LOCAL_TIMESTAMP
             )
-        moved = _on_wall_clock(_on_wall_clock(start, _add_months, months, calendar), _add_days, days, calendar)
+        moved = _on_wall_clock(start, _add_months, month_shift, months, calendar)
+        moved = _on_wall_clock(moved, _add_days, lambda count: Linear(1, count * DAY_US), days, calendar)
         if calendar.conventions.computes_in_micros:
             return combine(micros_of(moved, calendar), "+", micros, MICRO_TIMESTAMP)
         return combine(moved, "+", duration_from(micros, calendar), TIMESTAMP)
@@ -159,11 +164,16 @@ def _add_months(local: SqlValue, months: SqlValue) -> SqlValue:
         counts = np.array([months.constant])
         return constant(derive(lambda time: int(shift_months(time, counts)[0]), local.known), LOCAL_TIMESTAMP)
     sql = Sql("epoch_us(make_timestamp({}) + to_months(CAST({} AS INTEGER)))", local, months)
-    return computed_value(sql, LOCAL_TIMESTAMP)
+    moved = computed_value(sql, LOCAL_TIMESTAMP)
+    return follows(moved, local, month_shift(months.constant)) if months.is_constant else moved
 
 
 def _on_wall_clock(
-    instant: SqlValue, add: Callable[[SqlValue, SqlValue], SqlValue], amount: SqlValue, calendar: Calendar
+    instant: SqlValue,
+    add: Callable[[SqlValue, SqlValue], SqlValue],
+    step_of: Callable[[int], Step],
+    amount: SqlValue,
+    calendar: Calendar,
 ) -> SqlValue:
     """Move an instant on the wall clock. An amount of 0 must not convert it, because its local time may occur twice."""
 
@@ -177,7 +187,12 @@ def _on_wall_clock(
             return moved
         return computed_value(Sql("CASE WHEN {} = 0 THEN {} ELSE {} END", count, start, moved), moved.type)
 
-    return instant if amount.constant == 0 else with_repeatable([instant, amount], build)
+    if amount.constant == 0:
+        return instant
+    result = with_repeatable([instant, amount], build)
+    if not amount.is_constant:
+        return result
+    return follows(result, instant, *on_wall_clock(step_of(amount.constant), instant.type, result.type, calendar))
 
 
 def scale_interval(interval: SqlValue, symbol: str, factor: SqlValue, calendar: Calendar) -> SqlValue:

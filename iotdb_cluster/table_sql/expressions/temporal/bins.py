@@ -45,7 +45,7 @@ def shift_months(local: int, months: Int64Array) -> Int64Array:
     return days * DAY_US + local % DAY_US
 
 
-def _month_number(local: int) -> int:
+def month_number(local: int) -> int:
     return int(np.datetime64(local // DAY_US, "D").astype("M8[M]").astype(np.int64))
 
 
@@ -176,7 +176,7 @@ class Bins:
         if self.span_us:
             first = low - (low - self.origin) % self.span_us
             return first + np.arange((high - first) // self.span_us + 1) * self.span_us
-        first, last = ((_month_number(end) - _month_number(self.origin)) // self.months for end in (low, high))
+        first, last = ((month_number(end) - month_number(self.origin)) // self.months for end in (low, high))
         starts = shift_months(self.origin, np.arange(first - 1, last + 1) * self.months)
         return starts[np.searchsorted(starts, low, "right") - 1 : np.searchsorted(starts, high, "right")]
 
@@ -297,7 +297,7 @@ class Bins:
         local = convert_time(self._to_clock, self.calendar.zone, micros)
         if self.span_us:
             return (local - self.origin) // self.span_us
-        return (_month_number(int(self._local_starts(local, local)[0])) - _month_number(self.origin)) // self.months
+        return (month_number(int(self._local_starts(local, local)[0])) - month_number(self.origin)) // self.months
 
     def _local_start(self, index: SqlText) -> Sql:
         if self.span_us:

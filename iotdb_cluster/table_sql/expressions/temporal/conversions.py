@@ -9,7 +9,10 @@ from datetime import date
 from decimal import Decimal
 from fractions import Fraction
 
+from iotdb_cluster.table_sql.expressions.monotonic import follows, follows_arithmetic
+from iotdb_cluster.table_sql.expressions.preimages import Floor, Linear
 from iotdb_cluster.table_sql.expressions.temporal.intervals import interval_parts
+from iotdb_cluster.table_sql.expressions.temporal.preimages import conversion, to_micros, to_units
 from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US, MONTH_DAYS
 from iotdb_cluster.table_sql.expressions.temporal.zones import fixed_offset, offset_at
 from iotdb_cluster.table_sql.expressions.times import Calendar, floor_div, floor_mod
@@ -62,7 +65,10 @@ def combine(left: SqlValue, symbol: str, right: SqlValue | int, kind: Type = INT
         return checked_time(derive(_INTEGER_OPERATORS[symbol], left.known, right.known), kind)
     if symbol != "%" and right.known == (0 if symbol in "+-" else 1):
         return SqlValue(left.sql, kind, is_repeatable=left.is_repeatable)
-    return SqlValue(Sql("({} {} {})", left, symbol, right), kind, is_repeatable=left.is_column and right.is_repeatable)
+    result = SqlValue(
+        Sql("({} {} {})", left, symbol, right), kind, is_repeatable=left.is_column and right.is_repeatable
+    )
+    return follows_arithmetic(result, symbol[0], left, right)
 
 
 def modulo(value: SqlValue, divisor: int, kind: Type = INT64) -> SqlValue:
@@ -91,14 +97,14 @@ def micros_of(value: SqlValue, calendar: Calendar) -> SqlValue:
     if value.type is DATE:
         if value.is_constant:
             return constant(derive(lambda day: (day - EPOCH_DAY).days * DAY_US, value.known), INT64)
-        return computed_value(Sql("epoch_us({})", value), INT64)
+        return follows(computed_value(Sql("epoch_us({})", value), INT64), value)
     if value.type is INTERVAL:
         return with_repeatable([value], _interval_length)
     if value.type not in (TIMESTAMP, DURATION) or calendar.precision == "us":
         return replace(value, type=INT64)
     if value.is_constant:
         return checked_time(derive(calendar.micros_of, value.known), INT64)
-    return computed_value(calendar.to_micros(value.sql), INT64)
+    return follows(computed_value(calendar.to_micros(value.sql), INT64), value, *to_micros(calendar), Floor())
 
 
 def _interval_length(value: SqlValue) -> SqlValue:
@@ -120,7 +126,7 @@ def instant_from(micros: SqlValue, calendar: Calendar) -> SqlValue:
     if micros.is_constant:
         return checked_time(derive(calendar.units_of, micros.known), TIMESTAMP)
     sql = floor_div(micros.sql, 1_000) if calendar.precision == "ms" else calendar.from_micros(micros.sql)
-    return computed_value(sql, TIMESTAMP)
+    return follows(computed_value(sql, TIMESTAMP), micros, *to_units(calendar))
 
 
 def to_local(value: SqlValue, calendar: Calendar) -> SqlValue:
@@ -128,7 +134,8 @@ def to_local(value: SqlValue, calendar: Calendar) -> SqlValue:
     micros = micros_of(value, calendar)
     offset = fixed_offset(calendar.zone) if value.type in INSTANTS else 0
     if offset is None and not micros.is_constant:
-        return computed_value(Sql("epoch_us({})", calendar.in_micros.local(micros.sql)), LOCAL_TIMESTAMP)
+        local = computed_value(Sql("epoch_us({})", calendar.in_micros.local(micros.sql)), LOCAL_TIMESTAMP)
+        return follows(local, micros, *conversion(MICRO_TIMESTAMP, LOCAL_TIMESTAMP, calendar))
     return combine(
         micros, "+", assume(offset_at, calendar.zone, micros.known) if offset is None else offset, LOCAL_TIMESTAMP
     )
@@ -141,7 +148,8 @@ def to_instant(value: SqlValue, calendar: Calendar) -> SqlValue:
     local = micros_of(value, calendar)
     if local.is_constant:
         return instant_from(checked_time(derive(calendar.instant_of, local.known), INT64), calendar)
-    return instant_from(computed_value(calendar.in_micros.instant(Sql("make_timestamp({})", local)), INT64), calendar)
+    micros = computed_value(calendar.in_micros.instant(Sql("make_timestamp({})", local)), INT64)
+    return instant_from(follows(micros, local, *conversion(LOCAL_TIMESTAMP, MICRO_TIMESTAMP, calendar)), calendar)
 
 
 def date_of(local: SqlValue) -> SqlValue:
@@ -150,7 +158,7 @@ def date_of(local: SqlValue) -> SqlValue:
         if not assume(lambda day: 1 <= day <= date.max.toordinal(), ordinal):
             raise semantic_error("the resulting DATE is outside the years 1 to 9999")
         return constant(derive(date.fromordinal, ordinal), DATE)
-    return computed_value(Sql("CAST(make_timestamp({}) AS DATE)", local), DATE)
+    return follows(computed_value(Sql("CAST(make_timestamp({}) AS DATE)", local), DATE), local, Floor(DAY_US))
 
 
 def scaled_decimal(number: SqlValue, scale: int) -> SqlValue:
@@ -159,7 +167,8 @@ def scaled_decimal(number: SqlValue, scale: int) -> SqlValue:
     if number.is_constant:
         return constant(derive(lambda digits: Decimal(digits).scaleb(-scale), number.known), kind)
     sql = Sql("CAST({} AS DECIMAL(19, 0)) * {}", number, f"{Decimal(1).scaleb(-scale):f}") if scale else number.sql
-    return computed_value(Sql("CAST({} AS {})", sql, SQL_TYPES[kind]), kind)
+    decimal = computed_value(Sql("CAST({} AS {})", sql, SQL_TYPES[kind]), kind)
+    return follows(decimal, number, Linear(Fraction(1, 10**scale)))
 
 
 def time_failure(message: str, calendar: Calendar, sqlstate: str, shown: str = "") -> Sql:

@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple, TypeVar
 
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.table_sql.expressions.operators import MIRRORED, any_of, narrow_bounds
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins, unit_bins
-from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import Sql
-from iotdb_cluster.table_sql.expressions.types import DATE, INSTANTS, LOCAL_TIMESTAMP, STRING_TYPES, TIMESTAMP
-from iotdb_cluster.table_sql.expressions.values import NULL, ConditionFacts, SqlValue
-from iotdb_cluster.table_sql.expressions.variables import assume, derive
+from iotdb_cluster.table_sql.expressions.types import DATE, LOCAL_TIMESTAMP, TIMESTAMP
+from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue
 
 T = TypeVar("T")
 _DATE_UNITS = ("day", "week", "month", "quarter", "year")
@@ -39,7 +35,7 @@ class TimeKeys:
 
     `bins` has the labels of windows. `steps` has all expressions that are constant within windows, such as the hour of
     the day. `epochs` maps the label of a window in seconds to that label as a TIMESTAMP. `local_times` maps a
-    wall-clock time to its instant and zone, and `dates` a local date, or a time in each row's zone, to its instant.
+    wall-clock time to its instant and zone, and `dates` a local date to its instant.
 
     `definitions` has the expressions of the columns of subqueries. What follows from them may name the subquery's own
     columns, and then takes effect only if it is inlined.
@@ -51,7 +47,6 @@ class TimeKeys:
     local_times: dict[Sql, tuple[Sql, Calendar]] = field(default_factory=dict)
     dates: dict[Sql, Sql] = field(default_factory=dict)
     named_periods: dict[Sql, NamedPeriod] = field(default_factory=dict)
-    needs_exact_ranges: bool = False  # gap filling adds the windows of the whole range that WHERE implies
     definitions: dict[Sql, Sql] = field(default_factory=dict)
 
     def substitute(self, columns: Mapping[str, Sql]) -> None:
@@ -76,10 +71,6 @@ class TimeKeys:
     def _origin(self, value: SqlValue) -> Sql:
         """Return the expression of a value, or its definition if it is a column of a subquery."""
         return self.definitions.get(value.sql, value.sql) if self.definitions else value.sql
-
-    def _latest_name(self, column: Sql) -> str:
-        """Return the name under which a subquery selects one of its columns, by which other conditions refer to it."""
-        return next((copy.name for copy, sql in reversed(self.definitions.items()) if sql == column), column.name)
 
     def record_epoch_time(self, time: SqlValue, seconds: SqlValue, rules: TypeRules) -> SqlValue:
         """Record a time that is computed from a subquery's window in seconds, and return it with that window's type."""
@@ -130,48 +121,4 @@ class TimeKeys:
             if origin in self.bins and (bins := self.steps.get(origin)) is not None:
                 for unit in (unit for unit in _DATE_UNITS if bins == unit_bins(unit, calendar, bins.source)):
                     self.named_periods[value.sql] = NamedPeriod(unit, bins)
-        elif source.type is LOCAL_TIMESTAMP and value.type is DATE and origin in self.dates:
-            self.dates[value.sql] = self.dates[origin]
         return self.record_steps(value, source, unit_bins("day", calendar, source.sql)) if value.type is DATE else value
-
-    def with_range_of_list(
-        self, test: SqlValue, key: SqlValue, candidates: Sequence[SqlValue], rules: TypeRules
-    ) -> SqlValue:
-        """Add to `key IN (candidates)` the range that it implies for the time, if the key is a window or local date."""
-        origin = self._origin(key)
-        if origin.name or self.needs_exact_ranges or (origin not in self.bins and origin not in self.dates):
-            return test
-        matches = [self.with_range(NULL, "=", key, candidate, rules) for candidate in candidates]
-        return replace(test, facts=any_of(matches).facts)
-
-    def with_range(self, test: SqlValue, symbol: str, key: SqlValue, bound: SqlValue, rules: TypeRules) -> SqlValue:
-        """Add to the comparison of a window or local time with a constant the range that it implies for the time."""
-        if key.is_constant:
-            symbol, key, bound = MIRRORED[symbol], bound, key
-        origin = self._origin(key)
-        if not bound.is_constant or bound.placeholder or symbol == "<>" or origin.name or self.needs_exact_ranges:
-            return test
-        day = rules.calendar.units_of(DAY_US)
-        if origin in self.bins and key.type is TIMESTAMP:
-            source, length = self.bins[origin].source, self.bins[origin].longest
-        elif origin in self.dates:
-            source, length = self.dates[origin], day
-        elif origin in self.local_times and key.type is LOCAL_TIMESTAMP:
-            source, length = self.local_times[origin][0], 0
-        else:
-            return test
-        if bound.type not in (*INSTANTS, LOCAL_TIMESTAMP, DATE, *STRING_TYPES):
-            return test
-        time = rules.cast(bound, TIMESTAMP).known
-        if time is None or assume(lambda start: abs(start) + length > INT64_MAX // 2, time):
-            return test
-        margin = 2 * day  # exceeds any difference between two offsets
-
-        def span(start: int) -> tuple[int, int]:
-            low = INT64_MIN if symbol[0] == "<" else start - margin
-            return low, INT64_MAX if symbol[0] == ">" else start + length + margin
-
-        ranges = dict(test.facts.ranges)
-        if source.name:
-            narrow_bounds(ranges, source.name if origin is key.sql else self._latest_name(source), derive(span, time))
-        return replace(test, facts=ConditionFacts(ranges))

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from functools import partial
 
+from iotdb_cluster.table_sql.expressions.monotonic import follows
+from iotdb_cluster.table_sql.expressions.preimages import Deviation
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.temporal.conversions import instant_from, micros_of, with_repeatable
 from iotdb_cluster.table_sql.expressions.temporal.zone_calls import in_row_zone
-from iotdb_cluster.table_sql.expressions.temporal.zones import Conversion
+from iotdb_cluster.table_sql.expressions.temporal.zones import CHANGES_APART_US, Conversion
 from iotdb_cluster.table_sql.expressions.times import Calendar, floor_mod
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import INSTANTS, INT64, LOCAL_TIMESTAMP, STRING_TYPES
@@ -21,10 +23,11 @@ def is_row_zone(zone: SqlValue) -> bool:
 
 def at_row_zone(time: SqlValue, zone: SqlValue, calendar: Calendar) -> SqlValue:
     """Convert an instant to its wall-clock time, or such a time to its instant."""
-    micros = micros_of(time, calendar).sql
+    micros = micros_of(time, calendar)
     if time.type in INSTANTS:
-        return computed_value(_converted(zone, calendar, Conversion.WALL_CLOCK, micros), LOCAL_TIMESTAMP)
-    return instant_from(computed_value(_converted(zone, calendar, calendar.to_instant, micros), INT64), calendar)
+        local = computed_value(_converted(zone, calendar, Conversion.WALL_CLOCK, micros.sql), LOCAL_TIMESTAMP)
+        return follows(local, micros, Deviation(CHANGES_APART_US))
+    return instant_from(computed_value(_converted(zone, calendar, calendar.to_instant, micros.sql), INT64), calendar)
 
 
 def _converted(zone: SqlValue, calendar: Calendar, conversion: Conversion, micros: Sql) -> Sql:
