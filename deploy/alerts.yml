@@ -119,6 +119,91 @@ groups:
           description: >-
             SHOW MATERIALIZED VIEWS has the time ranges. Recompute or accept them as in docs/materialized-views.md.
 
+      - alert: IotdbLinkFallsBehind
+        expr: max by (job, link) (iotdb_link_lag_seconds) > 300 + 3 * max by (job, link) (iotdb_link_interval_seconds)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The link {{ $labels.link }} is {{ $value | humanizeDuration }} behind"
+          description: >-
+            SHOW LINKS has its last error and the unsent times. The rows stay in their tables until they
+            are sent.
+
+      - alert: IotdbLinkStopped
+        expr: max by (job, link) (iotdb_link_failing + iotdb_link_paused) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The link {{ $labels.link }} is paused, or cannot send some of its tables"
+          description: >-
+            SHOW LINKS says why, and what to do.
+
+      - alert: IotdbLinkDeletesHeld
+        expr: max by (job, link) (iotdb_link_held_deletes) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The center of the link {{ $labels.link }} holds the deletion of {{ $value }} rows"
+          description: >-
+            Run ALTER SITE with ACCEPT DELETES or REJECT DELETES at the center.
+
+      - alert: IotdbLinkDelaysExpiry
+        expr: max by (job, link) (iotdb_link_expiry_delay_seconds) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Expired rows are kept until the link {{ $labels.link }} sends them"
+          description: >-
+            They take disk space, and are erased unsent after 30 days or when space is short. See SHOW
+            LINKS.
+
+      - alert: IotdbLinkHasGaps
+        expr: max by (job, link) (iotdb_link_gaps) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Rows expired before the link {{ $labels.link }} could send them"
+          description: >-
+            SHOW LINKS has the times. ALTER LINK with ACCEPT GAPS clears this alert.
+
+      - alert: IotdbLinkEndsDiffer
+        expr: max by (job, link) (iotdb_link_surplus_rows) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The center of the link {{ $labels.link }} has {{ $value }} rows that the edge lacks"
+          description: >-
+            VERIFY LINK names the tables. Correct the end that is wrong, and verify again.
+
+      - alert: IotdbSiteFallsBehind
+        # The node that receives a site's requests has the newest value.
+        expr: min by (job, site) (iotdb_site_lag_seconds) > 300 + 3 * max by (job, site) (iotdb_site_interval_seconds)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The site {{ $labels.site }} is {{ $value | humanizeDuration }} behind"
+          description: >-
+            SHOW SITES has its last contact, and SHOW LINKS at the edge has the cause.
+
+      - alert: IotdbSiteHasProblems
+        expr: max by (job, site) (iotdb_site_problems) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The site {{ $labels.site }} has a stopped table, a gap, or no user or database"
+          description: >-
+            SHOW SITES says which, and what to do.
+
+      - alert: IotdbSiteDeletesHeld
+        expr: max by (job, site) (iotdb_site_held_deletes) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The site {{ $labels.site }} wants to delete {{ $value }} rows"
+          description: >-
+            If that is intended, run ALTER SITE with ACCEPT DELETES. Otherwise keep the rows with REJECT
+            DELETES.
+
       - alert: IotdbSlowDisk
         expr: histogram_quantile(0.9, rate(iotdb_log_sync_seconds_bucket[5m])) > 0.25
         for: 10m

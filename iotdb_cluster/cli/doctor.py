@@ -12,11 +12,12 @@ import msgspec
 from iotdb_cluster.cli.client.admin_client import AdminTlsRefused, AdminUnreachable, NodetoolClient
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
 from iotdb_cluster.common import nodetool
-from iotdb_cluster.common.wording import count_of
+from iotdb_cluster.common.wording import count_of, rounded_duration
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, UNREACHABLE, CommandFailed
 from iotdb_cluster.server.findings import findings
 
 TIMEOUT_S = 30.0
+LAST_SECOND = 253_402_300_799  # of the year 9999; an edge may report any time
 DEFAULT_PORTS = (9003, 9004, 40010, 40011, 55560, 31999, 18080)
 
 
@@ -82,6 +83,17 @@ def _describe_scrubs(scrubs: Iterable[_Scrub]) -> str:
     return f"last complete scrub: {time:%Y-%m-%d %H:%M} UTC on {oldest.node}, and no earlier on any other node"
 
 
+def _describe_end(kind: str, end: nodetool.LinkEnd) -> str:
+    """Describe the state of a link or site in one line."""
+    parts = [end.state, "not complete yet"]
+    if end.complete_until_ms is not None:
+        time = datetime.fromtimestamp(min(max(end.complete_until_ms // 1000, 0), LAST_SECOND), UTC)
+        parts[1] = f"complete until {time:%Y-%m-%d %H:%M:%S} UTC, lag {rounded_duration(end.lag_ms or 0)}"
+    if end.held_deletes:
+        parts.append(f"deletion of {count_of(end.held_deletes, 'rows')} held")
+    return f"{kind} {end.name}: {', '.join(parts)}"
+
+
 @click.command(context_settings={"help_option_names": ["--help"]})
 @click.option("-h", "--host", default="127.0.0.1", show_default=True)
 @click.option("-p", "--port", type=int, default=31999, show_default=True, help="The nodetool port of any node.")
@@ -99,14 +111,19 @@ def doctor(host: str, port: int, as_json: bool) -> int:
     has_problems = any(finding.wrong for finding in report)
     hosts = _hosts(checkup.placement.nodes if checkup.placement else ())
     scrubs = [_Scrub(row.node, row.report.scrubbed_ms or None) for row in checkup.nodes if row.report]
+    replication = checkup.replication or nodetool.LinkCheckup()
     if as_json:
         summary = {"ok": not has_problems, "findings": report, "hosts": hosts, "scrubs": scrubs}
+        summary |= {"links": replication.links, "sites": replication.sites}
         click.echo(json.dumps(msgspec.to_builtins(summary)))
     else:
         for row in hosts:
             zone = f", zone {row.zone}" if row.zone else ""
             click.echo(f"host {row.host}{zone}: nodes {', '.join(map(str, row.nodes))}")
         click.echo(_describe_scrubs(scrubs))
+        for kind, ends in (("link", replication.links), ("site", replication.sites)):
+            for end in ends:
+                click.echo(_describe_end(kind, end))
         for finding in report:
             click.echo(
                 f"{'WRONG ' if finding.wrong else 'advice'}  {finding.node + ' ' if finding.node else ''}{finding.what}"

@@ -580,6 +580,24 @@ class CreationGap(Struct):
     continuous_queries: list[str]
 
 
+class LinkEnd(Struct):
+    """A link or site. The center has all changes before `complete_until_ms`, or None before the first copy ends."""
+
+    name: str
+    state: str
+    lag_ms: int | None
+    complete_until_ms: int | None
+    held_deletes: int
+
+
+class LinkCheckup(Struct):
+    """The links and sites of a cluster, and the findings about them."""
+
+    links: Sequence[LinkEnd] = ()
+    sites: Sequence[LinkEnd] = ()
+    findings: Sequence[LocatedFinding] = ()
+
+
 class ClusterCheckup(Struct):
     """The data from which `iotdb doctor` derives its findings. `sickness` describes slow nodes and links."""
 
@@ -587,6 +605,7 @@ class ClusterCheckup(Struct):
     creation_gaps: Sequence[CreationGap] = ()
     placement: Placement | None = None
     sickness: Sequence[LocatedFinding] = ()
+    replication: LinkCheckup | UnsetType = UNSET
 
 
 class GracePeriod(Struct):

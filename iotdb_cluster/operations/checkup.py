@@ -21,6 +21,7 @@ from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.common.zone_rules import load_all_rules
 from iotdb_cluster.coordinator.corrections.findings import correction_findings
 from iotdb_cluster.meta import MetaState, NodeRecord
+from iotdb_cluster.operations.link_health import check_links
 from iotdb_cluster.operations.sickness_report import SicknessReport
 from iotdb_cluster.rpc.published_messages import PublishedMessages
 from iotdb_cluster.runtime.world import Pool
@@ -60,7 +61,10 @@ class Checkup:
         nodes = await asyncio.gather(*map(self._check_member, self._node.meta.state.nodes))
         placement = await self._placement(nodetool.GetPlacement())
         gaps = _creation_gaps(self._node.meta.state)
-        return nodetool.ClusterCheckup(nodes, gaps, placement, self._sickness.findings())
+        checkup = nodetool.ClusterCheckup(nodes, gaps, placement, self._sickness.findings())
+        if self._node.meta.state.links or self._node.meta.state.sites:
+            checkup.replication = await check_links(self._node)
+        return checkup
 
     async def _check_member(self, member: NodeRecord) -> nodetool.MemberCheckup:
         row = nodetool.MemberCheckup(member.id, member.address.text, str(member.state), member.level)

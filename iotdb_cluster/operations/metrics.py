@@ -14,10 +14,12 @@ from typing import TypeAlias
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.replicas import DataMachine, NodeContext
 from iotdb_cluster.cluster.transport import NodePeers
+from iotdb_cluster.cluster.transport.link_messages import LinkState
 from iotdb_cluster.common.cache import CacheStatistics, cache_statistics
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.coordinator.assembly import Coordinator
+from iotdb_cluster.coordinator.links.reports import LinkReport, SiteStatus, link_reports, site_statuses
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.operations.pending_expiry import PendingExpiry
 from iotdb_cluster.tables.line_protocol.counters import ADJUSTMENTS, REMEDIES
@@ -67,6 +69,8 @@ class MetricsCollector:
             self._scrub_metrics,
             self._metadata_metrics,
             self._rollup_metrics,
+            self._link_metrics,
+            self._site_metrics,
             self._memory_metrics,
             self._cache_metrics,
             self._peer_metrics,
@@ -154,6 +158,61 @@ class MetricsCollector:
         for step in ("computed", "written"):
             rows = [(name, float(progress.counters[step])) for name, progress in views]
             yield Metric(f"rollup_{step}_rows_total", f"Rows of a materialized view {step} by refreshes", rows, labels)
+
+    def _link_metrics(self) -> Iterator[Metric]:
+        reports = link_reports(self._node, self._coordinator.link_jobs.statuses(), ())
+        now_ms = self._node.world.clock.wall_ms()
+
+        def per_link(name: str, text: str, value: Callable[[LinkReport], float]) -> Metric:
+            return Metric(f"link_{name}", text, [((item.link.name,), value(item)) for item in reports], ("link",))
+
+        def lag_s(report: LinkReport) -> float:
+            return max(0, now_ms - (report.status.complete_until_ms or report.link.created_ms)) / 1000
+
+        def is_failing(report: LinkReport) -> bool:
+            return report.status.state is LinkState.FAILING or any(table.error for table in report.status.tables)
+
+        yield per_link("lag_seconds", "Age of the oldest change that the center may lack", lag_s)
+        text = "Unix time before which the center has all changes; 0 until the first copy ends"
+        yield per_link("complete_timestamp_seconds", text, lambda item: (item.status.complete_until_ms or 0) / 1000)
+        yield per_link("interval_seconds", "The link's interval", lambda item: item.link.options.interval_ms / 1000)
+        yield per_link("paused", "1 if the link is paused, else 0", lambda item: item.link.pause is not None)
+        yield per_link("failing", "1 if the link or one of its tables needs a user's action, else 0", is_failing)
+        yield per_link("held_deletes", "Rows whose deletion the center holds", lambda item: item.held_rows)
+        text = "Time ranges whose rows expired before they were sent"
+        yield per_link("gaps", text, lambda item: sum(len(ranges) for _, ranges in item.link.gaps))
+        text = "Rows that the last verification found only at the center"
+        yield per_link("surplus_rows", text, lambda item: sum(table.surplus_rows for table in item.status.tables))
+        yield per_link("sent_bytes_total", "Bytes sent to the center", lambda item: item.status.sent_bytes)
+        delays_s = dict.fromkeys((link.id for link in self._node.meta.state.links.all()), 0.0)
+        for delay in self._maintenance.expiry.delays():
+            delays_s[delay.link] = max(delays_s[delay.link], delay.delay_ms / 1000)
+        samples = [((link.name,), delays_s[link.id]) for link in self._node.meta.state.links.all()]
+        text = "Time since the oldest row expired that the groups led by this node keep for the link"
+        yield Metric("link_expiry_delay_seconds", text, samples, ("link",))
+
+    def _site_metrics(self) -> Iterator[Metric]:
+        statuses = site_statuses(self._node, self._coordinator.sites.contacts())
+        now_ms = self._node.world.clock.wall_ms()
+
+        def per_site(name: str, text: str, value: Callable[[SiteStatus], float]) -> Metric:
+            return Metric(f"site_{name}", text, [((item.site.name,), value(item)) for item in statuses], ("site",))
+
+        def age_s(status: SiteStatus, time_ms: int | None) -> float:
+            return max(0, now_ms - (time_ms or status.site.created_ms)) / 1000
+
+        text = "Age of the oldest change of the site that this center may lack"
+        yield per_site("lag_seconds", text, lambda item: age_s(item, item.complete_until_ms))
+        text = "Unix time before which this center has all changes of the site; 0 until the first copy ends"
+        yield per_site("complete_timestamp_seconds", text, lambda item: (item.complete_until_ms or 0) / 1000)
+        yield per_site(
+            "silence_seconds", "Time since the site's last request", lambda item: age_s(item, item.contact_ms)
+        )
+        yield per_site("interval_seconds", "The interval of the site's link", lambda item: item.interval_ms / 1000)
+        yield per_site("problems", "Errors and gaps at either end, other than silence", lambda item: item.error_count)
+        yield per_site("held_deletes", "Rows whose deletion waits for a decision", lambda item: item.held_rows)
+        yield per_site("received_rows_total", "Rows that this node has received", lambda item: item.received_rows)
+        yield per_site("received_bytes_total", "Bytes that this node has received", lambda item: item.received_bytes)
 
     def _client_metrics(self) -> Iterator[Metric]:
         service = self._coordinator.port.service

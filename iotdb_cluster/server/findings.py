@@ -32,6 +32,7 @@ def findings(checkup: nodetool.ClusterCheckup, groups: nodetool.Groups) -> list[
     for processes in _by_machine(reports):
         results += [finding.at(next(iter(processes))) for finding in _machine_findings(processes)]
     results += group_findings(groups)
+    results += checkup.replication.findings if checkup.replication else ()
     of_cluster = [
         *(placement_findings(checkup.placement) if checkup.placement else ()),
         *_difference_findings(reports),

@@ -99,7 +99,7 @@ class Maintenance:
         leadership = Leadership(
             node.world, node.driver, node.id, health, admission.lacks_space, gossip.has_applied, is_leaving, is_moving
         )
-        expiry = Expiry(node, gossip, health, checkpointer)
+        expiry = self.expiry = Expiry(node, gossip, health, checkpointer)
         services = (checkpointer, gossip, self.compaction, leadership, expiry, receiver, links, StepDown(node, links))
         self.loops = [service.run for service in services]
         self.loops += [vitals.run, health.run, self.cleanup.run, self.cleanup.resume, comparison.run, self.scrubber.run]

@@ -26,6 +26,8 @@ from iotdb_cluster.cluster.maintenance.freezing import unrecorded_expiry
 from iotdb_cluster.cluster.maintenance.unsent_rows import UnsentRows
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import SETTLE_MS, Gossip, Health, NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.transport.link_messages import EXPIRY_DELAYS, ExpiryDelay
 from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown
 from iotdb_cluster.common.shard_keys import key_partition
@@ -149,6 +151,16 @@ class Expiry:
         self._node = node
         self._gossip = gossip
         self._by_path: dict[int, dict[int, PathExpiry]] = {}  # by group that this node leads, and database id
+        node.calls.serve(EXPIRY_DELAYS, self._serve_delays)
+
+    def delays(self) -> list[ExpiryDelay]:
+        """Return the tables whose expired rows are kept for a link in the groups that this node leads."""
+        node = self._node
+        groups = [group for group in node.driver.groups.values() if group.id in node.machines and group.leads]
+        return [delay for group in groups for delay in self._unsent_rows(group, node.clock.wall_ms()).delays()]
+
+    async def _serve_delays(self, _: None, __: Deadline) -> list[ExpiryDelay]:
+        return self.delays()
 
     async def run(self) -> None:
         """Periodically propose the deletion of expired points, until cancelled."""

@@ -14,9 +14,10 @@ from typing import NamedTuple, TypeAlias
 from iotdb_cluster.cluster.maintenance.freezing import source_databases
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.cluster.transport.link_messages import ExpiryDelay
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.link_records import Link
-from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.precision import PER_MS, from_ms
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
 from iotdb_cluster.data.entries import Expire, ExpirePaths
@@ -89,6 +90,21 @@ class UnsentRows:
                 return ()
             before -= from_ms(HOLD_MS, self._node.settings.timestamp_precision)
         return ((link.options.since, before - 1),) if before > link.options.since else ()
+
+    def delays(self) -> Iterator[ExpiryDelay]:
+        """Yield the linked tables that have expired rows in this group which a link has not sent."""
+        node = self._node
+        for database in filter(None, map(node.meta.state.database, self._linked)):
+            policy = node.erasure_policy(database)
+            before = node.valid_from(self._clock_ms, policy.longest or policy.shortest)
+            for link, table in self._linked[database.id]:
+                if before <= link.options.since:
+                    continue
+                unsent = self._data.links.unsent(database.id, link.id, table.id)
+                expired = intersect([unite([unsent.history, unsent.changed]), ((link.options.since, before - 1),)])
+                if expired and (kept := intersect([expired, self._stored_times(database.id, Expire(before))])):
+                    delay_ms = (before - kept[0][0]) // PER_MS[node.settings.timestamp_precision]
+                    yield ExpiryDelay(link.id, table.id, min(delay_ms, INT64_MAX))
 
     def unrecorded_gaps(self, due: DueEntries) -> list[Gap]:
         """Return the gaps that the meta state must have before these entries, which were just built, are proposed."""

@@ -101,6 +101,14 @@ class SiteContact(PeerMessage, frozen=True):
     received_bytes: int
 
 
+class ExpiryDelay(PeerMessage, frozen=True):
+    """How long ago the oldest rows of a table expired that one group keeps for a link. Both are given by id."""
+
+    link: int
+    table: int
+    delay_ms: int
+
+
 class SettleSite(PeerMessage, frozen=True):
     """A request for the time in ms for which a site's writes through this node may still take effect.
 
@@ -115,3 +123,4 @@ LINK_STATUS = PeerMethod("link status", NoneType, list[LinkStatus], read=True, n
 AWAIT_LINK = PeerMethod("await link", AwaitLink, LinkOutcome, needs=lambda features: features.links)
 SITE_CONTACTS = PeerMethod("site contacts", NoneType, list[SiteContact], needs=lambda features: features.links)
 SETTLE_SITE = PeerMethod("settle site", SettleSite, float, read=True, needs=lambda features: features.links)
+EXPIRY_DELAYS = PeerMethod("expiry delays", NoneType, list[ExpiryDelay], needs=lambda features: features.links)

@@ -5,22 +5,21 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport.link_messages import LinkedTableStatus, LinkStatus, TableVerification
+from iotdb_cluster.cluster.transport.link_messages import LinkedTableStatus, TableVerification
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.link_addresses import without_password
-from iotdb_cluster.common.link_records import Link, LinkOptions
+from iotdb_cluster.common.link_records import LinkOptions
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.coordinator.buffered_result import BufferedResult
-from iotdb_cluster.coordinator.links.reports import collect_links, collect_sites, lag_ms
+from iotdb_cluster.coordinator.links.reports import LinkReport, collect_links, collect_sites, lag_ms
 from iotdb_cluster.coordinator.tables.results import rows_result
 from iotdb_cluster.coordinator.views.health import RANGES_SHOWN_MAX, time_text
-from iotdb_cluster.meta.links import linked_tables
 from iotdb_cluster.tables.information_schema import Row
 
 _LINK_TITLES = (
-    "link table_name state lag_ms:INT64 complete_until:TIMESTAMP unsent gaps held_deletes:INT64 sent_rows:INT64 "
-    "sent_bytes:INT64 last_contact:TIMESTAMP last_verified:TIMESTAMP error database url user options"
+    "link table_name state lag_ms:INT64 complete_until:TIMESTAMP unsent gaps held_deletes:INT64 expiry_delay_ms:INT64 "
+    "sent_rows:INT64 sent_bytes:INT64 last_contact:TIMESTAMP last_verified:TIMESTAMP error database url user options"
 )
 _SITE_TITLES = (
     "site state lag_ms:INT64 complete_until:TIMESTAMP last_contact:TIMESTAMP held_deletes:INT64 horizon:TIMESTAMP "
@@ -62,25 +61,13 @@ def _timestamp(node: NodeContext, time_ms: int | None) -> int | None:
     )
 
 
-def _table_statuses(node: NodeContext, link: Link, status: LinkStatus) -> list[LinkedTableStatus]:
-    """Return the reported tables of a link, and the link's own state for those that the sender has not seen yet."""
-    reported = {table.table for table in status.tables}
-    names = {table.id: table.name for table in link.tables}
-    unreported = [
-        LinkedTableStatus(table.id, names.get(table.id, table.name), status.state, complete_ms, (), 0, 0, 0, 0, 0, None)
-        for table in linked_tables(node.meta.state.tables, link)
-        if table.id not in reported
-        for complete_ms in [status.complete_until_ms if table.id in names else None]
-    ]
-    return sorted([*status.tables, *unreported], key=lambda table: table.name)
-
-
-def _link_rows(node: NodeContext, link: Link, status: LinkStatus) -> Iterator[Row]:
+def _link_rows(node: NodeContext, report: LinkReport) -> Iterator[Row]:
+    link, status, delays_ms = report
     precision = node.settings.timestamp_precision
     now_ms = node.world.clock.wall_ms()
     gaps = dict(link.gaps)
     whole = LinkedTableStatus(0, "", status.state, status.complete_until_ms, (), 0, 0, status.sent_bytes, 0, 0, None)
-    for table in _table_statuses(node, link, status) or [whole]:
+    for table in sorted(status.tables, key=lambda table: table.name) or [whole]:
         yield (
             link.name,
             table.name or None,
@@ -90,6 +77,7 @@ def _link_rows(node: NodeContext, link: Link, status: LinkStatus) -> Iterator[Ro
             ranges_text(table.unsent, precision),
             ranges_text(gaps.get(table.table, ()), precision),
             table.held_rows,
+            delays_ms.get(table.table),
             table.sent_rows,
             table.sent_bytes,
             _timestamp(node, status.contact_ms),
@@ -103,7 +91,7 @@ def _link_rows(node: NodeContext, link: Link, status: LinkStatus) -> Iterator[Ro
 
 
 async def links_result(node: NodeContext) -> BufferedResult:
-    rows = [row for link, status in await collect_links(node) for row in _link_rows(node, link, status)]
+    rows = [row for report in await collect_links(node) for row in _link_rows(node, report)]
     return rows_result(_LINK_TITLES, rows)
 
 
@@ -122,7 +110,7 @@ async def sites_result(node: NodeContext) -> BufferedResult:
                 max((table.horizon for table in site.tables if table.horizon > INT64_MIN), default=None),
                 status.received_rows,
                 status.received_bytes,
-                "; ".join(status.problems) or None,
+                "; ".join(problem.sentence for problem in status.problems) or None,
                 site.database,
                 site.user,
                 site.tag,

@@ -8,21 +8,26 @@ from typing import NamedTuple
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.link_messages import (
+    EXPIRY_DELAYS,
     LINK_STATUS,
     SITE_CONTACTS,
+    ExpiryDelay,
     LinkState,
     LinkStatus,
     SiteContact,
 )
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.link_records import Link, Site, sql_name
 from iotdb_cluster.common.wording import count_of, rounded_duration
 from iotdb_cluster.meta import META_GROUP
 
 COLLECT_TIMEOUT_MS = 1_000  # a node that does not respond within this time is left out
+STATUS_TIMEOUT_MS = 3_000
 IDLE_REPORT_MS = 30_000  # an idle edge reports this often, or once per interval if that is longer
 MISSED_REPORTS_MAX = 3
 HELD_TABLES_SHOWN_MAX = 5
+_AT_EDGE = "see SHOW LINKS at the edge"
 
 
 def tolerated_lag_ms(interval_ms: int) -> int:
@@ -34,31 +39,42 @@ def lag_ms(now_ms: int, complete_until_ms: int | None) -> int | None:
     return None if complete_until_ms is None else max(0, now_ms - complete_until_ms)
 
 
-def link_statuses(node: NodeContext, reported: Iterable[LinkStatus]) -> list[tuple[Link, LinkStatus]]:
-    """Pair each link with its status. One that the sender has not `reported` yet gets the status of its record."""
-    by_name = {status.name: status for status in reported}
-    pairs = []
-    for link in node.meta.state.links.all():
-        state = LinkState.CONNECTING if link.pause is None else LinkState.PAUSED
-        recorded = LinkStatus(link.name, state, link.complete_until_ms, None, 0, link.pause, [])
-        pairs.append((link, by_name.get(link.name, recorded)))
-    return pairs
+class LinkReport(NamedTuple):
+    """A link with its status. `expiry_delays_ms` has the age of the oldest expired row that is kept, by table id."""
+
+    link: Link
+    status: LinkStatus
+    expiry_delays_ms: dict[int, int]
+
+    @property
+    def held_rows(self) -> int:
+        return sum(table.held_rows for table in self.status.tables)
 
 
-async def collect_links(node: NodeContext) -> list[tuple[Link, LinkStatus]]:
-    """Ask the meta leader for the status of all links. If it does not respond, that is their error."""
+def link_reports(node: NodeContext, statuses: Iterable[LinkStatus], delays: Iterable[ExpiryDelay]) -> list[LinkReport]:
+    """Return a report on each link that has one of these statuses."""
+    links = node.meta.state.links
+    reports = {link.id: LinkReport(link, status, {}) for status in statuses if (link := links.get(status.name))}
+    for delay in sorted(delays, key=lambda delay: delay.delay_ms):
+        if delay.link in reports:
+            reports[delay.link].expiry_delays_ms[delay.table] = delay.delay_ms
+    return list(reports.values())
+
+
+async def collect_links(node: NodeContext) -> list[LinkReport]:
+    """Return a report on each link. If the meta leader does not respond, it has only what the link's record says."""
     if not node.meta.state.links:
         return []
     try:
-        reported = await node.send_to_leader(META_GROUP, LINK_STATUS, None, node.patient_deadline(COLLECT_TIMEOUT_MS))
+        statuses = await node.send_to_leader(META_GROUP, LINK_STATUS, None, node.patient_deadline(STATUS_TIMEOUT_MS))
     except CallerError as error:
-        reason = f"the node that runs the link does not respond: {error.message}"
-        reported = [
-            LinkStatus(link.name, LinkState.CONNECTING, link.complete_until_ms, None, 0, reason, [])
+        reason = f"the leader of the meta group, which runs the link, does not respond: {error.message}"
+        statuses = [
+            LinkStatus(link.name, LinkState.CONNECTING, link.complete_until_ms, None, 0, link.pause or reason, [])
             for link in node.meta.state.links.all()
-            if link.pause is None
         ]
-    return link_statuses(node, reported)
+    responses = await node.poll(node.registered, EXPIRY_DELAYS, COLLECT_TIMEOUT_MS)
+    return link_reports(node, statuses, (delay for delays in responses.values() for delay in delays))
 
 
 class SiteState(StrEnum):
@@ -73,7 +89,7 @@ class SiteState(StrEnum):
 
 
 class SiteStatus(NamedTuple):
-    """The state of a site. `problems` say what needs a user's action, and which."""
+    """The state of a site. `problems` need a user's action, and `error_count` omits held deletes and silence."""
 
     site: Site
     state: SiteState
@@ -82,27 +98,30 @@ class SiteStatus(NamedTuple):
     interval_ms: int
     received_rows: int
     received_bytes: int
-    problems: list[str]
+    problems: list[Finding]
+    error_count: int
 
     @property
     def held_rows(self) -> int:
         return sum(table.held for table in self.site.tables)
 
 
-def _site_failures(node: NodeContext, site: Site) -> list[str]:
+def _site_failures(node: NodeContext, site: Site) -> list[Finding]:
     failures = []
     if site.user is None:
-        failures.append("its user was dropped: run DROP SITE, and CREATE SITE with a new user")
+        failures.append(Finding(True, "its user was dropped", "run DROP SITE, and CREATE SITE with a new user"))
     if node.meta.state.tables.database(site.database) is None:
-        failures.append(f"the database '{site.database}' was dropped: create it again, or drop the site")
+        failures.append(Finding(True, f"its database '{site.database}' was dropped", "create it, or drop the site"))
     return failures
 
 
-def _held_deletes(site: Site) -> list[str]:
+def _held_deletes(site: Site) -> list[Finding]:
     held = [f"{count_of(table.held, 'rows')} of '{table.name}'" for table in site.tables if table.held]
+    if not held:
+        return []
     shown = ", ".join(held[:HELD_TABLES_SHOWN_MAX] + ["..."] * (len(held) > HELD_TABLES_SHOWN_MAX))
     advice = f"run ALTER SITE {sql_name(site.name)} ACCEPT DELETES, or REJECT DELETES to keep them"
-    return [f"the edge has deleted {shown}, which exceeds deletes_per_day: {advice}"] if held else []
+    return [Finding(True, f"its edge has deleted {shown}, which exceeds deletes_per_day", advice)]
 
 
 def _site_status(node: NodeContext, site: Site, contacts: list[SiteContact]) -> SiteStatus:
@@ -116,14 +135,14 @@ def _site_status(node: NodeContext, site: Site, contacts: list[SiteContact]) -> 
     tolerated_ms = tolerated_lag_ms(report.interval_ms)
     failures = _site_failures(node, site)
     held = _held_deletes(site)
-    problems = [*failures, *held, *(f"the edge reports: {problem}" for problem in report.problems)]
+    problems = [*failures, *held, *(Finding(True, f"its edge reports {text!r}", _AT_EDGE) for text in report.problems)]
     if failures:
         state = SiteState.FAILING
     elif contact_ms is None:
         state = SiteState.WAITING
     elif now_ms - contact_ms > tolerated_ms:
         state = SiteState.SILENT
-        problems.insert(0, f"no contact for {rounded_duration(now_ms - contact_ms)}: see SHOW LINKS at the edge")
+        problems.insert(0, Finding(True, f"no contact for {rounded_duration(now_ms - contact_ms)}", _AT_EDGE))
     elif problems:
         state = SiteState.HELD if held else SiteState.FAILING
     elif report.complete_until_ms is None or contact_ms - report.complete_until_ms > tolerated_ms:
@@ -132,7 +151,8 @@ def _site_status(node: NodeContext, site: Site, contacts: list[SiteContact]) -> 
         state = SiteState.CURRENT
     rows = sum(contact.received_rows for contact in contacts)
     size = sum(contact.received_bytes for contact in contacts)
-    return SiteStatus(site, state, contact_ms, report.complete_until_ms, report.interval_ms, rows, size, problems)
+    times = contact_ms, report.complete_until_ms, report.interval_ms
+    return SiteStatus(site, state, *times, rows, size, problems, len(failures) + len(report.problems))
 
 
 def site_statuses(node: NodeContext, contacts: Iterable[SiteContact]) -> list[SiteStatus]:

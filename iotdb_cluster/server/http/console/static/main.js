@@ -7,6 +7,7 @@ import { showExplore } from "./explore/explore.js";
 import { showLogin } from "./login.js";
 import { showMqtt } from "./mqtt/mqtt.js";
 import { showQuery } from "./query/query.js";
+import { showReplication } from "./replication.js";
 import { logout, user } from "./server.js";
 
 const VIEWS = {
@@ -14,6 +15,7 @@ const VIEWS = {
   query: ["Query", showQuery],
   cluster: ["Cluster", showCluster],
   mqtt: ["MQTT", showMqtt],
+  replication: ["Replication", showReplication],
 };
 const bar = document.getElementById("bar");
 const view = document.getElementById("view");
