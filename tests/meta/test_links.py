@@ -19,7 +19,7 @@ from iotdb_cluster.tables.catalog import Category, TableColumn
 from tests.support.meta_model import address, apply, bootstrap
 
 FLOW = TableColumn("flow", ClientType.DOUBLE, Category.FIELD)
-LINK = Link("center", "plant", None, "https://center", "gw", "secret")
+LINK = Link("center", "plant", None, "https://center", "gateway", "secret")
 DAILY_LIMIT = 100
 
 
@@ -39,8 +39,8 @@ def new_state() -> MetaState:
     state.apply(1, bootstrap(level=LEVEL, replication=3)).unwrap()
     for node in (1, 2, 3):
         apply(state, commands.RegisterNode(node, 70 + node, 1, address(node), LEVEL))
-    apply(state, commands.CreateUser("gw", "hash"))
-    apply(state, commands.CreateSite(Site("north", "gw", "plant", deletes_per_day=DAILY_LIMIT), False))
+    apply(state, commands.CreateUser("gateway", "hash"))
+    apply(state, commands.CreateSite(Site("north", "gateway", "plant", deletes_per_day=DAILY_LIMIT), False))
     create_table(state, "pumps")
     apply(state, commands.CreateLink(LINK, False))
     return state
@@ -241,15 +241,15 @@ def test_break_ends_an_approval(center: MetaState) -> None:
 def test_site_has_its_own_account_and_the_tag_of_its_database(state: MetaState) -> None:
     apply(state, commands.CreateUser("other", "hash"))
     for site, message in (
-        (Site("south", "gw", "fleet"), "belongs to the site 'north'"),
+        (Site("south", "gateway", "fleet"), "belongs to the site 'north'"),
         (Site("south", "other", "plant", "ship"), "have the tag 'site'"),
     ):
         with pytest.raises(CallerError, match=message):
             apply(state, commands.CreateSite(site, False))
     assert state.tables.database("fleet") is None
-    apply(state, commands.DropUser("gw"))
-    apply(state, commands.CreateUser("gw", "hash"))
-    assert state.sites.of_user("gw") is None
+    apply(state, commands.DropUser("gateway"))
+    apply(state, commands.CreateUser("gateway", "hash"))
+    assert state.sites.of_user("gateway") is None
 
 
 def test_links_are_limited_and_have_distinct_logins(state: MetaState) -> None:
@@ -257,7 +257,7 @@ def test_links_are_limited_and_have_distinct_logins(state: MetaState) -> None:
         apply(state, commands.CreateLink(replace(LINK, name=f"l{number}", url=f"https://c{number}"), False))
     with pytest.raises(CallerError, match="the limit of"):
         apply(state, commands.CreateLink(replace(LINK, name="more", url="https://more"), False))
-    with pytest.raises(CallerError, match="already sends as gw"):
+    with pytest.raises(CallerError, match="already sends as gateway"):
         apply(state, commands.AlterLink("l1", LINK.url, "secret", None))
 
 
