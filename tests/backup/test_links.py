@@ -4,11 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 
 import pytest
 import zstandard
 
 from iotdb_cluster.meta import commands
+from iotdb_cluster.simulation.file_loss import DiskImage, put_back
+from iotdb_cluster.simulation.links.clusters import BACKUP
+from iotdb_cluster.simulation.nodes import send_nodetool_command
+from tests.support.linked_clusters import LinkedClusters, ScriptedCluster
 from tests.support.simulated_backups import SETTINGS, Files, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -72,3 +77,48 @@ def test_restored_links_are_paused_and_restored_sites_compare_everything(source:
         sql("ALTER LINK b RESUME")
         site = target.state().sites.named("north")
         assert (site.user, site.connection, site.history, site.table("pumps").horizon) == ("north_gw", None, "", 77)
+
+
+def restore_table(pair: LinkedClusters, cluster: ScriptedCluster, backup: DiskImage) -> None:
+    """Drop the table `meters`, and restore it alone."""
+    cluster("DROP TABLE meters")
+    name = cluster.members[0]
+    put_back(pair.simulation.nodes[name].disk, backup, BACKUP)
+    send = partial(send_nodetool_command, pair.simulation.world("admin"), name)
+    job = pair.run(send("restore", directory=BACKUP, database=cluster.database, table="meters"))
+    while not job.get("ended"):
+        pair.wait(200)
+        job = pair.run(send("job"))
+    assert not job["failure"]
+
+
+@pytest.fixture
+def pair() -> Iterator[LinkedClusters]:
+    with LinkedClusters() as clusters:
+        clusters.edge("CREATE TABLE meters (meter TAG, kw DOUBLE)")
+        clusters.edge("INSERT INTO meters VALUES (1, 'a', 1), (2, 'a', 2)")
+        clusters.link(scope="TABLE meters")
+        clusters.flush()
+        yield clusters
+
+
+def test_restoring_a_linked_table_takes_nothing_from_the_center(pair: LinkedClusters) -> None:
+    backup = pair.run(pair.edge.back_up())
+    pair.edge("INSERT INTO meters VALUES (2, 'a', 20), (3, 'a', 3)")
+    pair.flush()
+    restore_table(pair, pair.edge, backup)
+    pair.edge("INSERT INTO meters VALUES (4, 'a', 4)")
+    pair.edge("DELETE FROM meters WHERE time = 1")
+    pair.flush()
+    assert pair.center("SELECT time, kw FROM meters ORDER BY time") == [(1, 1), (2, 20), (3, 3), (4, 4)]
+
+
+def test_restored_table_of_a_site_gets_the_rows_that_it_lacks(pair: LinkedClusters) -> None:
+    backup = pair.run(pair.center.back_up())
+    pair.edge("INSERT INTO meters VALUES (3, 'a', 3)")
+    pair.flush()
+    pair.edge("ALTER LINK center PAUSE")  # or it would create the table again
+    restore_table(pair, pair.center, backup)
+    pair.edge("ALTER LINK center RESUME")
+    pair.flush()
+    assert pair.center("SELECT time, kw FROM meters ORDER BY time") == [(1, 1), (2, 2), (3, 3)]

@@ -12,7 +12,7 @@ from iotdb_cluster.sql.lalr import TreeBuilder, build_parser, run_parser
 from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.sql.times import ParseContext
-from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.parsing.definitions import DefinitionRules
 from iotdb_cluster.tables.parsing.lexer import GRAMMAR, QUOTED_NAME, SPACE, STRING, TERMINALS, TableLexer
 from iotdb_cluster.tables.parsing.links import LinkRules, SiteRules
@@ -51,6 +51,8 @@ _OF_ANY_SESSION = re.compile(
 _HAS_PASSWORDS = re.compile(rf"{SPACE}(?:create|alter){SPACE}link\b", re.IGNORECASE)
 _VERIFY = re.compile(rf"{SPACE}verify\b", re.IGNORECASE)
 _QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
+_QUOTED_OR_COMMENT = re.compile(rf"{STRING}|{QUOTED_NAME}|--[^\n]*+|/\*(?s:.*?)(?:\*/|\Z)")
+_LATER_LINK_STATEMENT = re.compile(r"\S\s*+(?<!\w)(?:create|alter)\s++link\b", re.IGNORECASE)
 
 
 @once
@@ -92,8 +94,15 @@ def _to_backquotes(match: re.Match[str]) -> str:
     return "`" + unquote(match[0]).replace("`", "``") + "`" if match[0].startswith('"') else match[0]
 
 
+def _refuse_later_link_statement(text: str) -> None:
+    """Refuse a text in which another statement precedes one with passwords: it could be quoted or logged as a query."""
+    if "link" in text.lower() and _LATER_LINK_STATEMENT.search(_QUOTED_OR_COMMENT.sub(" ", text)):
+        raise syntax_error("CREATE LINK and ALTER LINK cannot follow other text: send each statement by itself")
+
+
 def parse_statement(text: str, context: ParseContext, database: str | None) -> TableStatement:
     """Parse a statement of a session whose current database is `database`. Raises CallerError."""
+    _refuse_later_link_statement(text)
     if is_query(text):
         return TableSelect(text)
     if _SHARED_WITH_TREE.match(text):

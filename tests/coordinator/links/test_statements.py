@@ -75,8 +75,16 @@ def test_two_statements_define_a_site_and_a_link(cluster: Trial, sql: SqlSession
     assert cluster.state().links.named("center").options == link.options
 
 
-def test_link_without_tables_has_one_row(sql: SqlSession) -> None:
+def test_strings_and_comments_may_mention_link_statements(sql: SqlSession) -> None:
+    assert sql("SELECT 'a; create link b' AS link -- alter link b") == [("a; create link b",)]
+    sql(f"/* first */ -- second\n{CREATE_LINK}")
+    assert sql("SHOW LINKS")
+
+
+def test_view_with_a_query_is_not_linked_and_a_link_without_tables_has_one_row(sql: SqlSession) -> None:
     sql("CREATE DATABASE fleet")
+    sql("CREATE VIEW fleet.flows AS SELECT flow FROM plant.pumps")
+    assert "stores no rows" in refusal(sql, CREATE_LINK.replace("DATABASE plant", "TABLE fleet.flows"))
     sql(CREATE_LINK.replace("plant", "fleet"))
     assert [row[:2] for row in sql("SHOW LINKS")] == [("center", None)]
 
@@ -100,6 +108,8 @@ def test_link_without_tables_has_one_row(sql: SqlSession) -> None:
         (f"'{SECRET}'", f"'it'{SECRET}'", "mismatched input"),
         (f"'{SECRET}'", f"'{SECRET}", "unexpected character"),
         ("PASSWORD", "", "expecting PASSWORD"),
+        ("CREATE", "SELECT 1; CREATE", "each statement by itself"),
+        ("CREATE", "CREATE VIEW v AS SELECT 1 AS a\nCREATE", "each statement by itself"),
         *(
             (f"'{SECRET}'", f"'{SECRET}' WITH ({options})", message)
             for options, message in (

@@ -410,6 +410,34 @@ def test_only_fault_and_warning_states_have_warning_colors(page: Any) -> None:
     assert page.evaluate(script, states) == [severe.get(state) for state in states]
 
 
+def test_replication_page_shows_both_ends_and_held_deletes(page: Any, port: int, tmp_path: Path) -> None:
+    page.get_by_role("link", name="Links", exact=True).click()
+    page.get_by_text("This cluster has no sites or links").wait_for()
+    table = f'ship."{MARKUP}"'
+    execute(
+        port,
+        "CREATE DATABASE ship",
+        f"CREATE TABLE {table} (engine TAG, rpm DOUBLE)",
+        f"INSERT INTO {table} VALUES (1, 'a', 900), (2, 'a', 950)",
+        "CREATE USER north_gw 'gateway12'",
+        "CREATE SITE north USER north_gw INTO DATABASE shore WITH (deletes_per_day=1)",
+        f"CREATE LINK center FOR DATABASE ship TO 'http://127.0.0.1:{port}' USER north_gw PASSWORD 'gateway12'",
+        "FLUSH LINK center",
+    )
+    try:
+        for card in ".sites", ".links":
+            page.locator(f"{card} tr", has_text="lag:").get_by_text("current", exact=True).wait_for()
+        execute(port, f"DELETE FROM {table}")
+        with pytest.raises(AssertionError, match="the center holds"):
+            execute(port, "FLUSH LINK center")
+        for card in ".sites", ".links":
+            page.locator(f"{card} tr", has_text=MARKUP).get_by_text("Deletion of 2 rows").wait_for()
+        check_both_widths(page, tmp_path / "replication")
+    finally:
+        drops = "LINK center", "SITE north", "USER north_gw", "DATABASE ship", "DATABASE shore"
+        execute(port, *(f"DROP {subject}" for subject in drops))
+
+
 def check_both_widths(page: Any, screenshots: Path) -> None:
     """Check that the page fits a phone and a desktop, and save a screenshot of each."""
     for width in 390, 1280:

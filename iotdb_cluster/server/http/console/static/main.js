@@ -15,7 +15,7 @@ const VIEWS = {
   query: ["Query", showQuery],
   cluster: ["Cluster", showCluster],
   mqtt: ["MQTT", showMqtt],
-  replication: ["Replication", showReplication],
+  replication: ["Links", showReplication],
 };
 const bar = document.getElementById("bar");
 const view = document.getElementById("view");

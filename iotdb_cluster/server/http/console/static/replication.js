@@ -1,4 +1,4 @@
-// The Replication view: the sites that send to this cluster, and the links through which it sends.
+// The Links view: the sites that send to this cluster, and the links through which it sends.
 
 import { linkTo } from "./address.js";
 import { showCard } from "./cluster/data.js";
@@ -100,7 +100,7 @@ export function showReplication(view) {
       fill(failure, error.message).hidden = false;
       if (error.code !== DENIED) return;
       stop();
-      fill(view, empty("Replication is for administrators", make("p", {}, "This page needs the MAINTAIN privilege.")));
+      fill(view, empty("Links are for administrators", make("p", {}, "This page needs the MAINTAIN privilege.")));
     }
   }
 
