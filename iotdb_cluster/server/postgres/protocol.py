@@ -26,6 +26,7 @@ from iotdb_cluster.server.postgres.queries import SessionQueries
 from iotdb_cluster.server.postgres.resources import SessionResources
 from iotdb_cluster.server.postgres.settings import SessionSettings
 from iotdb_cluster.server.postgres.transactions import IncompleteRollback
+from iotdb_cluster.tables.parsing.parser import without_link_passwords
 
 ACTIVITY_CHARS_MAX = 1_023  # of a statement in pg_stat_activity
 INLINE_COLUMNS, INLINE_BATCH_BYTES = 8, 8 * KIB  # larger batches are encoded on a worker thread
@@ -166,7 +167,8 @@ class QueryProtocol:
         activity.state = _IDLE_STATES[transaction.status] if text is None else "active"
         activity.state_change_ms = self._queries.clients.world.clock.wall_ms()
         if text is not None:
-            activity.query, activity.query_start_ms = text[:ACTIVITY_CHARS_MAX], activity.state_change_ms
+            activity.query = without_link_passwords(text[:ACTIVITY_CHARS_MAX])
+            activity.query_start_ms = activity.state_change_ms
 
     def _statement_step(self) -> AbstractAsyncContextManager[None]:
         timeout_ms = self._settings.duration_ms("statement_timeout")

@@ -48,11 +48,10 @@ _OF_ANY_SESSION = re.compile(
     r"|(?:create|alter|drop|flush|verify)\s+(?:link|site)|show\s+(?:links|sites))\b",
     re.IGNORECASE,
 )
-_HAS_PASSWORDS = re.compile(rf"{SPACE}(?:create|alter){SPACE}link\b", re.IGNORECASE)
+_LINK_KEYWORDS = re.compile(r"\b(?:create|alter)\s++link\b", re.IGNORECASE)
 _VERIFY = re.compile(rf"{SPACE}verify\b", re.IGNORECASE)
 _QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
 _QUOTED_OR_COMMENT = re.compile(rf"{STRING}|{QUOTED_NAME}|--[^\n]*+|/\*(?s:.*?)(?:\*/|\Z)")
-_LATER_LINK_STATEMENT = re.compile(r"\S\s*+(?<!\w)(?:create|alter)\s++link\b", re.IGNORECASE)
 
 
 @once
@@ -94,21 +93,35 @@ def _to_backquotes(match: re.Match[str]) -> str:
     return "`" + unquote(match[0]).replace("`", "``") + "`" if match[0].startswith('"') else match[0]
 
 
-def _refuse_later_link_statement(text: str) -> None:
-    """Refuse a text in which another statement precedes one with passwords: it could be quoted or logged as a query."""
-    if "link" in text.lower() and _LATER_LINK_STATEMENT.search(_QUOTED_OR_COMMENT.sub(" ", text)):
+def without_link_passwords(text: str) -> str:
+    """Return a text up to the first keywords that may begin a statement with the passwords of a link."""
+    match = _LINK_KEYWORDS.search(text) if "link" in text.lower() else None
+    return text if match is None else f"{text[: match.end()]} ..."
+
+
+def _has_link_passwords(text: str) -> bool:
+    """Return whether a statement is CREATE LINK or ALTER LINK.
+
+    Raises CallerError if one follows other text, which could be quoted in an error or logged together with it.
+    """
+    if "link" not in text.lower():
+        return False
+    words = _QUOTED_OR_COMMENT.sub(" ", text).lstrip()
+    match = _LINK_KEYWORDS.search(words)
+    if match is not None and match.start() > 0:
         raise syntax_error("CREATE LINK and ALTER LINK cannot follow other text: send each statement by itself")
+    return match is not None
 
 
 def parse_statement(text: str, context: ParseContext, database: str | None) -> TableStatement:
     """Parse a statement of a session whose current database is `database`. Raises CallerError."""
-    _refuse_later_link_statement(text)
+    has_passwords = _has_link_passwords(text)
     if is_query(text):
         return TableSelect(text)
     if _SHARED_WITH_TREE.match(text):
         return TreeStatement(_QUOTED.sub(_to_backquotes, text))
     source = TableStatementSource(text, context, database)
-    source.has_passwords = _HAS_PASSWORDS.match(text) is not None
+    source.has_passwords = has_passwords
     return run_parser(table_parser(), source, TableStatement)
 
 

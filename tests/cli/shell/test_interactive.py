@@ -495,12 +495,15 @@ def test_terminal_session_supports_completion_paging_paste_and_history(
     shell.type("alter user root set password 'root'\r")
     shell.expect("Msg: The statement is executed successfully.")
     shell.expect("IoTDB>")
+    shell.type("alter link center set (proxy='http://gw:hunter2@proxy')\r")
+    shell.expect("IoTDB>")
     shell.type("half a line\x03")
     shell.type("quit\r")
     assert shell.exit_code() == 0
     kept = (tmp_path / "history").read_text()
     assert "select s from root.tty.d" in kept
     assert "password" not in kept
+    assert "hunter2" not in kept
     assert "half" not in kept
 
 

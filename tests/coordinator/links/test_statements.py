@@ -13,6 +13,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.link_addresses import check_address
 from iotdb_cluster.common.link_records import LinkOptions
 from iotdb_cluster.meta import commands
+from iotdb_cluster.tables.parsing.parser import without_link_passwords
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
@@ -79,6 +80,11 @@ def test_strings_and_comments_may_mention_link_statements(sql: SqlSession) -> No
     assert sql("SELECT 'a; create link b' AS link -- alter link b") == [("a; create link b",)]
     sql(f"/* first */ -- second\n{CREATE_LINK}")
     assert sql("SHOW LINKS")
+
+
+def test_activity_of_postgres_sessions_omits_link_passwords() -> None:
+    assert without_link_passwords(f"SELECT 1; {CREATE_LINK}") == "SELECT 1; CREATE LINK ..."
+    assert without_link_passwords("SELECT link FROM pages") == "SELECT link FROM pages"
 
 
 def test_view_with_a_query_is_not_linked_and_a_link_without_tables_has_one_row(sql: SqlSession) -> None:
