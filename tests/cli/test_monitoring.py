@@ -50,6 +50,7 @@ def families(cluster: Processes) -> list[Any]:
 def metrics(families: list[Any]) -> dict[str, set[str]]:
     """Return the label names of each metric."""
     labels_by_metric: dict[str, set[str]] = {family.name: set() for family in families if family.type == "gauge"}
+    labels_by_metric |= {f"{family.name}_total": set() for family in families if family.type == "counter"}
     for sample in (sample for family in families for sample in family.samples):
         labels_by_metric.setdefault(sample.name, set()).update(sample.labels)
     return labels_by_metric
@@ -138,6 +139,22 @@ def test_json_logging_writes_separate_main_and_audit_logs(cluster: Processes, fa
     assert any(line["message"].startswith("serves clients on port") for line in everything)
     assert {"login"} == {line["event"] for line in audit}
     assert not any(line["logger"] == "iotdb_cluster.audit" for line in everything)
+
+
+def test_doctor_shows_links_and_sites(cluster: Processes) -> None:
+    url = f"http://127.0.0.1:{cluster.member(2).web_port}"
+    script = f"""CREATE DATABASE plant; CREATE TABLE plant.pumps (pump TAG, flow DOUBLE);
+        CREATE USER north_gw 'gateway12'; CREATE SITE north USER north_gw INTO DATABASE fleet;
+        CREATE LINK center FOR DATABASE plant TO '{url}'
+          USER north_gw PASSWORD 'gateway12';
+        VERIFY LINK center; ALTER LINK center PAUSE"""
+    sql = ("sql", "-p", str(cluster.member(1).client_port), "--tables", "-e")
+    assert "EQUAL" in run_iotdb(*sql, script).stdout
+    report = run_iotdb("doctor", "-p", str(cluster.member(1).nodetool_port)).stdout
+    assert run_iotdb(*sql, "DROP LINK center; DROP SITE north").returncode == 0
+    assert re.search(r"^link center: PAUSED, complete until [-\d]+ [:\d]+ UTC, lag \d+ m?s$", report, re.MULTILINE)
+    assert re.search(r"^site north: (CURRENT|CATCHING_UP), ", report, re.MULTILINE)
+    assert "WRONG   the link 'center' is paused" in report
 
 
 def test_doctor_passes_healthy_cluster_and_reports_dead_node(cluster: Processes) -> None:
