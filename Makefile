@@ -24,7 +24,7 @@ TARGETS := $(shell sed -nE 's/^([a-z][a-z-]*):.*/\1/p' Makefile)
 EVERYDAY := test ci test-full release lint check format docs bench soak env help
 RELEASE_CHECKS := mutants fresh-seeds sim-zones powercut bitflips storage-model raft-oracle \
 	conformance agree agree-postgres agree-rules agree-types fuzz fuzz-sql fuzz-postgres upgrade test-clients \
-	failover soak-membership soak-steady soak-fleet soak-mixed soak-mqtt soak-gray
+	failover soak-membership soak-steady soak-fleet soak-mixed soak-mqtt soak-gray soak-links
 .PHONY: $(TARGETS)
 names = $(sort $(patsubst $(1)-%,%,$(filter $(1)-%,$(TARGETS))))
 
@@ -119,6 +119,9 @@ soak-mixed: env  ## three nodes of 1 GiB under collectors, queries and misbehavi
 
 soak-gray: env   ## one of NODES="3 5" gets a slow disk, CPU or network: clients of the others must not notice; FAULTS="hung:0 cpu:400"; needs root
 	$(PY) -m bench.soak.gray $(if $(NODES),--nodes $(NODES)) $(if $(FAULTS),--faults $(FAULTS))
+
+soak-links: env  ## a link between two clusters is cut and their nodes are killed for MINUTES=10: the exports of both ends must be equal
+	$(PY) -m bench.soak.links --minutes $(or $(MINUTES),10) --seed $(SEED)
 
 soak-mqtt: env   ## DEVICES=10000 publish by MQTT to three nodes for MINUTES=10, and one is killed: checks latency, recovery and every row
 	$(PY) -m bench.soak.mqtt --minutes $(or $(MINUTES),10) --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES))

@@ -212,7 +212,9 @@ class HttpChannel:
                 text = f"{url} does not respond with HTTP: {_NO_CENTER}"
                 is_lasting = True
             case _:
-                text = f"the connection to {url} was lost{_cause(error)}: check the network and the center"
+                text = (
+                    f"the connection to {url} was lost{_cause(error)}: check the network, and that this is a web_port"
+                )
         return ChannelError(text, is_lasting=is_lasting)
 
 
