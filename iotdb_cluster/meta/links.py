@@ -182,5 +182,5 @@ def _with_table(link: Link, table: LinkedTable, catalog: TableCatalog) -> Link:
     existing = [other for other in others if other.id in present]
     dropped = [other for other in others if other.id not in present and other.name != table.name]
     tables = sorted([*existing, *dropped[-DROPPED_TABLES_MAX:], table], key=lambda item: item.id)
-    kept = {item.id for item in tables}
+    kept = present | {item.id for item in tables}  # a table can have gaps before it is first recorded
     return replace(link, tables=tuple(tables), gaps=tuple(gap for gap in link.gaps if gap[0] in kept))

@@ -110,6 +110,14 @@ def record_log_loss(cluster: ClusterState, index: int, node: int) -> None:
         record_loss(cluster, Loss(index, node, (), len(slots)), slots)
 
 
+def may_lose_meta_entries(cluster: ClusterState, command: commands.Command) -> bool:
+    """Return whether a command reports that the meta group has continued without a majority of its members."""
+    group = cluster.groups.get(META_GROUP)
+    if group is None or not isinstance(command, commands.ForceGroup) or command.group != META_GROUP:
+        return False
+    return command.generation > group.generation and bool(group.lost_majorities(set(command.dead)))
+
+
 def finish_rollback(cluster: ClusterState, command: commands.FinishRollback) -> None:
     if cluster.losses and cluster.losses[-1].meta_index == command.loss:  # a later loss needs its own recovery
         cluster.rolled_back = frozenset()

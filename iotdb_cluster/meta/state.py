@@ -379,8 +379,9 @@ class MetaState:
     def _dispatch(self, index: int, command: commands.Command) -> Any:
         if isinstance(command, commands.MembershipCommand):
             losses_before = self.losses
+            loses_entries = losses.may_lose_meta_entries(self.cluster, command)
             value = self._change_membership(index, command)
-            if self.losses != losses_before:
+            if loses_entries or self.losses != losses_before:
                 self.links.break_histories()
                 self.sites.break_histories()
                 self.sites.forget_dropped_tables(self.tables)

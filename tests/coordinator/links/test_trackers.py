@@ -1,5 +1,6 @@
 """The trackers and buffers of a link, and the expiry of its unsent rows, on simulated clusters. No sender runs."""
 
+import asyncio
 from collections.abc import Iterator
 from functools import reduce
 from operator import or_
@@ -10,8 +11,9 @@ from msgspec.structs import replace
 from iotdb_cluster.cluster.maintenance import source_databases
 from iotdb_cluster.common.blocks import times_of
 from iotdb_cluster.common.limits import INT64_MIN, MIB
-from iotdb_cluster.common.link_records import Link, LinkOptions
+from iotdb_cluster.common.link_records import Link, LinkedTable, LinkOptions
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
+from iotdb_cluster.coordinator.links import reconnection
 from iotdb_cluster.coordinator.links.trackers import BufferedRows, LinkTrackers, complete_from
 from iotdb_cluster.data.link_tracking import CELL_MS, NO_CHANGES, UNKNOWN_HISTORY, TableChanges, TrackedTable
 from iotdb_cluster.meta import commands
@@ -78,6 +80,12 @@ def cell(time: int) -> Intervals:
 
 def has_trackers(trial: Trial) -> bool:
     return any(machine.data.links.trackers for node in trial.nodes for machine in trial.machines(node).values())
+
+
+@pytest.fixture(autouse=True)
+def without_senders(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the sender, which also claims the changes of a paused link, from running."""
+    monkeypatch.setattr(reconnection, "run_link", lambda *_: asyncio.Event().wait())
 
 
 @pytest.fixture
@@ -210,6 +218,11 @@ def test_rows_become_a_gap_30_days_after_they_expire(
     assert (stored_times(trial, sql), link.gaps) == (times, ())
     advance_clocks(trial, DAY + HOUR)
     assert (stored_times(trial, sql), link.gaps) == (times[1:], ((times[0], times[0]),))
+    gaps = link.gaps
+    trial.decide(
+        commands.RecordLinkedTable(trial.state().links.named("up").id, LinkedTable(link.table.id + 1, "other"))
+    )
+    assert link.gaps == gaps
     assert "link up may not have sent the expired rows of plant.meters" in caplog.text
 
 
