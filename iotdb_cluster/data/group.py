@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
@@ -96,7 +97,6 @@ from iotdb_cluster.data.link_tracking import (
     ForgetLinkTrackers,
     GroupLinks,
     ReleaseLinkChanges,
-    TableChanges,
 )
 from iotdb_cluster.data.moves import (
     DiscardImport,
@@ -697,11 +697,21 @@ class DataGroup:
         _check_same_path(database, body)
         return database
 
+    @contextmanager
+    def _recording_devices(self, header: EntryHeader, database: DatabaseState) -> Iterator[None]:
+        """Tell the trackers of links how many devices an entry adds or removes."""
+        before = database.tree.device_count() if header.database_id in self.links.watching else None
+        yield
+        if before is not None:
+            self.links.record_devices(header.database_id, database.tree.device_count() - before)
+
     def _ensure(self, index: int, header: EntryHeader, body: EnsureSeries, is_duplicate: bool) -> Any:
-        return ensure(self._schema_or_new(header, body, index), body, index, is_duplicate)
+        with self._recording_devices(header, database := self._schema_or_new(header, body, index)):
+            return ensure(database, body, index, is_duplicate)
 
     def _ensure_sets(self, index: int, header: EntryHeader, body: EnsureSets, is_duplicate: bool) -> Any:
-        return ensure_sets(self._schema_or_new(header, body, index), body, index, is_duplicate)
+        with self._recording_devices(header, database := self._schema_or_new(header, body, index)):
+            return ensure_sets(database, body, index, is_duplicate)
 
     def _create(self, index: int, header: EntryHeader, body: CreateSeriesEntry, is_duplicate: bool) -> Any:
         return create(self._schema_or_new(header, body, index), body, index, is_duplicate)
@@ -762,12 +772,8 @@ class DataGroup:
 
     def _delete_retire(self, index: int, header: EntryHeader, body: DeleteRetire, is_duplicate: bool) -> Any:
         del is_duplicate
-        database = self._schema(header)
-        devices = database.tree.device_count()
-        removed = retire(database, body, index)
-        if database.tree.device_count() < devices:  # a device that returns has no attributes
-            self.links.record(header.database_id, TableChanges(attributes=True, attributes_removed=True))
-        return removed
+        with self._recording_devices(header, database := self._schema(header)):
+            return retire(database, body, index)
 
     def _apply_statement(self, index: int, header: EntryHeader, body: EntryBody, is_duplicate: bool) -> Any:
         match body:

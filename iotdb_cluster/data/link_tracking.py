@@ -145,6 +145,7 @@ class LinkTracker(msgspec.Struct):
     claim: ClaimId | None = None
     pending: TableChanges = NO_CHANGES
     claimed: TableChanges = NO_CHANGES
+    has_deleted_devices: bool = False
 
     def add_rows(self, blocks: Sequence[Block]) -> None:
         changed = with_rows(self.pending.changed, blocks, self.cell)
@@ -187,6 +188,16 @@ class GroupLinks:
     def record(self, database_id: int, changes: TableChanges) -> None:
         for tracker in self.watching.get(database_id, ()):
             tracker.pending |= changes
+
+    def record_devices(self, database_id: int, added: int) -> None:
+        """Record a change in the number of devices, other than by cleanup.
+
+        The center keeps the attributes of a deleted device, so they have to be removed if it returns without them.
+        """
+        for tracker in self.watching.get(database_id, ()) if added else ():
+            tracker.has_deleted_devices |= added < 0
+            if tracker.has_deleted_devices:
+                tracker.pending |= TableChanges(attributes=True, attributes_removed=True)
 
     def close_buffers(self) -> None:
         """Make each link's next read report a gap, because some rows of this group's slots are in another log."""
@@ -267,6 +278,7 @@ class GroupLinks:
             new = LinkTracker(other.link, other.source, other.cell, other.meta_index)
             tracker = self.trackers.get(key) or self._start(new, stored)
             tracker.pending |= other.pending | other.claimed
+            tracker.has_deleted_devices |= other.has_deleted_devices
         self._reindex()
         for database_id in arriving:
             for tracker in self.watching.get(database_id, ()):

@@ -31,6 +31,7 @@ STOPPED_RETRY_MS = 10_000
 QUIET_FAILURES_MAX = 5  # in a row, before a temporary error is reported
 EARLY_ATTRIBUTES_MS = 30_000  # between comparisons of attributes while rows are outstanding
 PAUSE_PER_ATTRIBUTES = 10  # times the duration of such a comparison
+UNEQUAL_ATTRIBUTES_MS = 600_000  # between comparisons of attributes that wait for the first rows of their devices
 _UNKNOWN_ATTRIBUTES = TableChanges(attribute_history=True)
 
 
@@ -60,6 +61,8 @@ class TableBacklog:
         self._attributes_began_ms = 0.0
         self._attributes_due_ms = 0.0
         self._early_attributes_ms = 0.0
+        self._were_attributes_equal = True
+        self._may_have_new_devices = False
         self._unproven_claims = 0
         self._failures = 0
         self.retry_ms = 0.0
@@ -83,7 +86,9 @@ class TableBacklog:
         self._history.add(to_center(changes.history))
         self._removal.begin_round(to_center(changes.deleted), to_center(changes.changed), is_awaited=is_awaited)
         self._attributes |= structs.replace(changes, history=(), changed=(), deleted=())
-        if written or changes.history:  # these rows may be the first of a device
+        self._may_have_new_devices |= bool(changes.changed) and not self._were_attributes_equal
+        is_due = is_awaited or self._clock.monotonic_ms() >= self._attributes_began_ms + UNEQUAL_ATTRIBUTES_MS
+        if written or changes.history or (self._may_have_new_devices and is_due):  # a device's first rows
             self._attributes |= _UNKNOWN_ATTRIBUTES
         if is_awaited:
             self.retry_ms = self._attributes_due_ms = 0.0
@@ -188,10 +193,13 @@ class TableBacklog:
             self._attributes = _UNKNOWN_ATTRIBUTES if self._has_rows_to_compare else TableChanges()
             self._attribute_slices.slices.append(ALL_ATTRIBUTES)
             self._attributes_began_ms = self._clock.monotonic_ms()
+            self._were_attributes_equal = True
+            self._may_have_new_devices = False
         changes = self._compared_attributes
         removes = changes.attributes_removed
         mode = Mode(changes.attributes or removes, removes, 0 if removes else None)
         compared = await self._comparer.step(self.declared, self._attribute_slices, mode)
+        self._were_attributes_equal &= compared is None or compared.was_equal
         if not self._attribute_slices:
             now_ms = self._clock.monotonic_ms()
             self._compared_attributes = TableChanges()

@@ -66,6 +66,7 @@ class Compared(NamedTuple):
     rows: int
     repaired: Repaired
     size: int
+    was_equal: bool = True
 
 
 class Comparer:
@@ -175,7 +176,7 @@ class Comparer:
             measured = len(encoded) * min(REQUEST_GROWTH, REQUEST_MS / max(1.0, timer.elapsed_ms))
             is_slow = timer.passed
             self._request_bytes = max(REQUEST_BYTES_MIN, measured if is_slow else max(measured, self._request_bytes))
-        return Compared(piece, len(rows), response, size)
+        return Compared(piece, len(rows), response, size, was_equal=False)
 
 
 def _smaller_slices(piece: Slice, extent: Extent) -> list[Slice]:
