@@ -22,7 +22,7 @@ unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must
 
 TARGETS := $(shell sed -nE 's/^([a-z][a-z-]*):.*/\1/p' Makefile)
 EVERYDAY := test ci test-full release lint check format docs bench soak env help
-RELEASE_CHECKS := mutants fresh-seeds sim-zones powercut bitflips storage-model raft-oracle \
+RELEASE_CHECKS := mutants fresh-seeds sim-links sim-zones powercut bitflips storage-model raft-oracle \
 	conformance agree agree-postgres agree-rules agree-types fuzz fuzz-sql fuzz-postgres upgrade test-clients \
 	failover soak-membership soak-steady soak-fleet soak-mixed soak-mqtt soak-gray soak-links
 .PHONY: $(TARGETS)
@@ -134,6 +134,9 @@ sim: env         ## deterministic simulation of nodes, clients and faults: SEED=
 
 sim-membership: env ## random sequences of joins and leaves with crashes, simulated: SEED=n for one; SEEDS=m START=n JOBS=2; PRECISION=us, ns
 	$(PY) -m iotdb_cluster.simulation --growth $(if $(ROLLUPS),--rollups) $(if $(CORRECTIONS),--corrections) $(if $(SIGNALS),--signals) --jobs $(JOBS) --precision $(PRECISION) $(if $(SEEDS),--seeds $(SEEDS) --seed $(START),--seed $(SEED))
+
+sim-links: env   ## an edge and its center with faults, outages and restores, simulated: 200 seeds; SEEDS=m START=n JOBS=2
+	$(PY) -m iotdb_cluster.simulation --links --jobs $(JOBS) --seeds $(or $(SEEDS),200) --seed $(START)
 
 sim-zones: env   ## NODES=48 simulated nodes in three zones form a cluster, grow, and lose a zone; SEED=n
 	$(PY) -m iotdb_cluster.simulation --zones $(or $(NODES),48) --precision $(PRECISION) --seeds 1 --seed $(SEED)

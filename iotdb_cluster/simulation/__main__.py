@@ -17,6 +17,7 @@ import click
 
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.simulation.growth import run_sequence
+from iotdb_cluster.simulation.links.scenario import run_links
 from iotdb_cluster.simulation.mistakes import run_mistakes
 from iotdb_cluster.simulation.runs import SeedOutcome, current_commit, run_seeds
 from iotdb_cluster.simulation.swarm import run_seed
@@ -45,6 +46,7 @@ def _seeds(seed: int, seeds: int | None, deadline: float) -> Iterator[int]:
 @click.option("--corrections", "focus", flag_value="corrections", help="Run those of UPDATE and DELETE in every seed.")
 @click.option("--signals", "focus", flag_value="signals", help="Run that of a wide, sparse table in every seed.")
 @click.option("--mistakes", is_flag=True, help="Mistyped TTLs and wrong clocks instead of the swarm.")
+@click.option("--links", is_flag=True, help="Two clusters that a link connects, instead of the swarm.")
 @click.option("--zones", type=click.IntRange(6), help="Form a cluster of this many nodes and lose a zone.")
 @click.option("--precision", type=click.Choice(list(PER_MS)), default="ms", show_default=True, help="Timestamp unit.")
 @click.option("--log", "level", default="", help="Log level of the nodes; by default they log nothing.")
@@ -58,6 +60,7 @@ def main(
     tables: bool,
     focus: str | None,
     mistakes: bool,
+    links: bool,
     zones: int | None,
     precision: str,
     level: str,
@@ -78,6 +81,8 @@ def main(
     )
     if mistakes:
         scenario = partial(run_mistakes, precision=precision)
+    if links:
+        scenario = partial(run_links)
     if zones:
         scenario = partial(run_zone_loss, precision=precision, nodes=zones)
     for run in run_seeds(_seeds(seed, seeds, began + minutes * 60), jobs, scenario):
@@ -94,7 +99,7 @@ def main(
     costs = [run.cpu_s for run in finished] or [0.0]
     three_node_costs = [run.cpu_s for run in finished if run.result is not None and run.result.nodes == 3] or [0.0]
     summary = {
-        "target": "sim-zones" if zones else "sim-membership" if growth else "sim",
+        "target": "sim-links" if links else "sim-zones" if zones else "sim-membership" if growth else "sim",
         "ok": not failures,
         "seed": seed,
         "precision": precision,
