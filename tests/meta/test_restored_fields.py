@@ -37,7 +37,7 @@ RESTORED = {
     "Links": "_by_name",
     "Link": "name database selected url user options created_ms complete_until_ms verified_ms tables gaps",
     "LinkOptions": "interval_ms max_rate since ca_file proxy",
-    "LinkedTable": "id name columns breaks center_version",
+    "LinkedTable": "id name columns breaks center_version databases",
     "Sites": "_by_name",
     "Site": "name user database tag deletes_per_day created_ms identity former_identities contact_ms report tables",
     "SiteReport": "interval_ms complete_until_ms problems",
@@ -149,7 +149,7 @@ def populated() -> MetaState:
     for command in (
         commands.OfferConnection(link_id, "a"),
         commands.ConfirmConnection(link_id, Connection(1, "a")),
-        commands.RecordLinkedTable(link_id, LinkedTable(1, "pumps", ((1, "flow"),), 1, "version")),
+        commands.RecordLinkedTable(link_id, LinkedTable(1, "pumps", ((1, "flow"),), 1, "version", (7,))),
         commands.RecordLinkProgress(link_id, 5, 6),
         commands.RecordLinkGap(link_id, 1, ((1, 2),)),
     ):

@@ -10,6 +10,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, POSTGRES_MESSAGE_BYTES_MAX
+from iotdb_cluster.common.link_passwords import without_link_passwords
 from iotdb_cluster.common.postgres.queries import PostgresColumn
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.server.postgres import commands, messages
@@ -26,7 +27,6 @@ from iotdb_cluster.server.postgres.queries import SessionQueries
 from iotdb_cluster.server.postgres.resources import SessionResources
 from iotdb_cluster.server.postgres.settings import SessionSettings
 from iotdb_cluster.server.postgres.transactions import IncompleteRollback
-from iotdb_cluster.tables.parsing.parser import without_link_passwords
 
 ACTIVITY_CHARS_MAX = 1_023  # of a statement in pg_stat_activity
 INLINE_COLUMNS, INLINE_BATCH_BYTES = 8, 8 * KIB  # larger batches are encoded on a worker thread

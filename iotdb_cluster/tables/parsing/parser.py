@@ -8,6 +8,7 @@ from functools import cache as once
 from lark import Lark
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.link_passwords import LINK_KEYWORDS
 from iotdb_cluster.sql.lalr import TreeBuilder, build_parser, run_parser
 from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.sql.source import abbreviate
@@ -48,7 +49,6 @@ _OF_ANY_SESSION = re.compile(
     r"|(?:create|alter|drop|flush|verify)\s+(?:link|site)|show\s+(?:links|sites))\b",
     re.IGNORECASE,
 )
-_LINK_KEYWORDS = re.compile(r"\b(?:create|alter)\s++link\b", re.IGNORECASE)
 _VERIFY = re.compile(rf"{SPACE}verify\b", re.IGNORECASE)
 _QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
 _QUOTED_OR_COMMENT = re.compile(rf"{STRING}|{QUOTED_NAME}|--[^\n]*+|/\*(?s:.*?)(?:\*/|\Z)")
@@ -93,12 +93,6 @@ def _to_backquotes(match: re.Match[str]) -> str:
     return "`" + unquote(match[0]).replace("`", "``") + "`" if match[0].startswith('"') else match[0]
 
 
-def without_link_passwords(text: str) -> str:
-    """Return a text up to the first keywords that may begin a statement with the passwords of a link."""
-    match = _LINK_KEYWORDS.search(text) if "link" in text.lower() else None
-    return text if match is None else f"{text[: match.end()]} ..."
-
-
 def _has_link_passwords(text: str) -> bool:
     """Return whether a statement is CREATE LINK or ALTER LINK.
 
@@ -107,7 +101,7 @@ def _has_link_passwords(text: str) -> bool:
     if "link" not in text.lower():
         return False
     words = _QUOTED_OR_COMMENT.sub(" ", text).lstrip()
-    match = _LINK_KEYWORDS.search(words)
+    match = LINK_KEYWORDS.search(words)
     if match is not None and match.start() > 0:
         raise syntax_error("CREATE LINK and ALTER LINK cannot follow other text: send each statement by itself")
     return match is not None

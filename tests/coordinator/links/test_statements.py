@@ -11,9 +11,9 @@ import pytest
 from iotdb_cluster.cli.shell.splitter import split_statements
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.link_addresses import check_address
+from iotdb_cluster.common.link_passwords import without_link_passwords
 from iotdb_cluster.common.link_records import LinkOptions
 from iotdb_cluster.meta import commands
-from iotdb_cluster.tables.parsing.parser import without_link_passwords
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
