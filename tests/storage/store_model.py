@@ -83,6 +83,9 @@ SPARSE_LIMITS = {
     "storage.chunk.multi_device_writer.SPARSE_PAGE_VALUES": 3,
     "storage.chunk.multi_device_writer.SPARSE_PAGE_BYTES_MAX": 600,
     "storage.memory.memtable.MIXED_BUFFERS_MIN": 1,
+    "storage.memory.deferred_columns.PARTS_MAX": 4,
+    "storage.memory.deferred_columns.SORTED_SHARE_MAX": 0.7,
+    "storage.memory.deferred_columns.COLUMNS_PER_STEP": 2,
 }
 Series = tuple[str, str, DataType]
 

@@ -26,7 +26,8 @@ def test_a_sort_that_runs_out_of_memory_loses_no_rows(failing: str, monkeypatch:
         with pytest.raises(MemoryError):
             memtable.runs()
     write(2, b"after")
-    table = memtable.device_rows("root.sg.d", [("s", DataType.TEXT)], 2, [])
+    (source,) = memtable.device_sources("root.sg.d", [("s", DataType.TEXT)], 2, [])
+    table = source.load(0)
     (column,) = table.columns
     assert column is not None
     assert (table.times.tolist(), column.values.tolist()) == ([1, 2], [b"before", b"after"])

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import threading
 from array import array
+from collections.abc import Iterator
+from itertools import chain
 
 import numpy as np
 
@@ -11,7 +13,7 @@ from iotdb_cluster.common.blocks import RowBlock, Shape, Tablet
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INLINE_SORTED_MAX, MIB
 from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
-from iotdb_cluster.storage.memory.runs import SortedRun, WrittenRows
+from iotdb_cluster.storage.memory.runs import SortedRun, WrittenRows, is_wide_and_sparse
 from iotdb_cluster.storage.rows.device_names import GrowingNames
 
 MERGE_FACTOR = 2  # a run is merged into its predecessor if that has at most this many times its rows
@@ -109,10 +111,10 @@ class WriteBuffer:
             self.packed.append(rows)
         return rows
 
-    def written(self) -> list[WrittenRows]:
-        """Return all rows of a frozen memtable's buffer without sorting them; the caller holds the sorting lock."""
+    def written(self) -> Iterator[WrittenRows]:
+        """Return all rows of a frozen memtable's buffer. Call this with the sorting lock, and iterate without it."""
         unsorted = self.tablets + [rows.written() for rows in self.packed]
-        return [run.written() for run in self.runs] + unsorted
+        return chain(map(SortedRun.written, self.runs), unsorted)
 
     def runs_of(self, device: int, names: GrowingNames, append_lock: threading.Lock) -> list[SortedRun] | None:
         """Return runs with all rows of a device without sorting the buffer, or None if it should be sorted.
@@ -128,6 +130,8 @@ class WriteBuffer:
                 return None
             tablets, packed = sorted_tablets + self.tablets, sorted_packed + self.packed
             if sum([len(item.tablet.columns) for item in tablets]) > SEARCHED_COLUMNS_MAX:
+                return None
+            if any(map(is_wide_and_sparse, tablets)):  # a sort leaves the columns that are not read
                 return None
             extracted = [device_rows for rows in packed if (device_rows := rows.rows_of(device)) is not None]
         extracted += [device_rows for item in tablets if (device_rows := _rows_of(item, device)) is not None]

@@ -12,22 +12,25 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import Any
+from functools import partial
+from typing import Any, TypeAlias
 
 import numpy as np
 
 from iotdb_cluster.common.blocks import Block, Devices, RowBlock, Shape, span_of, times_of
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import check
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SHARED_MEMTABLE_BYTES
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, PAGE_ROWS, SHARED_MEMTABLE_BYTES
 from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.runtime.cancellation import InlineAwareLock, interruption_point
-from iotdb_cluster.storage.memory.buffers import READ_COST_ROWS, WriteBuffer
+from iotdb_cluster.storage.memory.buffers import READ_COST_ROWS, SMALL_RUN_ROWS, WriteBuffer
 from iotdb_cluster.storage.memory.newest_times import NewestTimes
 from iotdb_cluster.storage.memory.runs import SortedRun, WrittenRows
+from iotdb_cluster.storage.rows import grouping
 from iotdb_cluster.storage.rows.device_names import GrowingNames
-from iotdb_cluster.storage.rows.device_set import RowIndex
+from iotdb_cluster.storage.rows.device_set import RowIndex, row_count
 from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.rows.merge import DeferredSource, MemorySource, PagedSource
 from iotdb_cluster.storage.rows.row_set import RowSet, merge_rows, without_empty_columns
 from iotdb_cluster.storage.statistics.blocks import SeriesTotal
 from iotdb_cluster.storage.tombstones import Tombstone
@@ -42,15 +45,19 @@ SPARSE_COLUMN_OVERHEAD_BYTES = 300
 ROW_OVERHEAD_BYTES = 16  # its sequence number, and its device or its position in a run
 
 OWN_BUFFER_ROWS_MIN = 64  # a device that sends tablets of this size gets its own buffer, which rarely needs sorting
+OWN_BUFFER_SPAN_MAX = 1 / 4  # of the time partition; few tablets can follow a longer one, so a small one is shared
 OWN_BUFFERS_MAX = 256  # per-device buffers in one memtable
 BUFFERS_TRIED_MAX = 32  # existing buffers that are tried for a new shape
 MIXED_BUFFERS_MIN = 2  # a shape whose every column is already in this many unsuitable buffers gets no further one
 
+_RunRows: TypeAlias = tuple[SortedRun, RowIndex]
+
 
 class Memtable:
-    """The unflushed writes and deletions of one shard."""
+    """The unflushed writes and deletions of one shard, which belongs to the time partition with this number."""
 
-    def __init__(self) -> None:
+    def __init__(self, partition: int = 0) -> None:
+        self._partition = partition
         self.low: Position | None = None
         self.high: Position = (0, 0)
         self.bytes = 0
@@ -84,7 +91,8 @@ class Memtable:
             combined.high = max(combined.high, other.high)
             with other._sorting:
                 buffers = dict.fromkeys([*other._by_shape.values(), *other._device_buffers.values()])
-                written = [item for buffer in buffers for item in buffer.written()]
+                by_buffer = [buffer.written() for buffer in buffers]
+            written = [item for items in by_buffer for item in items]
             names = other.names.names
             numbers = None if all(isinstance(item.devices, int) for item in written) else combined.names.add_all(names)
             for tablet, devices, sequences in written:
@@ -141,7 +149,7 @@ class Memtable:
         shape, devices = block.shape, self._device_numbers(block.devices, count)
         device = devices if isinstance(devices, int) else None
         buffer = (
-            self._device_buffer(shape, device, sequence)
+            self._device_buffer(block, device, sequence)
             if device is not None and count >= OWN_BUFFER_ROWS_MIN
             else None
         )
@@ -176,9 +184,17 @@ class Memtable:
         check(len(numbers) == count, "a block of %d rows names devices for %d", count, len(numbers))
         return numbers
 
-    def _device_buffer(self, shape: Shape, device: int, sequence: int) -> WriteBuffer | None:
+    def _is_thin_history(self, block: Block) -> bool:
+        """Return whether a block has few rows, and covers much of the time partition, as in a backfill of meters."""
+        if not self._partition or len(block) >= SMALL_RUN_ROWS:
+            return False
+        first, last = span_of(block)
+        return last - first > OWN_BUFFER_SPAN_MAX * first / self._partition  # about the length of a partition
+
+    def _device_buffer(self, block: Block, device: int, sequence: int) -> WriteBuffer | None:
+        shape = block.shape
         buffer = self._device_buffers.get((device, shape))
-        if buffer is None and len(self._device_buffers) < OWN_BUFFERS_MAX:
+        if buffer is None and len(self._device_buffers) < OWN_BUFFERS_MAX and not self._is_thin_history(block):
             buffer = self._device_buffers[device, shape] = WriteBuffer(shape, device, sequence)
             self._of_device.setdefault(device, []).append(buffer)
             self.bytes += SHAPE_OVERHEAD_BYTES + COLUMN_OVERHEAD_BYTES * len(shape)
@@ -262,7 +278,10 @@ class Memtable:
 
     def _sort_buffer(self, buffer: WriteBuffer) -> list[SortedRun]:
         with self._sorting:
-            return buffer.sort(self.names, self._append_lock)
+            runs = buffer.sort(self.names, self._append_lock)
+        for run in runs:
+            run.limit_parts()
+        return runs
 
     def _buffers(
         self, wanted: Collection[SeriesKey] | None, devices: Iterable[int] | None, after: int, limit: int
@@ -332,7 +351,7 @@ class Memtable:
                 totals.append(total)
         return totals
 
-    def device_rows(
+    def device_sources(
         self,
         device: str,
         wanted: Sequence[SeriesKey],
@@ -340,22 +359,48 @@ class Memtable:
         tombstones: Sequence[Tombstone],
         low: int = INT64_MIN,
         high: int = INT64_MAX,
-    ) -> RowSet:
-        """Return a device's merged rows for the wanted series, as of sequence number `limit`.
+    ) -> list[PagedSource]:
+        """Return a device's merged rows for the wanted series, as of sequence number `limit`, in disjoint sources.
 
-        `tombstones` must be those up to `limit`. The result may include rows that are entirely null.
+        `tombstones` must be those up to `limit`. The result may include rows that are entirely null. Many columns are
+        gathered only when a scan reaches their rows, which one with a LIMIT may never do.
         """
         runs = self.device_runs(device, wanted, limit)
         parts = [(run, index) for run, rows in runs if (index := _visible(run, rows, limit, low, high)) is not None]
-        if not parts:
-            return RowSet(np.empty(0, np.int64), [None] * len(wanted))
-        row_sets = [RowSet(run.times(index), without_empty_columns(run.columns(wanted, index))) for run, index in parts]
-        sequences = [run.sequences(index) for run, index in parts]
-        for tombstone in tombstones:
-            covered = [number for number, (name, _) in enumerate(wanted) if tombstone.covers(f"{device}.{name}")]
-            for rows, written in zip(row_sets, sequences, strict=True) if covered else ():
-                _delete(device, rows, covered, written, tombstone)
-        return row_sets[0] if len(parts) == 1 and parts[0][0].distinct else merge_rows(row_sets, sequences)[0]
+        merge = partial(_merged_rows, device, wanted, tombstones)
+        if len(wanted) <= grouping.NARROW_SERIES_MAX:
+            return [MemorySource(merge(parts))] if parts else []
+        return [
+            DeferredSource(first, last, partial(merge, members))
+            if sum([row_count(index) for _, index in members]) <= PAGE_ROWS
+            else MemorySource(merge(members))
+            for first, last, members in _by_time(parts)
+        ]
+
+
+def _by_time(parts: Sequence[_RunRows]) -> list[tuple[int, int, list[_RunRows]]]:
+    """Group the rows of one device whose times overlap. Return the first time, last time and rows of each group."""
+    groups: list[tuple[int, int, list[_RunRows]]] = []
+    for times, part in sorted([(part[0].times(part[1]), part) for part in parts], key=lambda item: item[0].item(0)):
+        first, last, members = times.item(0), times.item(-1), [part]
+        if groups and first <= groups[-1][1]:
+            first, earlier_last, members = groups.pop()
+            last = max(last, earlier_last)
+            members.append(part)
+        groups.append((first, last, members))
+    return groups
+
+
+def _merged_rows(
+    device: str, wanted: Sequence[SeriesKey], tombstones: Sequence[Tombstone], parts: Sequence[_RunRows]
+) -> RowSet:
+    row_sets = [RowSet(run.times(index), without_empty_columns(run.columns(wanted, index))) for run, index in parts]
+    sequences = [run.sequences(index) for run, index in parts]
+    for tombstone in tombstones:
+        covered = [number for number, (name, _) in enumerate(wanted) if tombstone.covers(f"{device}.{name}")]
+        for rows, written in zip(row_sets, sequences, strict=True) if covered else ():
+            _delete(device, rows, covered, written, tombstone)
+    return row_sets[0] if len(parts) == 1 and parts[0][0].distinct else merge_rows(row_sets, sequences)[0]
 
 
 def _visible(run: SortedRun, rows: slice, limit: int, low: int, high: int) -> RowIndex | None:

@@ -12,6 +12,9 @@ from iotdb_cluster.common.blocks import Shape, Tablet, shape_of
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, offsets_of
 from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS, SparseColumn, join_columns, take_rows_of
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.storage.memory import deferred_columns
+from iotdb_cluster.storage.memory.deferred_columns import CellPart, DeferredColumns, UnsortedCells, are_wide_and_sparse
+from iotdb_cluster.storage.rows import grouping
 from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.device_set import RowIndex, ValuedRows, group_starts, sort_rows
 from iotdb_cluster.storage.rows.grouping import SeriesKey
@@ -36,7 +39,7 @@ class _RunInput(NamedTuple):
     owners: int | Int64Array
     times: Int64Array
     sequences: Int64Array
-    columns: Mapping[SeriesKey, Column]
+    parts: Sequence[CellPart]
     order: Int64Array | None = None
 
 
@@ -47,6 +50,7 @@ class SortedRun:
 
     Only times and sequence numbers are moved by sorting. Cells are gathered when they are read, because most readers
     need few of them. A run with sparse columns is the exception: they can only be searched in the order of its rows.
+    If it has many, each is moved when it is first read.
     """
 
     __slots__ = (
@@ -62,10 +66,15 @@ class SortedRun:
         self.all_sequences = rows.sequences if order is None else rows.sequences[order]
         self.distinct = changes is None
         self.newest = int(rows.sequences.max())
-        self._columns = rows.columns
         self._order = order if rows.order is None else rows.order if order is None else rows.order[order]
-        if any(isinstance(column, SparseColumn) for column in rows.columns.values()):
-            self._move_cells()
+        self._columns: Mapping[SeriesKey, Column]
+        if are_wide_and_sparse(rows.parts, len(times)):
+            self._columns = DeferredColumns(UnsortedCells(rows.parts, self._order), len(times))
+            self._order = None
+        else:
+            self._columns = _join_parts(rows.parts, len(times))
+            if any(isinstance(column, SparseColumn) for column in self._columns.values()):
+                self._move_cells()
         self._totals: dict[tuple[int, SeriesKey], SeriesTotal | None] = {}
         self._indexes: dict[Hashable, Any] = {}
         if owners is None:
@@ -80,7 +89,11 @@ class SortedRun:
 
     @classmethod
     def of(cls, names: DeviceNames, written: Sequence[WrittenRows]) -> SortedRun:
-        """Build a run by copying and sorting written blocks."""
+        """Build a run by sorting written blocks. Their cells are copied, unless they are wide and sparse."""
+        if len(written) <= deferred_columns.PARTS_MAX and any(map(is_wide_and_sparse, written)):
+            rows = _concat(list(map(_tablet_input, written)))
+            if are_wide_and_sparse(rows.parts, len(rows.times)):
+                return cls(names, rows._replace(times=rows.times.astype(np.int64)))
         by_shape: dict[Shape, list[WrittenRows]] = {}
         for item in written:
             by_shape.setdefault(item.tablet.shape, []).append(item)
@@ -94,11 +107,31 @@ class SortedRun:
     @classmethod
     def merge(cls, runs: Sequence[SortedRun], *, move_cells: bool = False) -> SortedRun:
         """Merge runs of one memtable. `move_cells` also sorts the cells if there are no strings, for faster reads."""
-        parts = [_RunInput(run.owners(), run.all_times, run.all_sequences, run._columns, run._order) for run in runs]
-        merged = cls(runs[0].names, _concat(parts))
-        if move_cells and all(kind is not DataType.TEXT for _, kind in merged.keys):
+        inputs = [_RunInput(run.owners(), run.all_times, run.all_sequences, *run._cells()) for run in runs]
+        merged = cls(runs[0].names, _concat(inputs))
+        if move_cells and isinstance(merged._columns, DeferredColumns):
+            if any(isinstance(run._columns, DeferredColumns) and run._columns.is_read_widely for run in runs):
+                merged._columns.sort_all()
+            merged.limit_parts()
+        elif move_cells and all(kind is not DataType.TEXT for _, kind in merged.keys):
             merged._move_cells()
         return merged
+
+    def limit_parts(self) -> None:
+        """Sort all columns if they are deferred and in many parts. This has interruption points, so hold no lock."""
+        if isinstance(self._columns, DeferredColumns) and len(self._cells().parts) > deferred_columns.PARTS_MAX:
+            self._columns.sort_all()
+
+    def _cells(self) -> UnsortedCells:
+        columns = self._columns
+        if isinstance(columns, DeferredColumns):
+            return columns.unsorted or UnsortedCells([CellPart(0, columns.sort_all())], None)
+        return UnsortedCells([CellPart(0, columns)], self._order)
+
+    def _columns_of(self, keys: Sequence[SeriesKey]) -> list[Column | None]:
+        if isinstance(self._columns, DeferredColumns):
+            return self._columns.get_all(keys)
+        return list(map(self._columns.get, keys))
 
     def _move_cells(self) -> None:
         if self._order is not None:
@@ -192,7 +225,7 @@ class SortedRun:
         return rows * size // len(self) if size else None
 
     def held_cells(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array:
-        columns = [self._columns[key] for key in wanted if key in self._columns]
+        columns = [column for column in self._columns_of(wanted) if column is not None]
         sparse = [column.rows for column in columns if isinstance(column, SparseColumn)]
         cells = rows * (len(columns) - len(sparse))
         if sparse:
@@ -210,7 +243,7 @@ class SortedRun:
         return None if column is None else column[rows if self._order is None else self._order[rows]]
 
     def columns(self, keys: Sequence[SeriesKey], rows: RowIndex) -> list[Column | None]:
-        return take_rows_of(list(map(self._columns.get, keys)), rows if self._order is None else self._order[rows])
+        return take_rows_of(self._columns_of(keys), rows if self._order is None else self._order[rows])
 
     def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
         return self.all_times[self.starts[indexes]], self.all_times[self.starts[indexes + 1] - 1]
@@ -268,11 +301,17 @@ def _owners(owners: Sequence[int | Int64Array], lengths: Sequence[int]) -> int |
     return _per_row(owners, lengths)
 
 
+def is_wide_and_sparse(written: WrittenRows) -> bool:
+    """Return whether a tablet has many columns, of which any is sparse."""
+    columns = written.tablet.columns
+    return len(columns) > grouping.NARROW_SERIES_MAX and SparseColumn in map(type, columns)
+
+
 def _tablet_input(written: WrittenRows) -> _RunInput:
     """Return views of a tablet's arrays, in the byte order in which they were written."""
     tablet, devices, sequences = written
     columns = {key: tablet.columns[index] for key, index in tablet.shape.column_indexes.items()}
-    return _RunInput(devices, tablet.times, _per_row([sequences], [len(tablet.times)]), columns)
+    return _RunInput(devices, tablet.times, _per_row([sequences], [len(tablet.times)]), [CellPart(0, columns)])
 
 
 def _concat_tablets(shape: Shape, written: Sequence[WrittenRows]) -> _RunInput:
@@ -295,21 +334,32 @@ def _concat_tablets(shape: Shape, written: Sequence[WrittenRows]) -> _RunInput:
         _owners([item.devices for item in written], lengths),
         np.concatenate([tablet.times for tablet in tablets], dtype=np.int64),
         _per_row([item.sequences for item in written], lengths),
-        columns,
+        [CellPart(0, columns)],
     )
 
 
+def _join_parts(parts: Sequence[CellPart], count: int) -> Mapping[SeriesKey, Column]:
+    """Join parts into columns of `count` cells; a part gets nulls in the columns that it lacks."""
+    if len(parts) == 1:
+        return parts[0].columns
+    placed: dict[SeriesKey, list[tuple[int, Column]]] = {}
+    for first, columns in parts:
+        for key, column in columns.items():
+            placed.setdefault(key, []).append((first, column))
+    return {key: join_columns(count, pieces) for key, pieces in placed.items()}
+
+
 def _concat(parts: Sequence[_RunInput]) -> _RunInput:
-    """Concatenate rows; a part gets nulls in the columns that it lacks."""
+    """Concatenate rows, without copying their cells."""
     if len(parts) == 1:
         return parts[0]
     lengths = [len(part.times) for part in parts]
     *firsts, count = accumulate(lengths, initial=0)
-    placed: dict[SeriesKey, list[tuple[int, Column]]] = {}
-    for first, part in zip(firsts, parts, strict=True):
-        for key, column in part.columns.items():
-            placed.setdefault(key, []).append((first, column))
-    columns = {key: join_columns(count, pieces) for key, pieces in placed.items()}
+    cells = [
+        CellPart(first + offset, columns)
+        for first, part in zip(firsts, parts, strict=True)
+        for offset, columns in part.parts
+    ]
     order = None
     if any(part.order is not None for part in parts):
         order = np.arange(count)
@@ -320,6 +370,6 @@ def _concat(parts: Sequence[_RunInput]) -> _RunInput:
         _owners([part.owners for part in parts], lengths),
         np.concatenate([part.times for part in parts], dtype=np.int64),
         np.concatenate([part.sequences for part in parts]),
-        columns,
+        cells,
         order,
     )

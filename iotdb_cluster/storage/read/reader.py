@@ -17,7 +17,7 @@ from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.digest import digest_of, series_of
 from iotdb_cluster.storage.read.latest_cache import LatestCache
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.rows.merge import MemorySource, PagedSource, in_batches, merge_sources
+from iotdb_cluster.storage.rows.merge import PagedSource, in_batches, merge_sources
 from iotdb_cluster.storage.rows.row_set import RowSet, output_column, without_empty_rows
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile, whole_file
@@ -97,20 +97,18 @@ class ShardReader:
             hidden = self._deleted_ranges(file, device, wanted)
             yield from file.row_sources(device, wanted, hidden, low, high)
 
-    def _memtable_rows(
+    def _memtable_sources(
         self, memtable: Memtable, device: str, wanted: Sequence[SeriesKey], low: int, high: int
-    ) -> RowSet:
+    ) -> list[PagedSource]:
         tombstones = [tombstone for tombstone in self.snapshot.tombstones if tombstone.sequence]
-        return memtable.device_rows(device, wanted, self.snapshot.sequence, tombstones, low, high)
+        return memtable.device_sources(device, wanted, self.snapshot.sequence, tombstones, low, high)
 
     def _sources(self, device: str, wanted: Sequence[SeriesKey], low: int, high: int) -> list[PagedSource]:
         sources: list[PagedSource] = []
         for file in self.snapshot.files:
             sources.extend(self._file_sources(file, device, wanted, low, high))
         for memtable in self.snapshot.memtables:
-            batch = self._memtable_rows(memtable, device, wanted, low, high)
-            if len(batch):
-                sources.append(MemorySource(batch))
+            sources += self._memtable_sources(memtable, device, wanted, low, high)
         return sources
 
     def rows(
@@ -217,9 +215,9 @@ class ShardReader:
                     stored = StoredBlocks(source, *source.statistics()) if isinstance(source, RowGroupSource) else None
                     sources.append(BlockSource(source, stored))
             for memtable in self.snapshot.memtables:
-                batch = self._memtable_rows(memtable, device, [key], low, high)
-                if len(batch):
-                    sources.append(BlockSource(MemorySource(batch), None))
+                sources += [
+                    BlockSource(each, None) for each in self._memtable_sources(memtable, device, [key], low, high)
+                ]
         return sources
 
     def device_spans(self, path: str) -> list[tuple[str, int, int, int]]:

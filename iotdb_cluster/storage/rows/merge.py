@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right, insort
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Protocol
 
 import numpy as np
@@ -42,6 +42,19 @@ class MemorySource:
 
     def load(self, page: int) -> RowSet:
         return self.rows if len(self.firsts) == 1 else self.rows[page * PAGE_ROWS : (page + 1) * PAGE_ROWS]
+
+
+class DeferredSource:
+    """A paged source with one page, whose rows are computed when it is loaded."""
+
+    def __init__(self, first: int, last: int, compute: Callable[[], RowSet]) -> None:
+        self.firsts = np.array([first])
+        self.lasts = np.array([last])
+        self._compute = compute
+
+    def load(self, page: int) -> RowSet:
+        del page
+        return self._compute()
 
 
 class _Cursor:

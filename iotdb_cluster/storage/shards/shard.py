@@ -10,6 +10,7 @@ from itertools import count
 from typing import NamedTuple
 
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.storage.disk.filenames import GENERATION_SHIFT, directory_number
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
 from iotdb_cluster.storage.memory.memtable import Memtable
@@ -116,7 +117,7 @@ class Shard:
         self.outdated: dict[ShardFile, bool] = {}  # of the surveyed files: whether a rewrite would add statistics
         self.abandoned = False  # its database is dropped, but this replica has not applied that yet
         self.is_confirmed = False  # since it was loaded, a majority of the replicas has found no point missing
-        self.active = Memtable()
+        self.active = Memtable(key_partition(self.id.shard_key))
         self.sealed: list[SealedMemtable] = []
         self.tombstones: list[Tombstone] = list(state.tombstones)
 
@@ -141,7 +142,7 @@ class Shard:
     def seal(self) -> None:
         """Freeze the active memtable."""
         self.sealed.append(SealedMemtable(self.active, self.sequence))
-        self.active = Memtable()
+        self.active = Memtable(key_partition(self.id.shard_key))
         self.is_new = False
 
     def mark_changed(self) -> None:
