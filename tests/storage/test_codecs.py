@@ -17,7 +17,14 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage import round_values
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
 from iotdb_cluster.storage.codecs.numbers import PageRanges, decode_ranges
-from iotdb_cluster.storage.codecs.pages import decode_values, encode_values
+from iotdb_cluster.storage.codecs.pages import (
+    decode_bits,
+    decode_marks,
+    decode_values,
+    encode_bits,
+    encode_marks,
+    encode_values,
+)
 from iotdb_cluster.storage.statistics.blocks import from_bits, largest_magnitude, smallest_magnitude, to_bits
 from iotdb_cluster.storage.statistics.extremes import segment_bounds
 from iotdb_cluster.storage.statistics.sums import segment_sums
@@ -209,3 +216,24 @@ def test_round_values_rounds_halves_up_and_keeps_special_values() -> None:
     assert floats.dtype == np.float32
     assert np.allclose(floats, [20.72, 3.14], atol=1e-5)
     assert round_values(np.array([5], np.int32), 2).tolist() == [5]
+
+
+@pytest.mark.parametrize("level", [4, 8])
+def test_marked_rows_decode_to_their_bitmap(level: int) -> None:
+    rng, codecs = np.random.default_rng(level), set()
+    for _ in range(200):
+        count = int(rng.choice([40, 512, 3_000, 40_000]))
+        bits = rng.random(count) < rng.choice([0, 0.001, 0.01, 0.1])
+        bits[:: rng.choice([100, count])] = True
+        bits[rng.integers(count) :][: rng.integers(1, 6)] = True
+        bits[[0, -1]] = rng.random(2) < 0.5
+        bits[count // 2] = True
+        rows = np.flatnonzero(bits)
+        for codec, data in encode_marks(rows, count, level, 0), encode_bits(bits, level):
+            codecs.add(codec)
+            assert np.array_equal(decode_bits(codec, CODEC_VERSION, data, count), bits)
+            assert np.array_equal(decode_marks(codec, CODEC_VERSION, data, count), rows)
+            if codec is Codec.RUNS:
+                with pytest.raises(CorruptData):
+                    decode_marks(codec, CODEC_VERSION, data, count + 1)
+    assert {Codec.RUNS} < codecs

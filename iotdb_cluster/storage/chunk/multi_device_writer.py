@@ -17,7 +17,7 @@ from iotdb_cluster.storage.chunk.page_filters import TextPages
 from iotdb_cluster.storage.chunk.pages import PageRecord
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
 from iotdb_cluster.storage.codecs.numbers import EncodingHints, encode_lines
-from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits
+from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits, encode_marks
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets
 
@@ -144,7 +144,11 @@ class MultiDeviceWriter:
         """Write which rows of a page have a value. Sparse columns with the same rows, as in a message, share it."""
         rows = column.rows.astype(np.int32).tobytes() if isinstance(column, SparseColumn) else b""
         if (record := self._page_bitmaps.get(rows)) is None:
-            encoded = encode_bits(column.mask(), self._level, int(SMALL_BITMAP_SHARE * values_bytes))
+            small_bytes = int(SMALL_BITMAP_SHARE * values_bytes)
+            if isinstance(column, SparseColumn):
+                encoded = encode_marks(column.rows, len(column), self._level, small_bytes)
+            else:
+                encoded = encode_bits(column.mask(), self._level, small_bytes)
             record = self._write_encoded(count, *encoded)
             if rows:
                 self._page_bitmaps[rows] = record

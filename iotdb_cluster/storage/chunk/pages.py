@@ -18,7 +18,7 @@ from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.page_filters import WORD_BYTES
 from iotdb_cluster.storage.codecs.ids import Codec, take_nested
 from iotdb_cluster.storage.codecs.numbers import PageRanges, decode_ranges, decode_slice
-from iotdb_cluster.storage.codecs.pages import decode_bits, decode_values
+from iotdb_cluster.storage.codecs.pages import decode_bits, decode_marks, decode_values
 from iotdb_cluster.storage.disk.durable import read_fault
 
 LZ4_FACTOR_MAX = 260  # LZ4 never shrinks data by more, which bounds what a corrupt length can allocate
@@ -148,8 +148,12 @@ class PageReader:
             return np.arange(rows if self.presence(record, bitmap, rows) is None else 0)
         key = self.path, bitmap[0], record[3]
         if (numbers := self.cache.pages.get(key)) is None:
-            valid = self.presence(record, bitmap, rows)
-            numbers = Column(DataType.INT64, np.arange(rows) if valid is None else valid.nonzero()[0])
+            offset, length, crc, _, codec, version, _ = bitmap
+            numbers = Column(
+                DataType.INT64, decode_marks(codec, version, self.read(offset, length, crc, "a bitmap"), rows)
+            )
+            if len(numbers) != record[3]:
+                raise CorruptData(f"{self.path}: a page of {record[3]} cells has a bitmap of {len(numbers)}")
             self.cache.pages.offer(key, numbers)
         return np.asarray(numbers.values)
 

@@ -406,12 +406,30 @@ def encode_runs(values: Array, level: int) -> Encoded:
     )
 
 
+def encode_marked_rows(rows: Array, count: int, level: int) -> Encoded:
+    """Run-length encode `count` booleans that are true at the ascending `rows`, of which there is at least one."""
+    (gaps,) = (rows[1:] != rows[:-1] + 1).nonzero()
+    edges = np.empty(2 * len(gaps) + 4, np.int32)
+    edges[0], edges[1], edges[-2], edges[-1] = 0, rows[0], rows[-1] + 1, count
+    edges[2:-2:2] = rows[gaps] + 1
+    edges[3:-2:2] = rows[gaps + 1]
+    is_first_marked = rows.item(0) == 0
+    lengths = (edges[1:] - edges[:-1])[int(is_first_marked) : -1 if rows.item(-1) == count - 1 else None]
+    first = pack_nested((Codec.PLAIN, bytes([is_first_marked])))
+    return Codec.RUNS, struct.pack("<I", len(lengths)) + first + pack_nested(_encode_pco(lengths, level, 0))
+
+
 def _encode_best_pco(values: Array, level: int) -> Encoded:
     return min((_encode_pco(values, level, order) for order in (0, 1)), key=lambda encoded: len(encoded[1]))
 
 
 def decode_runs(dtype: np.dtype[Any], data: bytes, count: int) -> Array:
     """Decode a run-length encoded page of `count` values."""
+    return np.repeat(*runs_of_page(dtype, data, count))
+
+
+def runs_of_page(dtype: np.dtype[Any], data: bytes, count: int) -> tuple[Array, Array]:
+    """Return the value and the length of each run in a run-length encoded page of `count` values."""
     (runs,) = struct.unpack_from("<I", data)
     if not 0 < runs <= count:
         raise CorruptData(f"a page of {count} cells has {runs} runs")
@@ -419,14 +437,15 @@ def decode_runs(dtype: np.dtype[Any], data: bytes, count: int) -> Array:
     if dtype == np.bool_:
         if len(inner) != 1 or inner[0] > 1:
             raise CorruptData("a run-length encoded boolean page lacks its first value")
-        starts = (np.arange(runs) + inner[0]) % 2 == 1
+        starts = np.zeros(runs, np.bool_)
+        starts[1 - inner[0] :: 2] = True
     else:
         starts = decode_numbers(dtype, codec, version, inner, runs)
     codec, version, inner, end = take_nested(data, offset)
     lengths = decode_numbers(np.dtype(np.int32), codec, version, inner, runs)
     if end != len(data) or int(lengths.min()) < 1 or int(lengths.sum(dtype=np.int64)) != count:
         raise CorruptData(f"the runs of a page do not add up to {count} cells")
-    return np.repeat(starts, lengths)
+    return starts, lengths
 
 
 # --- decoding ---------------------------------------------------------------------------------------------------------

@@ -11,7 +11,7 @@ import struct
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, TextColumn, Values
+from iotdb_cluster.common.columns import Array, BoolArray, TextColumn, Values
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL, decode_bytes, encode_bytes
@@ -21,13 +21,15 @@ from iotdb_cluster.storage.codecs.numbers import (
     FastNumberEncoder,
     NumberEncoder,
     decode_numbers,
-    decode_runs,
+    encode_marked_rows,
     encode_runs,
+    runs_of_page,
 )
 from iotdb_cluster.storage.codecs.strings import decode_strings, encode_strings
 
 BIT_RUNS_CELLS_MIN = 512
 BIT_RUNS_FACTOR, BIT_RUNS_FACTOR_THOROUGH = 32, 4  # average run length from which RUNS is tried
+SCATTERED_ROWS_MIN = 16  # fewer marked rows are taken to be irregular
 
 
 def encode_bits(bits: BoolArray, level: int, small_bytes: int = 0) -> Encoded:
@@ -42,12 +44,42 @@ def encode_bits(bits: BoolArray, level: int, small_bytes: int = 0) -> Encoded:
     return encoded
 
 
+def encode_marks(rows: Array, count: int, level: int, small_bytes: int) -> Encoded:
+    """Encode `count` bits that are set at the ascending `rows`, like `encode_bits`.
+
+    Only RUNS compresses rare and irregular bits well, and it needs no work for the others.
+    """
+    if count >= max(BIT_RUNS_CELLS_MIN, 2 * BIT_RUNS_FACTOR * len(rows)):
+        gaps = rows[1:] - rows[:-1]
+        if len(rows) < SCATTERED_ROWS_MIN or 2 * np.count_nonzero(gaps[1:] == gaps[:-1]) < len(gaps):
+            return encode_marked_rows(rows, count, level)
+    bits = np.zeros(count, np.bool_)
+    bits[rows] = True
+    return encode_bits(bits, level, small_bytes)
+
+
+def decode_marks(codec: int, version: int, data: bytes, count: int) -> Array:
+    """Return the rows at which a page of `count` bits is set."""
+    if codec != Codec.RUNS or version != CODEC_VERSION:
+        return decode_bits(codec, version, data, count).nonzero()[0]
+    bits, lengths = _bit_runs(data, count)
+    marked = slice(0 if bits[0] else 1, None, 2)
+    ends, counts = lengths.cumsum(dtype=np.int64)[marked], lengths[marked]
+    rows: Array = (ends - counts.cumsum(dtype=np.int64)).repeat(counts)
+    rows += np.arange(len(rows))
+    return rows
+
+
+def _bit_runs(data: bytes, count: int) -> tuple[Array, Array]:
+    try:
+        return runs_of_page(np.dtype(np.bool_), data, count)
+    except struct.error as error:
+        raise CorruptData(f"a bitmap of {count} bits cannot be decoded: {error}") from error
+
+
 def decode_bits(codec: int, version: int, data: bytes, count: int) -> BoolArray:
     if codec == Codec.RUNS and version == CODEC_VERSION:
-        try:
-            return decode_runs(np.dtype(np.bool_), data, count)
-        except struct.error as error:
-            raise CorruptData(f"a bitmap of {count} bits cannot be decoded: {error}") from error
+        return np.repeat(*_bit_runs(data, count))
     plain = decode_bytes(codec, version, data, (count + 7) // 8)
     if len(plain) != (count + 7) // 8:
         raise CorruptData(f"a bitmap of {count} bits holds {len(plain)} bytes")
