@@ -10,7 +10,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.table_sql.bind.added_columns import with_added_columns
 from iotdb_cluster.table_sql.bind.expressions import SelectState
 from iotdb_cluster.table_sql.bind.grouping_sets import GroupKey
-from iotdb_cluster.table_sql.bind.scopes import GroupedSelect, Relation, RelationField, Workspace
+from iotdb_cluster.table_sql.bind.scopes import GroupedSelect, IndexedFields, Relation, RelationField, Workspace
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.operators import all_of
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
@@ -45,7 +45,7 @@ class GroupByBinder:
     ) -> None:
         self._workspace, self._source, self._select_state = workspace, source, select_state
         self._has_subtotals = len(sets) > 1
-        self._labels = {name: field.label for field in reversed(source.fields) for name in field.value.sql.columns}
+        self._labels = IndexedFields.of(source.fields).labels
         self._keys: dict[str, SqlValue] = {}  # by the names of their columns
         self._names: dict[Hashable, str] = {}
         self._columns: dict[Sql, Sql] = {}

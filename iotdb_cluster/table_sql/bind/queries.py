@@ -17,6 +17,7 @@ from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.joins import cross_join, join
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, Workspace
 from iotdb_cluster.table_sql.bind.selects import SelectBinder
+from iotdb_cluster.table_sql.bind.table_fields import TableFields, table_fields
 from iotdb_cluster.table_sql.bind.views import view_fields, view_workspace, with_client_types, with_written_names
 from iotdb_cluster.table_sql.bind.window_tables import window_table
 from iotdb_cluster.table_sql.errors import shorten, too_complex, unsupported
@@ -48,7 +49,7 @@ from iotdb_cluster.table_sql.plan.nodes import (
     With,
 )
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.tables.catalog import UNNAMED_PREFIX, Category, QuerySource, SavedQuery, Table
+from iotdb_cluster.tables.catalog import QuerySource, SavedQuery, Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.saved_queries import ExpandedView
 
@@ -328,6 +329,9 @@ class _Binder:
         alias = node.args.get("alias")
         if alias is None:
             return relation
+        qualifier = (alias.name.lower(),)
+        if isinstance(stored := relation.fields, TableFields) and not alias.columns:
+            return replace(relation, fields=table_fields(stored.table, stored.first, qualifier, is_aliased=True))
         fields = [field for field in relation.fields if not field.hidden]
         labels = [field.label for field in fields]
         if alias.columns:
@@ -337,7 +341,6 @@ class _Binder:
                     f"'{shorten(alias.name)}' has {len(fields)} columns, but {len(alias.columns)} names", "42P10"
                 )
             labels[: len(alias.columns)] = [column.name for column in alias.columns]
-        qualifier = (alias.name.lower(),)
         fields = [
             replace(
                 field,
@@ -353,28 +356,12 @@ class _Binder:
 
     def _scan(self, table: Table, qualifier: tuple[str, ...]) -> Relation:
         workspace = self._workspace
-        fields = [
-            RelationField(
-                column.name,
-                workspace.new_column(column.type),
-                qualifier,
-                hidden=column.name.startswith(UNNAMED_PREFIX),
-                is_time=column.category is Category.TIME,
-                stored=column,
-            )
-            for column in table.columns
-        ]
-        columns = {field.value.name: column for field, column in zip(fields, table.columns, strict=True)}
-        scan = workspace.add_scan(table, columns)
+        fields = table_fields(table, workspace.names.reserve(len(table.columns)), qualifier)
+        scan = workspace.add_scan(table, fields.columns.copy())
         if table.is_system:
             return Relation(TableRead(scan), fields)
-        order = [
-            OrderTerm(ColumnRef(name), column.type)
-            for category in (Category.TAG, Category.TIME)
-            for name, column in columns.items()
-            if column.category is category
-        ]
-        workspace.device_keys.update(dict.fromkeys(columns, tuple(key.name for key in order[:-1])))
+        order = [OrderTerm(ColumnRef(name), fields.columns[name].type) for name in (*fields.tags, *fields.times)]
+        workspace.device_keys.update(dict.fromkeys(fields.columns, tuple(key.name for key in order[:-1])))
         return Relation(TableRead(scan), fields, order)
 
     def _values(self, node: exp.Values, context: _Context) -> Relation:

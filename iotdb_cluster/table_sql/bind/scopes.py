@@ -58,6 +58,28 @@ class RelationField:
         return self.qualifier[-len(qualifier) :] == qualifier if qualifier else self.is_system or not self.hidden
 
 
+class IndexedFields(list[RelationField]):
+    """Fields that keep their indexes. Never modify the list."""
+
+    @classmethod
+    def of(cls, fields: Sequence[RelationField]) -> IndexedFields:
+        return fields if isinstance(fields, IndexedFields) else IndexedFields(fields)
+
+    @cached_property
+    def by_name(self) -> dict[str, list[RelationField]]:
+        """The fields with each label, in lower case."""
+        fields: dict[str, list[RelationField]] = {}
+        for column in self:
+            if column.label is not None:
+                fields.setdefault(column.label.lower(), []).append(column)
+        return fields
+
+    @cached_property
+    def labels(self) -> Mapping[str, str | None]:
+        """The label of the first field that reads each column."""
+        return {name: column.label for column in reversed(self) for name in column.value.sql.columns}
+
+
 @dataclass(frozen=True, slots=True)
 class Relation:
     """A bound table, join or subquery: its plan, and the names of its columns.
@@ -113,11 +135,7 @@ class ColumnScope:
 
     @cached_property
     def _by_name(self) -> dict[str, list[RelationField]]:
-        fields: dict[str, list[RelationField]] = {}
-        for column in self.fields:
-            if column.label is not None:
-                fields.setdefault(column.label.lower(), []).append(column)
-        return fields
+        return IndexedFields.of(self.fields).by_name
 
     def find(self, node: exp.Column) -> RelationField | None:
         """Return the innermost column with a name, or None. Raises CallerError if the name is ambiguous.

@@ -193,6 +193,10 @@ class SqlValue:
 NULL = SqlValue(Sql("(NULL)"), None, is_repeatable=True)
 
 
+def column_name(number: int) -> str:
+    return f"c{number}"
+
+
 def column_value(name: str, kind: Type) -> SqlValue:
     return SqlValue(ColumnRef(name), kind, is_column=True, is_repeatable=True)
 
@@ -214,8 +218,12 @@ class ColumnNames:
         self._results = 0
 
     def new(self) -> str:
-        self._count += 1
-        return f"c{self._count}"
+        return column_name(self.reserve(1))
+
+    def reserve(self, count: int) -> int:
+        """Allocate consecutive names, and return the number of the first; see `column_name`."""
+        self._count += count
+        return self._count - count + 1
 
     def new_result(self) -> str:
         """Return a name for a column of the statement's result.

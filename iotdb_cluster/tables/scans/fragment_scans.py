@@ -33,8 +33,7 @@ from iotdb_cluster.tables.scans.fragments import (
 from iotdb_cluster.tables.scans.interface import FragmentScan
 from iotdb_cluster.tables.scans.row_scans import (
     BOUNDED_REQUEST_BYTES,
-    key_of,
-    makes_rows,
+    needed_measurements,
     order_by_set,
     runs_by_set,
     source_keys,
@@ -100,11 +99,7 @@ class FragmentCursor:
         needs_all_rows = not (fragment.bounds or fragment.patterns)  # otherwise each row that passes has a wanted field
         for number, (indexes, _) in enumerate(self._unread):
             for members, first, positions in runs_by_set(devices.selection, self._chunk[indexes]):
-                measurements = tuple(
-                    item
-                    for item in members.measurements
-                    if key_of(item) in self._wanted or (needs_all_rows and makes_rows(devices, item))
-                )
+                measurements = needed_measurements(devices, members, self._wanted, with_rows=needs_all_rows)
                 if measurements:
                     groups = (indexes[first : first + len(positions)] + number * len(self._chunk)).tolist()
                     names = devices.selection.names(positions)

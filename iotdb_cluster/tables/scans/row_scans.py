@@ -55,6 +55,18 @@ def makes_rows(devices: DeviceList, measurement: MeasurementInfo) -> bool:
     return devices.table.view is not None or measurement.name == ROW_MARKER
 
 
+def needed_measurements(
+    devices: DeviceList, members: MatchedMeasurementSet, wanted: Collection[FieldKey], *, with_rows: bool = True
+) -> tuple[MeasurementInfo, ...]:
+    """Return the wanted measurements of a set and, `with_rows`, those that make rows."""
+    if with_rows and devices.table.view is not None:
+        return members.measurements
+    marker = ROW_MARKER if with_rows else None
+    names = {marker, *(name for name, _ in wanted)}
+    named = [item for item in members.measurements if item.name in names]  # there may be thousands of others
+    return tuple([item for item in named if item.name == marker or key_of(item) in wanted])
+
+
 def order_by_set(selection: DeviceSelection) -> Int64Array:
     return np.argsort(selection.set_of, kind="stable") if len(selection.sets) > 1 else np.arange(len(selection))
 
@@ -100,9 +112,7 @@ class TableRowFetcher:
         return None
 
     def _measurements(self, members: MatchedMeasurementSet) -> tuple[MeasurementInfo, ...]:
-        return tuple(
-            item for item in members.measurements if key_of(item) in self._wanted or makes_rows(self._devices, item)
-        )
+        return needed_measurements(self._devices, members, self._wanted)
 
     def _part(self, members: MatchedMeasurementSet, positions: Int64Array) -> DevicePart:
         read, names = self._measurements(members), self._devices.selection.names(positions)

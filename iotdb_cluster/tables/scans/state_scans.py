@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import starmap
@@ -36,6 +36,7 @@ from iotdb_cluster.tables.scans.row_scans import (
     FieldKey,
     key_of,
     makes_rows,
+    needed_measurements,
     order_by_set,
     runs_by_set,
     source_keys,
@@ -43,6 +44,9 @@ from iotdb_cluster.tables.scans.row_scans import (
 from iotdb_cluster.tables.views import source_types
 
 STACKED_ROWS_MAX = 1_024  # with more rows in a batch, its fields are converted one by one
+# A request for latest values costs a data group time for each field, so it has this many devices, ...
+LATEST_DEVICES_MIN = 64
+LATEST_STATES_FACTOR = 3  # ... if its values are numbers and at most this many times the usual limit
 
 Outputs = Callable[[MeasurementInfo], Sequence[tuple[int, Needs]]]  # the numbers and needs of a measurement's outputs
 
@@ -50,6 +54,7 @@ Outputs = Callable[[MeasurementInfo], Sequence[tuple[int, Needs]]]  # the number
 def _parts(
     devices: DeviceList,
     chunk: Int64Array,
+    wanted: Collection[FieldKey],
     outputs_of: Outputs,
     groups: Int64Array,
     count: int,
@@ -59,7 +64,7 @@ def _parts(
     parts = []
     is_listed, stride = count > 1 and bool((groups != np.arange(len(chunk))).any()), int(count > 1)
     for members, first, positions in runs_by_set(devices.selection, chunk):
-        read = tuple(filter(outputs_of, members.measurements))
+        read = needed_measurements(devices, members, wanted)
         outputs = tuple(
             AggregateOutput(position, needs, number * count + (0 if is_listed else first * stride))
             for position, measurement in enumerate(read)
@@ -250,7 +255,13 @@ class AggregateCursor:
             for begin in range(0, len(chunk), size):
                 portion = slice(begin, begin + size)
                 parts = _parts(
-                    scan.devices, chunk[portion], self._outputs_of, groups[portion], len(leaders), self._layers
+                    scan.devices,
+                    chunk[portion],
+                    self._outputs,
+                    self._outputs_of,
+                    groups[portion],
+                    len(leaders),
+                    self._layers,
                 )
                 added = yield Aggregate(parts, with_times, starts, ends)
                 response = merge_responses([response, added]) if response else added
@@ -278,9 +289,7 @@ class LatestCursor:
         devices = self._devices = scan.devices
         self._scan = scan
         self._fields = [devices.table.by_name[name] for name in scan.fields]
-        row_measurements = [
-            item for members in devices.selection.sets for item in members.measurements if makes_rows(devices, item)
-        ]
+        row_measurements = [item for each in devices.selection.sets for item in needed_measurements(devices, each, ())]
         keys = dict.fromkeys(
             [*(key for field in self._fields for key in source_keys(field)), *map(key_of, row_measurements)]
         )
@@ -306,11 +315,18 @@ class LatestCursor:
     def _source(self, key: FieldKey) -> tuple[StateKind, int]:
         return (ClientType[key[1]].stored_type, Needs.ENDS), self._numbers[key]
 
+    def _request_devices(self) -> int:
+        """Return how many devices one request may have."""
+        fitting = scale_to_budget(STATES_MAX) // len(self._numbers)
+        if fitting < LATEST_DEVICES_MIN and all(field.type.stored_type.width for field in self._fields):
+            fitting = min(LATEST_DEVICES_MIN, LATEST_STATES_FACTOR * fitting)
+        return max(1, min(self._chunk_size, fitting))
+
     def next(self) -> Steps[pa.RecordBatch | None]:
         while len(self._unread):
-            size = max(1, min(self._chunk_size, scale_to_budget(STATES_MAX) // len(self._numbers)))
+            size = self._request_devices()
             chunk, self._unread = self._unread[:size], self._unread[size:]
-            parts = _parts(self._devices, chunk, self._outputs_of, np.arange(len(chunk)), len(chunk))
+            parts = _parts(self._devices, chunk, self._numbers, self._outputs_of, np.arange(len(chunk)), len(chunk))
             results, has_rows = [], np.ones(len(chunk), np.bool_)
             for end in self._scan.ends:
                 response: StatesByKind = yield Latest(
