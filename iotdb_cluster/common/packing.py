@@ -17,12 +17,14 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, RowBatch, TextColumn, Values, native, offsets_of
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import DataType
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 T = TypeVar("T")
 
 VERSION = 1
+_SPARSE = 2  # since cluster level 8
 _HEAD = struct.Struct(">BI")
 _LENGTH = struct.Struct(">I")
 
@@ -121,20 +123,27 @@ class ChecksumEnvelope:
         return version, content
 
 
-def pack_columns(columns: Sequence[Column]) -> tuple[list[list[int]], list[bytes]]:
-    """Serialize columns. Return [type, count, has nulls] for each column, and the buffers in column order."""
+def pack_columns(columns: Sequence[Column], *, keeps_sparse: bool = False) -> tuple[list[list[int]], list[bytes]]:
+    """Serialize columns. Return [type, count, has nulls] for each column, and the buffers in column order.
+
+    With `keeps_sparse`, a sparse column has `_SPARSE` as its third number, and its row numbers in place of a bitmap.
+    """
     descriptors: list[list[int]] = []
     buffers: list[bytes] = []
     for column in columns:
-        descriptors.append([int(column.type), len(column), int(column.valid is not None)])
-        values = column.values
+        sparse = column if keeps_sparse and isinstance(column, SparseColumn) else None
+        valid = column.valid if sparse is None else None
+        descriptors.append([int(column.type), len(column), int(valid is not None) if sparse is None else _SPARSE])
+        values = column.values if sparse is None else sparse.cells
         if isinstance(values, TextColumn):
             buffers.append(values.lengths.astype("<i4").tobytes())
             buffers.append(values.packed())
         else:
             buffers.append(np.asarray(native(values)).tobytes())
-        if column.valid is not None:
-            buffers.append(np.packbits(column.valid).tobytes())
+        if sparse is not None:
+            buffers.append(sparse.rows.astype("<i4").tobytes())
+        elif valid is not None:
+            buffers.append(np.packbits(valid).tobytes())
     return descriptors, buffers
 
 
@@ -146,11 +155,18 @@ def unpack_columns(descriptors: Sequence[Sequence[int]], buffers: Sequence[memor
         data_type = DataType(code)
         values: Values
         if data_type is DataType.TEXT:
-            values = TextColumn(offsets_of(np.frombuffer(buffers[index], "<i4", count)), buffers[index + 1])
+            values = TextColumn(offsets_of(np.frombuffer(buffers[index], "<i4")), buffers[index + 1])
             index += 2
         else:
             values = np.frombuffer(buffers[index], data_type.dtype)
             index += 1
+        if has_nulls == _SPARSE:
+            rows = np.frombuffer(buffers[index], "<i4").astype(np.intp)
+            index += 1
+            if len(rows) != len(values):
+                raise CorruptData(f"a packed column has {len(values)} values for {len(rows)} rows")
+            columns.append(SparseColumn(data_type, count, rows, values))
+            continue
         valid = None
         if has_nulls:
             valid = np.unpackbits(np.frombuffer(buffers[index], np.uint8), count=count).astype(np.bool_)

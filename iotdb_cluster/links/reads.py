@@ -26,6 +26,7 @@ from iotdb_cluster.links.slices import Extent, Slice
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.metadata.table_listing import TableListing
 from iotdb_cluster.query.requests import ListTableDevices, Steps
+from iotdb_cluster.storage.rows.grouping import NARROW_SERIES_MAX
 from iotdb_cluster.storage.rows.packed_names import names_at
 from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.tables.arrays import from_arrow, to_int64
@@ -35,6 +36,7 @@ from iotdb_cluster.tables.scans.interface import AggregateScan, DeviceFilter, De
 from iotdb_cluster.tables.scans.row_scans import ScannedRows, TableRowFetcher, merge_series, source_keys
 from iotdb_cluster.tables.scans.state_scans import AggregateCursor, LatestCursor
 
+PIECES_PER_LIMIT = 2  # the pieces of an extent leave room for rows that are distributed unevenly
 COPIES = 2  # of the rows, while their pieces are joined
 
 
@@ -190,14 +192,21 @@ def read_slice(mapping: TableMapping, piece: Slice, bytes_max: int) -> Steps[Lin
         return LinkRows()
     devices = yield from _devices_with_rows(mapping, piece)
     collected = _CollectedRows(mapping)
-    fetcher = TableRowFetcher(RowScan(devices, (), low, high), collected.wanted)
+    is_wide = len(collected.wanted) > NARROW_SERIES_MAX
+    fetcher = TableRowFetcher(RowScan(devices, (), low, high), collected.wanted, bytes_max if is_wide else 0)
+    is_estimated = False
     with Reservation("the rows of a link") as reservation:
         while (scanned := (yield from fetcher.pull())) is not None:
             for rows in scanned:
                 collected.add(rows)
             reservation.resize(COPIES * collected.nbytes)
-            if collected.nbytes > bytes_max and collected.rows > 1:
-                return (yield from _extent(mapping, devices, (low, high), collected, bytes_max))
+            is_full = collected.nbytes > bytes_max
+            # A stream has a cell for each null, so it would take long to reach the limit.
+            if collected.rows > 1 and (is_full or (is_wide and fetcher.is_streaming and not is_estimated)):
+                extent = yield from _extent(mapping, devices, (low, high), collected, bytes_max)
+                if is_full or extent.pieces > PIECES_PER_LIMIT:
+                    return extent
+                is_estimated = True
         return collected.join(devices)
 
 
@@ -218,7 +227,7 @@ def _extent(
         lifetimes += float((lasts.astype(np.float64) - firsts).sum())
     if mapping.table.view is not None:  # its points were counted
         rows = rows * sample.rows // max(1, sample.values)
-    pieces = math.ceil(2 * sample.nbytes * max(1, rows / sample.rows) / bytes_max)
+    pieces = math.ceil(PIECES_PER_LIMIT * sample.nbytes * max(1, rows / sample.rows) / bytes_max)
     lifetime = mapping.time_factor * lifetimes / max(1, count)
     return Extent(pieces, rows, count, _center_time(mapping, first), _center_time(mapping, last), lifetime)
 
@@ -239,7 +248,7 @@ def _read_attributes(mapping: TableMapping, piece: Slice, bytes_max: int) -> Ste
                 parts[name].append((count, column))
         count += len(devices)
     if count > len(names):
-        return Extent(math.ceil(2 * size / bytes_max), count, count, 0, 0, 0.0)
+        return Extent(math.ceil(PIECES_PER_LIMIT * size / bytes_max), count, count, 0, 0, 0.0)
     joined = {name: join_columns(count, pieces) for name, pieces in parts.items() if pieces}
     fields = {name: mapping.center_values(name, column) for name, column in joined.items() if column.value_count}
     return LinkRows(names, np.ones(count, np.int64), np.zeros(count, np.int64), fields, of_attributes=True)

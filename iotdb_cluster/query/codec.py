@@ -80,13 +80,14 @@ class _EncodedScan(msgspec.Struct, frozen=True, array_like=True, tag="scan"):
     batch_rows: int = 0
     ascending: bool = True
     fragment: bytes = b""
+    keeps_sparse: bool = False
 
     def request(self, parts: tuple[DevicePart, ...]) -> ReadPages | OpenScan | RunFragment:
         if self.batch_rows:
             return OpenScan(parts, self.intervals, self.batch_rows, self.ascending)
         if self.fragment:
             return RunFragment(parts, self.intervals, self.bytes_max, self.fragment)
-        return ReadPages(parts, self.intervals, self.bytes_max, self.rows_per_device)
+        return ReadPages(parts, self.intervals, self.bytes_max, self.rows_per_device, self.keeps_sparse)
 
 
 _REQUEST_DECODER = msgspec.json.Decoder(
@@ -111,6 +112,7 @@ def encode_request(request: PointRequest) -> bytes:
     match request:
         case ReadPages():
             head = "scan", parts, request.intervals, request.bytes_max, request.rows_per_device, 0, True, b""
+            head += (True,) if request.keeps_sparse else ()  # otherwise it keeps the bytes of cluster level 7
         case OpenScan():
             head = "scan", parts, request.intervals, 0, 0, request.batch_rows, request.ascending, b""
         case RunFragment():
@@ -196,7 +198,7 @@ def _encode_pages(response: Sequence[ScanPage]) -> tuple[Any, list[bytes]]:
         if (rows := page.rows) is not None:
             columns = [Column(DataType.INT32, rows.devices.astype(np.int32, copy=False))]
             columns += [Column(DataType.INT64, rows.starts), Column(DataType.INT64, rows.times), *rows.columns]
-        types, new_buffers = pack_columns(columns)
+        types, new_buffers = pack_columns(columns, keeps_sparse=page.keeps_sparse)
         heads.append([page.done, types])
         buffers += new_buffers
     return heads, buffers

@@ -336,11 +336,13 @@ class ReadPages(Scan, frozen=True):
     """Requests raw rows. Response: a `ScanPage` per part, with as many leading devices as fit in `bytes_max`.
 
     A positive `rows_per_device` requests only that many first rows of each device, and a negative one the last rows.
-    No cursor stays open: the next request names the remaining devices.
+    No cursor stays open: the next request names the remaining devices. With `keeps_sparse`, which needs cluster level
+    8, columns that are mostly null may be returned as `SparseColumn`, and their nulls do not count.
     """
 
     bytes_max: int
     rows_per_device: int = 0
+    keeps_sparse: bool = False
 
 
 class OpenScan(Scan, frozen=True):

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import accumulate
 
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, Int64Array, RowBatch, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.sparse_columns import SparseColumn, join_columns, take_rows_of
 from iotdb_cluster.query.requests import DevicePart, ReadPages
 from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import run_starts
@@ -20,6 +22,7 @@ class ScanPage:
 
     done: int
     rows: DeviceRows | None = None
+    keeps_sparse: bool = False  # whether its encoding may have sparse columns
 
 
 def batch_of(rows: DeviceRows) -> RowBatch:
@@ -49,15 +52,25 @@ def device_time_order(devices: Array, times: Int64Array) -> Int64Array:
     return np.argsort(devices.astype(np.int64) * span + (times - first), kind="stable")
 
 
+def _concat_sparse(slices: Sequence[DeviceRows]) -> RowBatch:
+    *firsts, count = accumulate(map(len, slices), initial=0)
+    by_column = zip(*(rows.columns for rows in slices), strict=True)
+    columns = [join_columns(count, list(zip(firsts, parts, strict=True))) for parts in by_column]
+    return RowBatch(np.concatenate([rows.times for rows in slices]), columns)
+
+
 def concat_device_rows(slices: Sequence[DeviceRows], *, ordered: bool) -> DeviceRows | None:
     """Concatenate slices that share no (device, time), sorting by device and time unless they are already `ordered`."""
     if len(slices) < 2:
         return slices[0] if slices else None
     devices = np.concatenate([device_of_rows(rows) for rows in slices])
-    batch = concat_rows([batch_of(rows) for rows in slices])
+    is_sparse = any(SparseColumn in map(type, rows.columns) for rows in slices)
+    batch = _concat_sparse(slices) if is_sparse else concat_rows([batch_of(rows) for rows in slices])
     if not ordered:
         order = device_time_order(devices, batch.times)
-        devices, batch = devices[order], batch[order]
+        devices = devices[order]
+        columns = [column for column in take_rows_of(batch.columns, order) if column is not None]
+        batch = RowBatch(batch.times[order], columns)
     begin = run_starts(devices)
     return DeviceRows(devices[begin], np.append(begin, len(devices)), batch.times, batch.columns)
 

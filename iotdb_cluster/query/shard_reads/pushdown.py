@@ -88,13 +88,16 @@ def _read_page(
     for rows in _page_slices(shards, part, request, long, available, counters):
         size = batch_of(rows).nbytes
         if size > available:
-            row = min(int(np.searchsorted(np.cumsum(row_sizes(batch_of(rows))), available)), len(rows) - 1)
+            if request.keeps_sparse:
+                row = len(rows) * available // size
+            else:
+                row = min(int(np.searchsorted(np.cumsum(row_sizes(batch_of(rows))), available)), len(rows) - 1)
             done = int(rows.devices[np.searchsorted(rows.starts, row, "right") - 1])
             slices = [head for rows in (*slices, rows) if (head := first_devices(rows, done)) is not None]
             break
         slices.append(rows)
         available -= size
-    return ScanPage(done, concat_device_rows(slices, ordered=True))
+    return ScanPage(done, concat_device_rows(slices, ordered=True), request.keeps_sparse)
 
 
 def _page_slices(
@@ -112,7 +115,15 @@ def _page_slices(
     for stop in interruptible((*long, len(part.devices))):
         if first < stop:
             run = structs.replace(part, devices=part.devices[first:stop])
-            for passed in part_rows(shards, run, request.intervals, ordered=True, slice_cells=cells, counters=counters):
+            for passed in part_rows(
+                shards,
+                run,
+                request.intervals,
+                ordered=True,
+                keeps_sparse=request.keeps_sparse,
+                slice_cells=cells,
+                counters=counters,
+            ):
                 rows = DeviceRows(passed.devices + first, passed.starts, passed.times, passed.columns[: part.returned])
                 yield _limit_per_device(rows, request.rows_per_device) if request.rows_per_device else rows
         if stop < len(part.devices) and (end_rows := _end_rows(shards, part, stop, request, available)) is not None:

@@ -54,6 +54,7 @@ def part_rows(
     intervals: Intervals,
     *,
     ordered: bool = False,
+    keeps_sparse: bool = False,
     with_times: bool = True,
     presence_only: Collection[int] = (),
     bounds: Sequence[ValueBounds] = (),
@@ -62,8 +63,8 @@ def part_rows(
 ) -> Iterator[DeviceRows]:
     """Yield a part's rows that lie within the intervals and pass its condition, in non-empty slices.
 
-    `ordered` slices follow each other by device and time, which is slower. The other options are those of
-    `scan_shards`; the part's condition adds to `bounds`.
+    `ordered` slices follow each other by device and time, which is slower; only they are affected by `keeps_sparse`.
+    The other options are those of `scan_shards`; the part's condition adds to `bounds`.
     """
     test, series = None, []
     if part.where is not None:
@@ -78,7 +79,11 @@ def part_rows(
     low, high = max(intervals[0][0], part.visible_from), intervals[-1][1]
     if not (readers := readers_within(shards, low, high)):
         return
-    scan = scan_devices if ordered else partial(scan_shards, with_times=with_times or len(intervals) > 1)
+    scan = (
+        partial(scan_devices, keeps_sparse=keeps_sparse)
+        if ordered
+        else partial(scan_shards, with_times=with_times or len(intervals) > 1)
+    )
     slices = scan(
         *(readers, part.devices, columns_of(part), low, high),
         presence_only=presence_only,

@@ -149,22 +149,29 @@ def scan_devices(
     slice_cells: int = SLICE_CELLS,
     bounds: Sequence[ValueBounds] = (),
     counters: ScanCounters | None = None,
+    keeps_sparse: bool = False,
 ) -> Iterator[DeviceRows]:
     """Yield the live rows with low <= time <= high in non-empty slices, in the order of `devices`.
 
     `readers` are shards with disjoint times, in ascending order. `devices` are distinct; sorted ones are read fastest.
     A device with more rows than a slice holds continues in the next slice. Of the columns numbered in `presence_only`,
     only `valid` is meaningful, which saves decoding their values. Rows outside any of the `bounds` may be left out.
+    For `keeps_sparse`, see `MultiDeviceScan`.
     """
     skipper = PageSkipper.of(wanted, low, high, presence_only, bounds, counters)
-    return ordered_rows(readers, devices, skipper, slice_cells)
+    return ordered_rows(readers, devices, skipper, slice_cells, keeps_sparse)
 
 
 def ordered_rows(
-    readers: Sequence[SnapshotReader], devices: Sequence[str], skipper: PageSkipper, slice_cells: int
+    readers: Sequence[SnapshotReader],
+    devices: Sequence[str],
+    skipper: PageSkipper,
+    slice_cells: int,
+    keeps_sparse: bool = False,
 ) -> Iterator[DeviceRows]:
     """Yield the live rows of devices, ordered by device and time, for the columns and range in `skipper`."""
-    if len(devices) == 1 and len(readers) <= DIRECT_SHARDS_MAX and not (skipper.filters or skipper.presence_only):
+    is_plain = not (skipper.filters or skipper.presence_only or keeps_sparse)
+    if len(devices) == 1 and len(readers) <= DIRECT_SHARDS_MAX and is_plain:
         yield from _rows_of_device(readers, devices[0], skipper, slice_cells)
         return
     scan = MultiDeviceScan.of(readers, ScanSelection(devices), skipper, slice_cells)
@@ -174,8 +181,8 @@ def ordered_rows(
         ]
     else:
         located = skipper.restrict_to_pages(scan.located, ())
-    for piece in scan_pieces(scan._replace(located=located)):
-        yield DeviceRows.of(piece, scan.wanted)
+    for piece in scan_pieces(scan._replace(located=located, keeps_sparse=keeps_sparse)):
+        yield DeviceRows.of(piece, scan.wanted, keeps_sparse=keeps_sparse)
 
 
 def _rows_of_device(

@@ -92,9 +92,13 @@ class ScannedRows(NamedTuple):
 
 
 class TableRowFetcher:
-    """Fetches the rows of a table scan, with at least the `wanted` fields."""
+    """Fetches the rows of a table scan, with at least the `wanted` fields.
 
-    def __init__(self, scan: RowScan, wanted: Collection[FieldKey]) -> None:
+    With `sparse_bytes`, it asks for responses of that size in which columns may be sparse; see `ReadPages`.
+    """
+
+    def __init__(self, scan: RowScan, wanted: Collection[FieldKey], sparse_bytes: int = 0) -> None:
+        self._sparse_bytes = sparse_bytes
         self._devices, self._wanted = scan.devices, wanted
         self._span, self._rows_each = (scan.low, scan.high), scan.rows_each
         self._unread = order_by_set(scan.devices.selection)[: None if scan.low <= scan.high else 0]
@@ -103,6 +107,11 @@ class TableRowFetcher:
         self._is_bounded = scan.is_bounded
         self._stream: SeriesScan | None = None
         self._streamed_rows = self._streamed_bytes = 0
+
+    @property
+    def is_streaming(self) -> bool:
+        """Whether it is in the middle of a device that does not fit in a response."""
+        return self._stream is not None
 
     def pull(self) -> Steps[list[ScannedRows] | None]:
         """Return the next rows, one item per measurement set, or None at the end."""
@@ -124,7 +133,9 @@ class TableRowFetcher:
         runs = list(runs_by_set(selection, chunk))
         parts = [self._part(members, positions) for members, _, positions in runs]
         bytes_max = BOUNDED_REQUEST_BYTES if self._is_bounded else scale_to_budget(SCAN_BATCH_BYTES)
-        pages: list[ScanPage] = yield ReadPages(tuple(parts), (self._span,), bytes_max, self._rows_each)
+        bytes_max = self._sparse_bytes or bytes_max
+        request = ReadPages(tuple(parts), (self._span,), bytes_max, self._rows_each, bool(self._sparse_bytes))
+        pages: list[ScanPage] = yield request
         pieces, done, size = [], 0, 0
         for (_, _, positions), part, page in zip(runs, parts, pages, strict=True):
             if page.rows is not None:

@@ -8,9 +8,11 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.corrections.statement_driver import StatementDriver
 from iotdb_cluster.coordinator.links.tables import TableRowStore
+from iotdb_cluster.links import reads
 from iotdb_cluster.links.differences import Differences, compare
 from iotdb_cluster.links.pages import OutdatedColumns, RowDecoder, RowEncoder
 from iotdb_cluster.links.rows import LinkRows, TableMapping
@@ -185,3 +187,19 @@ def test_settling_waits_for_a_committed_statement(ends: Ends) -> None:
 
     with patch.object(StatementDriver, "_write_step", slow_step):
         assert ends.run(race()).times.tolist() == [2]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_wide_table_is_read_without_its_nulls(ends: Ends, seed: int) -> None:
+    rng = random.Random(seed)
+    signals = ", ".join(f"s{number} {'TEXT' if number % 8 == 0 else 'DOUBLE'}" for number in range(40))
+    ends.sql(f"CREATE TABLE edge (k TAG, {FIELDS}, {signals})")
+    writes = ends.fill(rng, ends.mapping("edge"), 200)
+    ends.sql("FLUSH")
+    ends.sql("ALTER TABLE edge ALTER COLUMN f_int32 SET DATA TYPE INT64")
+    edge = ends.mapping("edge")
+    expected = model_of_writes(edge, writes + ends.fill(rng, edge, 200))
+    with patch.object(reads, "merge_series", wraps=reads.merge_series) as merge:
+        assert ends.model(edge) == expected
+    assert any(isinstance(call.args[0][0], SparseColumn) for call in merge.call_args_list)
+    assert ends.model(edge, bytes_max=20_000) == expected
