@@ -23,6 +23,7 @@ from typing import Any
 
 import duckdb
 
+from bench.harness.certificates import make_certificate
 from bench.harness.http import metrics
 from bench.harness.processes import ROOT, Processes
 from bench.harness.relay import Relay
@@ -35,16 +36,6 @@ FAULT_S = (2, 8)  # the range of a fault's duration, and of the pause after it
 SLOW_BYTES_PER_S = 5_000
 SETTLE_S_MAX = 60  # for repetitions of a statement that fails
 OTHER_ROWS = 100  # of another site, in the same table and for the same meters
-
-
-def make_certificate(directory: Path) -> dict[str, Path]:
-    """Create a self-signed certificate for 127.0.0.1, and return the configuration keys that install it."""
-    command = (
-        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 30 -subj /CN=center "
-        "-addext subjectAltName=IP:127.0.0.1 -keyout center.key -out center.pem"
-    )
-    subprocess.run(command.split(), cwd=directory, check=True, capture_output=True)
-    return {"rpc_tls_certificate": directory / "center.pem", "rpc_tls_key": directory / "center.key"}
 
 
 def count_differences(edge: Path, center: Path) -> dict[str, int]:
