@@ -240,7 +240,8 @@ class GroupLinks:
         tracker.source = new.source
         if any(database_id in stored for database_id in new.source.databases):
             tracker.pending |= UNKNOWN_HISTORY
-            if new.link in self.buffers:
+            # A new tracker has no changes that the buffer lacks, and a gap would cost all tables a comparison.
+            if tracker is not new and new.link in self.buffers:
                 self.buffers[new.link].close()
         return tracker
 

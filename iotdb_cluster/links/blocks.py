@@ -8,9 +8,9 @@ from itertools import chain
 import numpy as np
 
 from iotdb_cluster.common.blocks import Block, Devices, RowBlock, Shape, Tablet
-from iotdb_cluster.common.columns import Column, Int64Array, factorize
-from iotdb_cluster.common.sparse_columns import join_columns
-from iotdb_cluster.links.rows import LinkRows, TableMapping, collect_rows, field_of
+from iotdb_cluster.common.columns import Column, Int64Array, factorize, native
+from iotdb_cluster.common.sparse_columns import SparseColumn, join_columns
+from iotdb_cluster.links.rows import LinkRows, TableMapping, as_field, collect_rows
 from iotdb_cluster.tables.layout import field_id, measurement_name
 
 
@@ -35,8 +35,11 @@ def rows_of_blocks(mapping: TableMapping, blocks: Sequence[Block], since: int) -
     if mapping.has_later_tags(names).any():
         raise OutdatedBlocks(f"a tag was added to '{mapping.table.full_name}'")
     rows = collect_rows(names, devices, times, _fields(mapping, tablets, len(times)), arrivals)
-    fields = {name: mapping.center_values(name, column) for name, column in rows.fields.items()}
-    return LinkRows(rows.names, rows.counts, mapping.center_times(rows.times), fields)
+    converted = {
+        name: mapping.center_values(name, rows.fields[name])
+        for name in sorted(mapping.converted_fields & rows.fields.keys())
+    }
+    return LinkRows(rows.names, rows.counts, mapping.center_times(rows.times), {**rows.fields, **converted})
 
 
 def _tablets(blocks: Sequence[Block]) -> Iterator[tuple[Tablet, Int64Array]]:
@@ -82,8 +85,11 @@ def _fields(mapping: TableMapping, tablets: Sequence[Tablet], count: int) -> dic
     fields = {}
     for name, definition in mapping.fields.items():
         if pieces := parts.pop(measurement_name(definition), None):
-            column = join_columns(count, pieces)
-            fields[name] = field_of(column.type, count, *column.present())
+            column = pieces[0][1]
+            is_ready = (
+                isinstance(column, SparseColumn) and column.count == count and native(column.cells) is column.cells
+            )
+            fields[name] = as_field(column if is_ready else join_columns(count, pieces))
     linked = {definition.id for definition in mapping.fields.values()}
     for number in map(field_id, parts):
         if number is not None and (number in linked or number >= mapping.table.next_column_id):

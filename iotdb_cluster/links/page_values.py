@@ -6,7 +6,7 @@ therefore check every size before it allocates memory, which the formats of trus
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, TypeAlias
 
 import msgspec
 import numpy as np
@@ -26,6 +26,8 @@ PAGE_BYTES_MAX = 128 * MIB  # of the decoded rows
 LISTED_MAX = 16  # numbers; pcodec's header would outweigh its savings
 SAMPLE_RUN = 16  # the consecutive values that are examined at each of several places
 SAMPLE_RUNS = 8
+NUMBERS_PER_OUTLIER_MIN = 4  # if so few differ from the common value, only they are encoded
+USUAL_DECIMALS_MAX = 3
 DICTIONARY_SAMPLE = 256
 COMPRESSED_BYTES_MIN = 64
 NOT_DECIMAL = -1
@@ -42,11 +44,20 @@ _CONFIGS = [
 _CLASSIC_MODES = (b"\x00", b"\x10")  # the first byte of a chunk of pcodec: without and with consecutive deltas
 
 
-class Integers(msgspec.Struct, array_like=True, omit_defaults=True):
-    """Multiples of `unit`: a list, or the header, chunk metadata and only page of pcodec's wrapped format."""
+# A list, or the header, chunk metadata and only page of pcodec's wrapped format.
+_Packed: TypeAlias = bytes | Annotated[list[Int64], msgspec.Meta(max_length=LISTED_MAX)]
 
-    data: bytes | Annotated[list[Int64], msgspec.Meta(max_length=LISTED_MAX)]
+
+class Integers(msgspec.Struct, array_like=True, omit_defaults=True):
+    """Integers, whose `data` is divided by `unit`.
+
+    With `common`, most have one value. It has that value, the number of the others, and the gaps between their
+    positions. `data` then has only the others.
+    """
+
+    data: _Packed
     unit: Annotated[int, msgspec.Meta(ge=1, le=INT64_MAX)] = 1
+    common: tuple[Int64, Count, _Packed] | None = None
 
 
 class Decimals(msgspec.Struct, array_like=True, tag=1):
@@ -85,19 +96,33 @@ def encode_integers(numbers: Array) -> Integers:
     numbers = np.ascontiguousarray(numbers, np.int64)
     if len(numbers) <= LISTED_MAX:
         return Integers(numbers.tolist())
-    starts = np.arange(SAMPLE_RUNS) * (len(numbers) - SAMPLE_RUN) // (SAMPLE_RUNS - 1)
-    sample = numbers[starts[:, None] + np.arange(SAMPLE_RUN)]
-    unit = int(np.gcd.reduce(sample, axis=None))
+    sample = np.sort(_sample(numbers), axis=None)
+    quarter = len(sample) // 4
+    if (value := sample.item(quarter)) == sample.item(-quarter):
+        (others,) = (numbers != value).nonzero()
+        if NUMBERS_PER_OUTLIER_MIN * len(others) <= len(numbers):
+            return Integers(_pack(numbers[others]), 1, (value, len(others), _pack(np.diff(others, prepend=-1))))
+    unit = int(np.gcd.reduce(sample))
     if unit > 1 and np.array_equal((quotients := numbers // unit) * unit, numbers):
-        numbers = quotients
-    else:
-        unit = 1
-    cells = sample.astype(np.float64)
+        return Integers(_pack(quotients), unit)
+    return Integers(_pack(numbers))
+
+
+def _sample(numbers: Int64Array) -> Int64Array:
+    """Return a row of consecutive numbers from each of several places."""
+    starts = np.arange(SAMPLE_RUNS) * (len(numbers) - SAMPLE_RUN) // (SAMPLE_RUNS - 1)
+    return numbers[starts[:, None] + np.arange(SAMPLE_RUN)]
+
+
+def _pack(numbers: Int64Array) -> _Packed:
+    if len(numbers) <= LISTED_MAX:
+        return list(numbers.tolist())
+    cells = _sample(numbers).astype(np.float64)
     steps = cells[:, 1:] - cells[:, :-1]
     uses_deltas = _spread_bits(steps) < _spread_bits(cells)
     file = wrapped.FileCompressor()
     chunk = file.chunk_compressor(numbers, _CONFIGS[uses_deltas])
-    return Integers(file.write_header() + chunk.write_meta() + chunk.write_page(0), unit)
+    return b"".join((file.write_header(), chunk.write_meta(), chunk.write_page(0)))
 
 
 def _spread_bits(sample: Array) -> float:
@@ -108,21 +133,30 @@ def _spread_bits(sample: Array) -> float:
 
 def encode_ascending(numbers: Array) -> Integers:
     """Encode strictly ascending numbers that are not negative, as the gaps between them."""
-    return encode_integers(np.diff(numbers, prepend=-1))
+    gaps = numbers + 1
+    gaps[1:] = numbers[1:] - numbers[:-1]
+    return encode_integers(gaps)
 
 
 def decimal_exponents(values: Array, counts: Int64Array) -> Int64Array:
     """Return for each of several concatenated columns the decimals of most of its floats, or `NOT_DECIMAL`."""
     size = SAMPLE_RUN * (SAMPLE_RUNS if len(counts) == 1 else 1)
     sample = values[offsets_of(counts)[:-1, None] + np.arange(size) * counts[:, None] // size]
-    powers = _POWERS[:, None, None]
+    exact = _count_exact(sample, USUAL_DECIMALS_MAX)
+    if exact[-1].min() < size:
+        exact = _count_exact(sample, EXPONENT_MAX)
+    # Ten decimals fit most FLOAT values, but take more space than their bits. Each decimal must prevent exceptions.
+    costs = 64 * (size - exact) + 3 * size * np.arange(len(exact))[:, None]
+    return np.where(costs.min(axis=0) < 5 * size * values.itemsize, costs.argmin(axis=0), NOT_DECIMAL)
+
+
+def _count_exact(sample: Array, decimals_max: int) -> Int64Array:
+    """Return for each number of decimals, and each row of a sample, how many floats have at most that many."""
+    powers = _POWERS[: decimals_max + 1, None, None]
     with np.errstate(all="ignore"):
         scaled = np.rint(sample * powers)
-        is_exact = ((scaled / powers).astype(values.dtype) == sample) & (np.abs(scaled) < DECIMAL_BITS_MAX)
-    exact = np.count_nonzero(is_exact, axis=2)
-    # Ten decimals fit most FLOAT values, but take more space than their bits. Each decimal must prevent exceptions.
-    costs = 64 * (size - exact) + 3 * size * np.arange(len(_POWERS))[:, None]
-    return np.where(costs.min(axis=0) < 5 * size * values.itemsize, costs.argmin(axis=0), NOT_DECIMAL)
+        is_exact = ((scaled / powers).astype(sample.dtype, copy=False) == sample) & (np.abs(scaled) < DECIMAL_BITS_MAX)
+    return np.asarray(np.count_nonzero(is_exact, axis=2))
 
 
 def encode_decimals(values: Array, counts: Int64Array, exponents: Int64Array) -> Decimals:
@@ -190,13 +224,15 @@ class ValueDecoder:
 
     def integers(self, encoded: Integers, count: int) -> Int64Array:
         """Return exactly `count` integers, whose memory the caller has counted."""
-        if isinstance(encoded.data, list):
-            numbers = np.array(encoded.data, np.int64)
-            if len(numbers) != count:
-                raise malformed(f"it has {len(numbers)} numbers instead of {count}")
-        else:
-            numbers = _decode_pcodec(encoded.data, count)
-        return numbers if encoded.unit == 1 else numbers * encoded.unit
+        if encoded.common is None:
+            numbers = _unpack(encoded.data, count)
+            return numbers if encoded.unit == 1 else numbers * encoded.unit
+        value, others, gaps = encoded.common
+        if others > count:
+            raise malformed(f"it has {others} numbers instead of {count}")
+        numbers = np.full(count, value, np.int64)
+        numbers[self.ascending(Integers(gaps), others, count)] = _unpack(encoded.data, others) * encoded.unit
+        return numbers
 
     def within(self, encoded: Integers, count: int, low: int, high: int) -> Int64Array:
         """Return `count` integers in [low, high]."""
@@ -249,7 +285,11 @@ class ValueDecoder:
         return strings if codes is None else coded_text(strings, codes.astype(np.int32))
 
 
-def _decode_pcodec(data: bytes, count: int) -> Int64Array:
+def _unpack(data: _Packed, count: int) -> Int64Array:
+    if isinstance(data, list):
+        if len(data) != count:
+            raise malformed(f"it has {len(data)} numbers instead of {count}")
+        return np.array(data, np.int64)
     numbers = np.empty(count, np.int64)
     try:
         file, start = wrapped.FileDecompressor.new(data)

@@ -26,6 +26,7 @@ from iotdb_cluster.links.rows import (
     VALUE_BYTES,
     LinkRows,
     TableMapping,
+    as_field,
     field_bytes,
     field_of,
 )
@@ -38,6 +39,7 @@ DICTIONARY_BYTES_MAX = 16 * MIB  # the next page starts a new dictionary
 STACK_VALUES_MAX = 1 << 16  # of columns that are encoded together
 OWN_STACK_VALUES_MIN = 256  # a column with this many values is encoded by itself, ...
 OWN_STACK_COLUMNS_MAX = 32  # ... unless the page has more columns than this
+SORTED_DEVICE_BYTES_MAX = 2_000  # with more rows per device, sorting their numbers saves under 2 % of a page
 _SIZE = struct.Struct(">I")  # precedes a page, and bounds the memory of its rows
 _FLOATS = (DataType.FLOAT, DataType.DOUBLE)
 
@@ -82,7 +84,7 @@ class _Page(msgspec.Struct, array_like=True):
     new_devices: Count
     tags: _Stacks
     device_count: Count
-    device_gaps: Integers
+    device_steps: Integers
     counts: Integers
     first_times: Integers
     time_steps: Integers
@@ -145,14 +147,14 @@ class RowEncoder:
         names = pick(rows.names, new)
         numbers[new] = len(self._devices) + np.arange(len(new))
         tags = {
-            name: field_of(DataType.TEXT, len(new), *column.present())
+            name: as_field(column)
             for name, column in (mapping.tags_of(names) if names else {}).items()
             if column.value_count
         }
         tag_bytes = _tag_bytes(tags, len(new), len(mapping.tag_positions))
         if (size := rows.nbytes + tag_bytes) > PAGE_BYTES_MAX:
             raise semantic_error(f"{len(rows)} rows of '{mapping.table.full_name}' are too large to be sent at once")
-        if (numbers[1:] < numbers[:-1]).any():
+        if rows.nbytes < SORTED_DEVICE_BYTES_MAX * rows.device_count and (numbers[1:] < numbers[:-1]).any():
             order = numbers.argsort()
             rows = rows.in_device_order(order)
             numbers = numbers[order]
@@ -162,7 +164,7 @@ class RowEncoder:
             len(new),
             self._stacks(mapping, tags, len(new)),
             rows.device_count,
-            codec.encode_ascending(numbers),
+            codec.encode_integers(np.diff(numbers, prepend=-1)),
             codec.encode_integers(rows.counts),
             codec.encode_integers(rows.times[starts]),
             codec.encode_integers(np.delete(np.diff(rows.times), starts[1:] - 1)),
@@ -261,7 +263,9 @@ class RowDecoder:
         values.spend(DEVICE_BYTES * page.device_count + _tag_bytes({}, page.new_devices, self._levels))
         tags = self._decode_columns(values, page.tags, page.new_devices, Category.TAG)
         values.spend(2 * sum(map(field_bytes, tags.values())))
-        numbers = values.ascending(page.device_gaps, page.device_count, known + page.new_devices)
+        numbers = values.integers(page.device_steps, page.device_count).cumsum() - 1
+        if ((numbers < 0) | (numbers >= known + page.new_devices)).any():
+            raise malformed("it names a device that the dictionary lacks")
         counts, times = _decode_times(values, page, of_attributes)
         category = Category.ATTRIBUTE if of_attributes else Category.FIELD
         fields = self._decode_columns(values, page.fields, len(times), category)

@@ -65,6 +65,14 @@ class TableMapping:
         """Return the center's type of a column."""
         return self.types[name] if name in self.fields else ClientType.STRING
 
+    @cached_property
+    def converted_fields(self) -> set[str]:
+        """The fields whose values differ between this table and the center's."""
+        scaled = ClientType.TIMESTAMP if self.time_factor > 1 else None
+        return {
+            name for name, field in self.fields.items() if field.type is not self.types[name] or field.type is scaled
+        }
+
     def tags_of(self, devices: Sequence[str]) -> dict[str, Column]:
         """Return the linked tags of one or more local devices."""
         paths = SplitPaths(devices)
@@ -120,6 +128,13 @@ class TableMapping:
 def field_of(kind: DataType, count: int, rows: Array | None, cells: Values) -> Column:
     """Return a column of `count` rows with values at the ascending `rows`, or in all for None. Nulls take no space."""
     return Column(kind, cells) if rows is None or len(rows) == count else SparseColumn(kind, count, rows, cells)
+
+
+def as_field(column: Column) -> Column:
+    """Return a column in the form of `field_of`."""
+    if isinstance(column, SparseColumn) and len(column.rows) < column.count:
+        return column
+    return field_of(column.type, len(column), *column.present())
 
 
 def values_of(column: Column) -> tuple[Array, Values]:
@@ -198,11 +213,7 @@ def field_bytes(column: Column) -> int:
 def _select(source: LinkRows, names: Sequence[str], devices: Array, rows: Int64Array) -> LinkRows:
     """Return these distinct rows, which are grouped by their `devices`. Only the times and fields are read."""
     taken = zip(source.fields, take_rows_of(list(source.fields.values()), rows), strict=True)
-    fields = {
-        name: field_of(column.type, len(rows), *column.present())
-        for name, column in taken
-        if column is not None and column.value_count
-    }
+    fields = {name: as_field(column) for name, column in taken if column is not None and column.value_count}
     starts = run_starts(devices) if len(rows) else rows
     counts = np.diff(starts, append=len(rows))
     return LinkRows(pick(names, devices[starts]), counts, source.times[rows], fields, source.of_attributes)

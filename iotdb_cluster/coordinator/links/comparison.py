@@ -26,6 +26,8 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import semantic_error
 
 SLICE_BYTES_MAX = 12 * MIB  # in memory
+SMALL_SLICE_CELLS = 250_000  # after a slice with fewer, the next one spans twice as many partitions
+PARTITIONS_MAX = 32
 REQUEST_MS = 1_000  # the target for sending the rows of a slice, during which new rows wait
 REQUEST_BYTES_MIN = 16 * KIB
 REQUEST_BYTES_FIRST = 256 * KIB
@@ -35,10 +37,14 @@ ALL_ATTRIBUTES = Slice(0, 0, of_attributes=True)
 
 @dataclass(slots=True)
 class SliceQueue:
-    """Work to compare, in the center's precision: `slices`, the last one first, and then `ranges`, oldest first."""
+    """Work to compare, in the center's precision: `slices`, the last one first, and then `ranges`, oldest first.
+
+    The next slice that is cut from the ranges spans this many `partitions`.
+    """
 
     ranges: Intervals = ()
     slices: list[Slice] = field(default_factory=list)
+    partitions: int = 1
 
     def __bool__(self) -> bool:
         return bool(self.ranges or self.slices)
@@ -85,7 +91,8 @@ class Comparer:
         New rows must not be sent during a step: it would overwrite them with the values that it has read.
         """
         mapping = await table.declare()
-        if not queue.slices:
+        is_new = not queue.slices
+        if is_new:
             await self._cut_slice(table, mapping, queue, mode)
         if not queue.slices:
             return None
@@ -94,13 +101,16 @@ class Comparer:
         except SliceTooLarge as oversized:
             outcome = _smaller_slices(queue.slices[-1], oversized.extent)
         queue.slices.pop()
+        if is_new:  # a slice has a fixed cost in queries and round trips, which a small partition does not repay
+            cells = outcome.rows * len(mapping.columns) if isinstance(outcome, Compared) else SMALL_SLICE_CELLS
+            queue.partitions = min(PARTITIONS_MAX, 2 * queue.partitions) if cells < SMALL_SLICE_CELLS else 1
         if isinstance(outcome, Compared):
             return outcome
         queue.slices.extend(reversed(outcome))
         return None
 
     async def _cut_slice(self, table: DeclaredTable, mapping: TableMapping, queue: SliceQueue, mode: Mode) -> None:
-        """Make a slice of the oldest range, up to the end of the first partition in which it has rows."""
+        """Make a slice of the oldest range, through the queue's `partitions` from the first one that has rows."""
         queue.ranges = intersect([queue.ranges, ((table.first_wanted(), INT64_MAX),)])
         if not queue.ranges:
             return
@@ -113,7 +123,7 @@ class Comparer:
             starts.append(max(low, first_complete))
         if first_row is not None:
             interval = self._node.partition_interval * mapping.time_factor
-            high = min(high, (first_row // interval + 1) * interval - 1)
+            high = min(high, (first_row // interval + queue.partitions) * interval - 1)
         if starts and min(starts) <= high:
             queue.slices.append(Slice(min(starts), high))
         queue.ranges = subtract(queue.ranges, ((low, high),))
