@@ -6,6 +6,7 @@ therefore check every size before it allocates memory, which the formats of trus
 
 from __future__ import annotations
 
+import math
 from typing import Annotated, TypeAlias
 
 import msgspec
@@ -96,46 +97,50 @@ def encode_integers(numbers: Array) -> Integers:
     numbers = np.ascontiguousarray(numbers, np.int64)
     if len(numbers) <= LISTED_MAX:
         return Integers(numbers.tolist())
-    sample = np.sort(_sample(numbers), axis=None)
-    quarter = len(sample) // 4
-    if (value := sample.item(quarter)) == sample.item(-quarter):
+    sample = _sample(numbers)
+    ordered = sorted(sample.ravel().tolist())
+    quarter = len(ordered) // 4
+    if (value := ordered[quarter]) == ordered[-quarter]:
         (others,) = (numbers != value).nonzero()
         if NUMBERS_PER_OUTLIER_MIN * len(others) <= len(numbers):
-            return Integers(_pack(numbers[others]), 1, (value, len(others), _pack(np.diff(others, prepend=-1))))
-    unit = int(np.gcd.reduce(sample))
-    if unit > 1 and np.array_equal((quotients := numbers // unit) * unit, numbers):
-        return Integers(_pack(quotients), unit)
-    return Integers(_pack(numbers))
+            return Integers(_pack(numbers[others]), 1, (value, len(others), _pack(_gaps(others))))
+    steps = sorted((sample[:, 1:] - sample[:, :-1]).ravel().tolist())
+    uses_deltas = _spread(steps) < _spread(ordered)
+    if 1 < (unit := math.gcd(*ordered)) <= INT64_MAX and np.array_equal((quotients := numbers // unit) * unit, numbers):
+        return Integers(_pack(quotients, uses_deltas), unit)
+    return Integers(_pack(numbers, uses_deltas))
 
 
 def _sample(numbers: Int64Array) -> Int64Array:
     """Return a row of consecutive numbers from each of several places."""
-    starts = np.arange(SAMPLE_RUNS) * (len(numbers) - SAMPLE_RUN) // (SAMPLE_RUNS - 1)
-    return numbers[starts[:, None] + np.arange(SAMPLE_RUN)]
+    runs = min(SAMPLE_RUNS, len(numbers) // SAMPLE_RUN)
+    return numbers[: len(numbers) // runs * runs].reshape(runs, -1)[:, :SAMPLE_RUN]
 
 
-def _pack(numbers: Int64Array) -> _Packed:
+def _spread(ordered: list[int]) -> int:
+    """Return a measure of how far sorted numbers are apart, which ignores a few outliers."""
+    eighth = len(ordered) // 8
+    return math.prod(1 + ordered[-1 - rank * eighth] - ordered[rank * eighth] for rank in (1, 2, 3))
+
+
+def _pack(numbers: Int64Array, uses_deltas: bool = False) -> _Packed:
     if len(numbers) <= LISTED_MAX:
         return list(numbers.tolist())
-    cells = _sample(numbers).astype(np.float64)
-    steps = cells[:, 1:] - cells[:, :-1]
-    uses_deltas = _spread_bits(steps) < _spread_bits(cells)
     file = wrapped.FileCompressor()
     chunk = file.chunk_compressor(numbers, _CONFIGS[uses_deltas])
     return b"".join((file.write_header(), chunk.write_meta(), chunk.write_page(0)))
 
 
-def _spread_bits(sample: Array) -> float:
-    """Estimate the bits that a number takes, from the distances of a sample to its median."""
-    ordered = np.sort(sample, axis=None)
-    return float(np.log2(1 + np.abs(ordered - ordered[len(ordered) // 2])).sum()) / len(ordered)
+def _gaps(numbers: Array) -> Int64Array:
+    """Return the difference of each number from the previous one, or from -1."""
+    gaps: Int64Array = numbers + 1
+    gaps[1:] = numbers[1:] - numbers[:-1]
+    return gaps
 
 
 def encode_ascending(numbers: Array) -> Integers:
-    """Encode strictly ascending numbers that are not negative, as the gaps between them."""
-    gaps = numbers + 1
-    gaps[1:] = numbers[1:] - numbers[:-1]
-    return encode_integers(gaps)
+    """Encode numbers that are not negative and usually ascend, as the gaps between them."""
+    return encode_integers(_gaps(numbers))
 
 
 def decimal_exponents(values: Array, counts: Int64Array) -> Int64Array:

@@ -159,15 +159,16 @@ class RowEncoder:
             rows = rows.in_device_order(order)
             numbers = numbers[order]
         starts = offsets_of(rows.counts)[:-1]
+        steps = np.delete(np.diff(rows.times), starts[1:] - 1) if len(rows) > len(starts) else starts[:0]
         page = _Page(
             _declarations(mapping) if self._digest is None else self._digest,
             len(new),
             self._stacks(mapping, tags, len(new)),
             rows.device_count,
-            codec.encode_integers(np.diff(numbers, prepend=-1)),
+            codec.encode_ascending(numbers),
             codec.encode_integers(rows.counts),
             codec.encode_integers(rows.times[starts]),
-            codec.encode_integers(np.delete(np.diff(rows.times), starts[1:] - 1)),
+            codec.encode_integers(steps),
             self._stacks(mapping, rows.fields, len(rows)),
         )
         self._devices.update(zip(names, range(len(self._devices), len(self._devices) + len(names)), strict=True))
@@ -210,19 +211,14 @@ def _encode_stacks(members: Sequence[_Member], rows: int) -> Iterator[_Stack]:
     if isinstance(cells, TextColumn):
         yield _stack(members, rows, codec.encode_strings(cells))
         return
-    exponents = np.full(len(members), codec.NOT_DECIMAL)
-    if cells.dtype.kind == "f":
-        exponents = codec.decimal_exponents(cells, counts)
-    is_decimal = exponents != codec.NOT_DECIMAL
-    for selected in (is_decimal, ~is_decimal):
-        if len(positions := np.flatnonzero(selected)):
-            values = cells if len(positions) == len(members) else cells[selected.repeat(counts)]
-            encoded = (
-                codec.encode_decimals(values, counts[positions], exponents[positions])
-                if selected is is_decimal
-                else codec.encode_bits(values)
-            )
-            yield _stack(pick(members, positions), rows, encoded)
+    exponents = codec.decimal_exponents(cells, counts) if cells.dtype.kind == "f" else None
+    if exponents is None or exponents.max() == codec.NOT_DECIMAL:
+        yield _stack(members, rows, codec.encode_bits(cells))
+    elif exponents.min() != codec.NOT_DECIMAL:
+        yield _stack(members, rows, codec.encode_decimals(cells, counts, exponents))
+    else:
+        for selected in (exponents == codec.NOT_DECIMAL, exponents != codec.NOT_DECIMAL):
+            yield from _encode_stacks(pick(members, np.flatnonzero(selected)), rows)
 
 
 def _stack(members: Sequence[_Member], rows: int, values: Bits | Decimals | Strings) -> _Stack:
