@@ -49,7 +49,7 @@ _CLASSIC_MODES = (b"\x00", b"\x10")  # the first byte of a chunk of pcodec: with
 _Packed: TypeAlias = bytes | Annotated[list[Int64], msgspec.Meta(max_length=LISTED_MAX)]
 
 
-class Integers(msgspec.Struct, array_like=True, omit_defaults=True):
+class Integers(msgspec.Struct, array_like=True):
     """Integers, whose `data` is divided by `unit`.
 
     With `common`, most have one value. It has that value, the number of the others, and the gaps between their

@@ -98,11 +98,11 @@ def _declarations(mapping: TableMapping) -> list[_Declaration]:
     return [(name, column.category, mapping.type_of(name)) for name, column in sorted(mapping.columns.items())]
 
 
-def _next_digest(page: _Page) -> bytes:
-    """Return the digest of the dictionary after a page."""
+def _next_digest(page: _Page, data: bytes) -> bytes:
+    """Return the digest of the dictionary after a page. It is that of the bytes as sent, which include the previous."""
     if isinstance(page.base, bytes) and not page.new_devices:
         return page.base
-    return blake2b(msgspec.msgpack.encode((page.base, page.new_devices, page.tags)), digest_size=8).digest()
+    return blake2b(data, digest_size=8).digest()
 
 
 def _tag_bytes(tags: Mapping[str, Column], count: int, levels: int) -> int:
@@ -171,10 +171,11 @@ class RowEncoder:
             codec.encode_integers(steps),
             self._stacks(mapping, rows.fields, len(rows)),
         )
+        data = _SIZE.pack(size) + msgspec.msgpack.encode(page)
         self._devices.update(zip(names, range(len(self._devices), len(self._devices) + len(names)), strict=True))
-        self._digest = _next_digest(page)
+        self._digest = _next_digest(page, data)
         self._size += tag_bytes
-        return _SIZE.pack(size) + msgspec.msgpack.encode(page)
+        return data
 
     def _stacks(self, mapping: TableMapping, columns: Mapping[str, Column], rows: int) -> list[_Stack]:
         """Encode columns. Short ones are joined, because each stack has a fixed cost in bytes and time."""
@@ -271,7 +272,7 @@ class RowDecoder:
             self._devices += added
             self._size += _tag_bytes(tags, count, self._levels)
             self.nbytes += DEVICE_BYTES * count + sum(map(len, added))
-        self._digest = _next_digest(page)
+        self._digest = _next_digest(page, data)
         names = pick(self._devices, numbers)
         if len(set(names)) < len(names):
             raise malformed("it names a device twice")
