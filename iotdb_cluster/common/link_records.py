@@ -62,6 +62,7 @@ class Link(msgspec.Struct, frozen=True):
     * `accepted` is the last connection that the center is known to have accepted, and `offered` the token of the next.
     * The center had all changes before the wall-clock time `complete_until_ms`.
     * `gaps` are the times, by table id, whose rows expired before they were sent.
+    * Tables with ids above `last_older_table` were created empty under this identity, so they have no outdated rows.
     """
 
     name: str
@@ -81,6 +82,7 @@ class Link(msgspec.Struct, frozen=True):
     verified_ms: int | None = None
     tables: tuple[LinkedTable, ...] = ()
     gaps: tuple[tuple[int, Intervals], ...] = ()
+    last_older_table: int = 0
 
     def __repr__(self) -> str:
         return f"Link({self.name!r})"  # without the password

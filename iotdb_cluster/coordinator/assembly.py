@@ -172,7 +172,7 @@ class Coordinator:
             saved_queries.review_readers,
             statements.update,
         )
-        linking = LinkServices(refreshing, writer, attributes, definitions)
+        self.link_services = linking = LinkServices(refreshing, writer, attributes, definitions)
         self.link_jobs = LinkJobs(linking)
         self.sites = SiteReceiver(linking)
         return TableExecutors(

@@ -77,6 +77,11 @@ class Links:
         for link in self.all():
             self._store(_without_identity(link))
 
+    def record_restored_tables(self, catalog: TableCatalog) -> None:
+        """Count all present tables as older than the links, because some have the rows of a backup."""
+        for link in self.all():
+            self._store(replace(link, last_older_table=catalog.last_id))
+
     def apply(self, index: int, command: commands.LinkCommand, catalog: TableCatalog) -> bool | None:
         match command:
             case commands.CreateLink():
@@ -132,7 +137,7 @@ class Links:
 
 
 def _without_identity(link: Link) -> Link:
-    return replace(link, identity="", accepted=None, offered="")
+    return replace(link, identity="", accepted=None, offered="", last_older_table=0)
 
 
 def _for_backup(link: Link) -> Link:
@@ -161,7 +166,9 @@ def _with_progress(
     """Return a link as a command of its sender changes it."""
     match command:
         case commands.OfferConnection(token=token):
-            return replace(link, identity=link.identity or token, offered=link.offered or token)
+            if not link.identity:
+                link = replace(link, identity=token, last_older_table=catalog.last_id)
+            return replace(link, offered=link.offered or token)
         case commands.RetireIdentity(token=token, reason=reason):
             return replace(_without_identity(link), pause=reason) if link.offered == token else link
         case commands.RecordLinkedTable(table=table):

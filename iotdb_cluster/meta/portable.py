@@ -53,7 +53,10 @@ CLUSTER_SPECIFIC = {
     "Link.id": "a position in this cluster's log",
     "Link.password": "a restored copy of a cluster must not start sending",
     "Link.pause": "a restored link is paused",
-    **dict.fromkeys(("Link.identity", "Link.accepted", "Link.offered"), "a restored edge connects as a new one"),
+    **dict.fromkeys(
+        ("Link.identity", "Link.accepted", "Link.offered", "Link.last_older_table"),
+        "a restored edge connects as a new one",
+    ),
     **dict.fromkeys(("Site.connection", "Site.history"), "a restored center may lack rows that it had acknowledged"),
 }
 
@@ -138,17 +141,13 @@ def install(parts: PortableMetadata, items: Items, index: int) -> PortableMetada
             {path: database["ttl_ms"] for path, database in merged["database"].items()},
             TtlRules.load(merged["TTL rule"].items()),
             _load_queries(merged["continuous query"], parts, index),
-            TableCatalog.load(merged["table database"].values(), merged["table"].values(), _last_table_id(parts)),
+            TableCatalog.load(merged["table database"].values(), merged["table"].values(), parts.tables.last_id),
             MqttRules(merged["MQTT rule"].values()),
             _load_links(merged["link"], parts, index),
             Sites(merged["site"].values()),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise CallerError(Status.METADATA_ERROR, f"cannot restore the backup's metadata: {error!r}") from None
-
-
-def _last_table_id(parts: PortableMetadata) -> int:
-    return int(parts.tables.dump()["last_id"])
 
 
 def _load_accounts(items: Items, administrator: str) -> AuthState:

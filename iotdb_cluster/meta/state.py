@@ -643,6 +643,7 @@ class MetaState:
             case commands.PublishTables(attempt):
                 restore = restores.publishable(databases, attempt)
                 restores.publish_tables(self.tables, databases, index, restore, command.database, self._stored_ttl)
+                self.links.record_restored_tables(self.tables)
             case commands.PublishTree(definitions=definitions):
                 merged = definitions.merged_with(self.ttl_rules, self.templates)
                 restores.publish_tree(databases, index, command.attempt, self._stored_ttl(definitions.ttl_ms))

@@ -343,6 +343,11 @@ class TableCatalog:
                 return _with_line_source(table, change)
         raise semantic_error(f"{type(change).__name__} does not apply to a table")
 
+    @property
+    def last_id(self) -> int:
+        """The highest id that any table has had."""
+        return self._last_id
+
     def take_id(self) -> int:
         """Reserve the id of a table that is being restored."""
         self._last_id += 1

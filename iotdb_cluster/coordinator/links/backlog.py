@@ -130,7 +130,7 @@ class TableBacklog:
         if self._removal.has_work:
             return self._removal.step
         if self._history:
-            return lambda: self._comparer.step(self.declared, self._history, Mode(overwrites=False))
+            return lambda: self._comparer.step(self.declared, self._history, Mode(self.declared.has_only_new_rows))
         return None
 
     async def _declare(self) -> None:
@@ -197,7 +197,7 @@ class TableBacklog:
             self._may_have_new_devices = False
         changes = self._compared_attributes
         removes = changes.attributes_removed
-        mode = Mode(changes.attributes or removes, removes, 0 if removes else None)
+        mode = Mode(changes.attributes or removes or self.declared.has_only_new_rows, removes, 0 if removes else None)
         compared = await self._comparer.step(self.declared, self._attribute_slices, mode)
         self._were_attributes_equal &= compared is None or compared.was_equal
         if not self._attribute_slices:

@@ -37,6 +37,7 @@ class LinkJobs:
         self._node = services.refreshing.node
         self._scheduler = services.refreshing.scheduler
         self._progress: dict[int, LinkProgress] = {}
+        self._decided = 0
         self._scheduler.sources.append(self._jobs)
         self._node.calls.serve(AWAIT_LINK, self._await_link)
         self._node.calls.serve(LINK_STATUS, self._serve_status)
@@ -50,6 +51,9 @@ class LinkJobs:
                 progress.task.cancel()
                 progress.task = None
             progress.waiters = {ticket: item for ticket, item in progress.waiters.items() if item.asked_ms > oldest_ms}
+            if self._decided != self._node.meta.state.decided:  # there may be a new table
+                progress.wake.set()
+        self._decided = self._node.meta.state.decided
         self._progress = {
             key: self._progress.get(key) or LinkProgress(link, complete_until_ms=link.complete_until_ms)
             for key, link in running.items()

@@ -133,6 +133,11 @@ class DeclaredTable:
             await self._node.meta.propose(commands.RecordLinkedTable(link.id, record), self._node.write_deadline())
             await self._connection.confirm()
 
+    @property
+    def has_only_new_rows(self) -> bool:
+        """Whether all rows were written since the link last connected as a new edge, and none come from a backup."""
+        return self.table.is_base_table and self.table.id > self._connection.link().last_older_table
+
     async def confirm_read(self) -> None:
         """Raise unless the rows that were just read are those of the declared definition and history."""
         link = await self._connection.confirm()

@@ -55,9 +55,10 @@ async def run_link(services: LinkServices, progress: LinkProgress) -> None:
             await asyncio.sleep(ROUND_MS / 1000)
             continue
         await asyncio.sleep(min(RETRY_MS_MAX, RETRY_MS_MIN * 2 ** min(failures - 1, 8)) / 1000)
-        if progress.is_error_lasting and not progress.is_round_awaited:
+        pause = node.deadline(LASTING_RETRY_MS)
+        while progress.is_error_lasting and not (progress.is_round_awaited or pause.passed):
             progress.wake.clear()
-            await completes_within(progress.wake.wait(), LASTING_RETRY_MS)
+            await completes_within(progress.wake.wait(), max(1.0, pause.left_ms))
 
 
 async def _send_until_failure(services: LinkServices, progress: LinkProgress) -> None:

@@ -57,9 +57,7 @@ class Sender:
         self._connection = connection
         self._interval_ms = progress.link.options.interval_ms
         self._trackers = LinkTrackers(node, progress.link.id)
-        self._comparer = Comparer(
-            node, connection, TableRowStore(services.refreshing, services.writer, services.attributes)
-        )
+        self._comparer = Comparer(node, connection, TableRowStore(services))
         self._new_rows = NewRows(node, connection, self._trackers, self._current_tables, self._changed_report)
         self._tables: dict[int, TableBacklog] = {}
         self._catalog_index = -1

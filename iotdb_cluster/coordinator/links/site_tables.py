@@ -72,7 +72,7 @@ class SiteTables:
         self._workers = self._node.world.workers
         self._writes = writes
         self._count_rows = count_rows
-        self._store = TableRowStore(services.refreshing, services.writer, services.attributes)
+        self._store = TableRowStore(services)
         self._declarations = Declarations(services, self._store)
         self._declared = Cache[tuple[str, str], _DeclaredTable]("site_tables", bytes_max=DECLARED_BYTES_MAX, grows=True)
         self._comparisons = asyncio.Semaphore(COMPARISONS_RUNNING_MAX)

@@ -16,13 +16,12 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.coordinator.corrections.execution import PART_BYTES, CorrectionParts
 from iotdb_cluster.coordinator.corrections.reads import ComputedRows, divide_step
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
+from iotdb_cluster.coordinator.links.services import LinkServices
 from iotdb_cluster.coordinator.read.queries import QueryStepRunner, StatementCall
 from iotdb_cluster.coordinator.schema.catalog import database_ref
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
-from iotdb_cluster.coordinator.tables.attributes import AttributeValues, AttributeWriter
+from iotdb_cluster.coordinator.tables.attributes import AttributeValues
 from iotdb_cluster.coordinator.tables.definitions import current_definition
-from iotdb_cluster.coordinator.tables.writer import TableWriter
-from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.data.correction_entries import CorrectionSource, encode_row_step
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import most_severe
@@ -51,11 +50,11 @@ class TableRowStore:
     All methods raise CallerError, which is `OutdatedColumns` if the table no longer has the mapping's columns.
     """
 
-    def __init__(self, services: RefreshServices, writer: TableWriter, attributes: AttributeWriter) -> None:
-        self._services = services
+    def __init__(self, linking: LinkServices) -> None:
+        self._services = services = linking.refreshing
         self._node = services.node
-        self._widenings = writer.widenings
-        self._attributes = attributes
+        self._widenings = linking.writer.widenings
+        self._attributes = linking.attributes
         self._queue = StatementQueue(services.node, services.catalog, services.schema)
 
     # --- reading ------------------------------------------------------------------------------------------------------

@@ -185,6 +185,15 @@ def test_drops_are_not_sent_and_a_new_table_or_column_is_a_break(pair: LinkedClu
     assert center_rows(pair) == [*expected, *edge_rows(pair)]
 
 
+def test_rows_that_are_loaded_again_into_a_new_table_overwrite(pair: LinkedClusters) -> None:
+    pair.edge("ALTER LINK center PAUSE")
+    pair.edge("DROP TABLE meters")
+    create_meters(pair.edge)
+    insert(pair.edge, range(10), 2.0)
+    pair.edge("ALTER LINK center RESUME")
+    assert_equal(pair, 20)
+
+
 def test_a_site_that_is_created_again_keeps_its_history(pair: LinkedClusters) -> None:
     pair.center("DROP SITE north")
     pair.center("CREATE SITE north USER north_gw INTO DATABASE fleet")

@@ -83,6 +83,14 @@ def test_new_tables_columns_tags_and_attributes_arrive(pair: LinkedClusters) -> 
     assert_equal(pair, 2, "model, note", "pumps")
 
 
+def test_a_new_table_does_not_wait_for_a_long_interval(pair: LinkedClusters) -> None:
+    pair.link("interval=1h")
+    pair.flush()
+    pair.edge("CREATE TABLE pumps (v INT32)")
+    pair.wait(2_000)
+    assert [table for table, _ in pair.center("SHOW TABLES")] == ["meters", "pumps"]
+
+
 def test_only_the_selected_tables_and_times_are_sent(pair: LinkedClusters) -> None:
     pair.edge("CREATE TABLE private (v INT32)")
     insert(pair.edge, [DAY_MS - 1, DAY_MS])

@@ -10,8 +10,8 @@ import pytest
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.coordinator.corrections.statement_driver import StatementDriver
 from iotdb_cluster.coordinator.links.tables import TableRowStore
+from iotdb_cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.links import reads
 from iotdb_cluster.links.differences import Differences, compare
 from iotdb_cluster.links.pages import OutdatedColumns, RowDecoder, RowEncoder
@@ -40,8 +40,7 @@ class Ends:
         self.sql = SqlSession(trial)
         coordinator = trial.nodes[1].coordinator
         self._node = trial.nodes[1].context
-        writer = coordinator._table_writer
-        self.store = TableRowStore(coordinator.rollup_jobs._services, writer, writer._attributes)
+        self.store = TableRowStore(coordinator.link_services)
         self.sql("DROP DATABASE IF EXISTS plant")
         self.sql("CREATE DATABASE plant")
 
@@ -166,16 +165,13 @@ def test_attributes_are_compared_for_the_devices_that_both_ends_have(ends: Ends)
     assert ends.model(edge, ATTRIBUTES, bytes_max=200) == ends.model(edge, ATTRIBUTES)
 
 
-def test_settling_waits_for_a_committed_statement(ends: Ends) -> None:
-    ends.sql("CREATE TABLE edge (k TAG, v INT32)")
-    edge = ends.mapping("edge")
-    ends.run(ends.store.settle(edge))
-    ends.sql("INSERT INTO edge VALUES (1, 'a', 1), (2, 'a', 2)")
-    write_step = StatementDriver._write_step
+def test_settling_waits_for_a_committed_statement() -> None:
+    change_rows = BlockWriter.change_rows
+    delays = []
 
     async def slow_step(*arguments: object) -> object:
-        await asyncio.sleep(3)
-        return await write_step(*arguments)
+        delays.append(await asyncio.sleep(3))
+        return await change_rows(*arguments)
 
     async def race() -> LinkRows | Extent:
         delete = asyncio.create_task(ends.sql.rows("DELETE FROM edge WHERE v = 1"))
@@ -185,8 +181,14 @@ def test_settling_waits_for_a_committed_statement(ends: Ends) -> None:
         await delete
         return rows
 
-    with patch.object(StatementDriver, "_write_step", slow_step):
+    with patch.object(BlockWriter, "change_rows", slow_step), Trial(1, nodes=1, replication=1) as trial:
+        ends = Ends(trial)
+        ends.sql("CREATE TABLE edge (k TAG, v INT32)")
+        edge = ends.mapping("edge")
+        ends.run(ends.store.settle(edge))
+        ends.sql("INSERT INTO edge VALUES (1, 'a', 1), (2, 'a', 2)")
         assert ends.run(race()).times.tolist() == [2]
+    assert delays
 
 
 @pytest.mark.parametrize("seed", range(3))
