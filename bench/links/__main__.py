@@ -36,8 +36,8 @@ def parse_options() -> argparse.Namespace:
     add("--profile", metavar="COMMAND", help="run this during each measurement, with {pid} and {phase} replaced")
     parser.set_defaults(**SIZES)
     options = parser.parse_args()
-    if options.devices % live.GATEWAYS or min(options.devices, options.sites, options.seconds, 500 * options.scale) < 1:
-        parser.error(f"sizes must be positive, --devices a multiple of {live.GATEWAYS}, and --scale at least 0.002")
+    if options.devices % live.GATEWAYS or min(options.devices, options.sites, options.seconds, 200 * options.scale) < 1:
+        parser.error(f"sizes must be positive, --devices a multiple of {live.GATEWAYS}, and --scale at least 0.005")
     options.is_full = all(getattr(options, name) >= size for name, size in SIZES.items())
     return options
 

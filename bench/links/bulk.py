@@ -5,10 +5,12 @@ from __future__ import annotations
 import argparse
 import random
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import chain
 
 import msgspec
 import numpy as np
+import pyarrow as pa
 
 from bench.harness.http import metrics
 from bench.harness.resources import profiling
@@ -27,7 +29,7 @@ OUTAGE_STEP_MS = 30 * 60_000  # between the rows of a device, so that the tracke
 OUTAGE_DELETES = 300
 RECONNECTIONS = 3
 CUT_S = 7  # long enough for the pause between attempts to reach its limit
-WARM_UP_SCALE = 0.002
+FIRST_ROWS = 800  # they create a table at both ends, with all of its columns
 
 
 def _load(edge: Node, meters: Meters, times_ms: np.ndarray) -> None:
@@ -122,6 +124,7 @@ def outage(options: argparse.Namespace) -> Iterator[Figure]:
             relay.is_cut = False
             delays_s.append(_resumption_s(network, edge, meters))
         yield Figure("new rows resume after a reconnection, s", max(delays_s), 5)
+        relay.delay_s = 0
         edge.sql(f"FLUSH LINK {site}")
         network.check(edge, site)
 
@@ -133,10 +136,10 @@ def shapes(options: argparse.Namespace) -> Iterator[Figure]:
         relay = network.relay()
         site = network.link(linked, relay)
 
-        def load(data: DataSet, table: str) -> np.ndarray:
+        def load(chunks: Iterable[pa.Table], table: str) -> np.ndarray:
             before = [*(edge.cpu_ms for edge in edges), relay.wire_bytes]
             points = 0
-            for rows in data.chunks():
+            for rows in chunks:
                 points += sum(len(rows) - rows[name].null_count for name in tags_and_fields(rows)[1])
                 for body in lines(rows, LINES_PER_REQUEST, table):
                     for edge in edges:
@@ -147,10 +150,13 @@ def shapes(options: argparse.Namespace) -> Iterator[Figure]:
             settle([pid for edge in edges for pid in edge.server.pids], 1)
             return np.subtract([*(edge.cpu_ms for edge in edges), relay.wire_bytes], before) / points
 
-        load(DataSet("events", WARM_UP_SCALE), "warm_up")
         for name in options.shapes:
+            chunks = DataSet(name, options.scale, seed=options.seed).chunks()
+            first = next(chunks)
+            # The first comparison of a new table has a fixed cost, which a fraction of the rows would overstate.
+            load([first[:FIRST_ROWS]], name)
             with profiling(options.profile, linked.server.pids[0], name):
-                linked_ms, unlinked_ms, size = load(DataSet(name, options.scale, seed=options.seed), name)
+                linked_ms, unlinked_ms, size = load(chain([first[FIRST_ROWS:]], chunks), name)
             yield Figure(f"{name}: loading, ns per point", 1e6 * unlinked_ms)
             yield Figure(f"{name}: edge CPU added by a link, %", 100 * (linked_ms / unlinked_ms - 1), 30)
             yield Figure(f"{name}: bytes per point", size)
