@@ -46,6 +46,17 @@ def test_import_rejects_conflicting_values_and_explains_the_cause(load: Load, co
     assert "\n" not in str(error.value)
 
 
+@pytest.mark.parametrize(("hour", "zone"), [("2025-10-26 02", "Europe/Berlin"), ("2025-11-02 01", "America/Chicago")])
+def test_a_repeated_hour_that_is_read_in_another_zone_suggests_the_option(load: Load, hour: str, zone: str) -> None:
+    content = f"time,kwh\n{hour}:00,1.5\n{hour}:30,2.5\n{hour}:00,3.5\n{hour}:30,4.5\n"
+    with pytest.raises(DataFileError, match=r"daylight saving time ends .* --zone"):
+        load(content)
+    assert load(content, zone=ZoneInfo(zone), zone_given=True).values == {"root.f.kwh": [1.5, 2.5, 3.5, 4.5]}
+    for other in (content.replace(hour, "2025-07-01 12"), content.replace("0,", "0:00Z,")):
+        with pytest.raises(DataFileError, match="Z; no column distinguishes"):
+            load(other)
+
+
 def test_rows_with_equal_timestamps_may_fill_different_columns(load: Load) -> None:
     loaded = load(f"time,a,b\n{T},1,\n{T},,2\n")
     assert loaded.points == {"root.f.a": {MS: 1}, "root.f.b": {MS: 2}}

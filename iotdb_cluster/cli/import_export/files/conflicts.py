@@ -100,7 +100,19 @@ def likely_cause(plan: ImportPlan, first: tuple[PartCells, int], second: tuple[P
                 "use a cluster with a finer timestamp_precision"
             )
         return f"{times[0]} and {times[1]} are the same instant at this precision ({precision}): check --zone"
-    indexes, remaining = _distinguishing_columns(plan, [first[0]] if first[0] is second[0] else [first[0], second[0]])
+    cause = _missing_tags(plan, [first[0]] if first[0] is second[0] else [first[0], second[0]])
+    if plan.time_reader.is_repeated_elsewhere(*first):
+        zone = plan.time_reader.rule.zone
+        return (
+            f"{times[0]} was read in {zone}, but occurs twice in regions whose daylight saving time ends then: "
+            f"name the file's region, as in --zone Europe/Berlin. If that is not the cause, {cause}"
+        )
+    return cause
+
+
+def _missing_tags(plan: ImportPlan, parts: Sequence[PartCells]) -> str:
+    """Return which columns would distinguish the conflicting rows of these parts as tags, and the remedy."""
+    indexes, remaining = _distinguishing_columns(plan, parts)
     if not indexes:
         return "no column distinguishes the rows: correct the times"
     names = [plan.layout.names[index] for index in indexes]

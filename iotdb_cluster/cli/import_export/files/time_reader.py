@@ -22,11 +22,12 @@ from iotdb_cluster.cli.import_export.files.repeated_hour import (
 from iotdb_cluster.cli.import_export.files.tags import RowsByTags, TagKey
 from iotdb_cluster.cli.import_export.files.times import TimeRule, parse_times
 from iotdb_cluster.cli.import_export.files.values import replace_with_null, trim_cells
-from iotdb_cluster.cli.import_export.files.zone_offsets import near_forward_change, offsets_at
+from iotdb_cluster.cli.import_export.files.zone_offsets import is_repeated_local_time, near_forward_change, offsets_at
 from iotdb_cluster.cli.import_export.files.zones import zone_of_cell
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX
 from iotdb_cluster.common.precision import PER_MS, PER_SECOND
+from iotdb_cluster.common.zone_rules import region, region_names
 
 
 def _join_cells(columns: Sequence[Any], names: Sequence[str]) -> Any:
@@ -136,6 +137,16 @@ class TimeReader:
         if not self.counted_days:
             return np.zeros(len(times), np.bool_)
         return self.columns.day_hours(cells).count_from_midnight(self.counted_days, self.rule.precision, times)
+
+    def is_repeated_elsewhere(self, cells: PartCells, row: int) -> bool:
+        """Return whether a row's local time occurs twice in some region, but only once in the chosen zone."""
+        if not self.is_local or self.columns.zone is not None:
+            return False
+        times, valid = parse_times(self.columns.strings(cells)[row : row + 1], replace(self.rule, zone=UTC))
+        second = int(times[0]) // PER_SECOND[self.rule.precision]
+        if not valid[0] or is_repeated_local_time(self.rule.zone, second):
+            return False
+        return any(is_repeated_local_time(region(name), second) for name in region_names())
 
     def skipped_time(self, cells: PartCells, times: Int64Array | None = None) -> str:
         """Explain the first time that does not exist because the clocks go forward; "" if there is none.

@@ -53,6 +53,12 @@ def near_forward_change(seconds: Int64Array, zone: tzinfo) -> Int64Array:
     return np.flatnonzero(np.isin(days, distinct[is_near]))
 
 
+def is_repeated_local_time(zone: tzinfo, second: int) -> bool:
+    """Return whether the clocks of a zone show a time twice, because they go back."""
+    first = _datetime(second).replace(tzinfo=zone)
+    return (first.utcoffset() or timedelta()) > (first.replace(fold=1).utcoffset() or timedelta())
+
+
 def offsets_at_local_times(seconds: Int64Array, zone: tzinfo) -> Int64Array:
     return _look_up(partial(offset_at_local_time, zone), seconds)
 
