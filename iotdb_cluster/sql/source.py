@@ -11,7 +11,7 @@ from iotdb_cluster.sql.times import ParseContext
 
 EXAMINED_CHARS_MAX = 2_000
 QUOTED_DATE = "Write a date without quotes, as in 2024-01-01T00:00:00."
-_TABLES = (
+USE_TABLE_SESSION = (
     "This session uses the tree model, whose paths begin with root. For tables, use `iotdb sql --database NAME`, "
     "a table session or /rest/table/v1, or enter the database in the console."
 )
@@ -35,7 +35,7 @@ def with_hint(error: CallerError, text: str) -> CallerError:
         return error
     text = text[:EXAMINED_CHARS_MAX]
     if _TABLE_STATEMENT.match(text) or _TABLE_NAME.match(text):
-        hint = _TABLES
+        hint = USE_TABLE_SESSION
     elif _QUOTED_TIME.search(text):
         hint = QUOTED_DATE
     else:

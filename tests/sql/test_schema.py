@@ -164,6 +164,12 @@ def test_unimplemented_statements_parse_as_unsupported(text: str) -> None:
     assert "not supported" in statement.message
 
 
+def test_create_view_in_the_tree_points_to_a_table_session() -> None:
+    statement = read("CREATE VIEW busy AS SELECT * FROM meters WHERE kw > 1")
+    assert isinstance(statement, Unsupported)
+    assert "iotdb sql --database" in statement.message
+
+
 TIME_MIN, TIME_MAX = -(2**63), 2**63 - 1
 
 

@@ -22,9 +22,10 @@ _QUERY_STARTS = ("select", "with", "values", "table", "(")
 _WRITES = {
     *("alter", "analyse", "analyze", "checkpoint", "cluster", "comment", "create", "delete", "drop", "grant"),
     *("import", "merge", "reassign", "refresh", "reindex", "revoke", "security", "truncate", "update"),
-    "vacuum",
+    *("flush", "vacuum", "verify"),
 }
-_CREATE_VIEW = re.compile(r"\s*+create\s++(?:or\s++replace\s++)?view\b", re.IGNORECASE)
+_CREATED_OBJECTS = ("database", "link", "materialized view", "mqtt rule", "role", "site", "user", "view")
+_LISTINGS = ("links", "sites")
 _TABLE_STATEMENTS = {
     **dict.fromkeys(("ANALYSE", "ANALYZE", "CLUSTER", "REINDEX", "VACUUM"), ""),
     "CHECKPOINT": "FLUSH",
@@ -63,8 +64,9 @@ def _command(tokens: TokenStream) -> SessionCommand:
     if first == "explain":
         return _remaining_query(tokens)
     if first in _WRITES:
-        is_view = _CREATE_VIEW.match(tokens.source_until()) is not None
-        return commands.RefusedWrite("CREATE VIEW" if is_view else first.upper())
+        subject = tokens.accept(*_CREATED_OBJECTS) if tokens.accept("create or replace", "create") else ""
+        tokens.source_until()
+        return commands.RefusedWrite(f"{first} {subject}".strip().upper())
     if first in _UNSUPPORTED:
         raise not_supported(first.upper())
     if first not in _RULES:
@@ -158,6 +160,14 @@ def _setting_value(tokens: TokenStream) -> str:
     if sign := tokens.accept("-", "+"):
         return sign.strip("+") + tokens.take("number")
     return tokens.take("word", "quoted", "string", "number")
+
+
+def _show(tokens: TokenStream) -> SessionCommand:
+    name = None if tokens.accept("all") else _setting_name(tokens)
+    if name is not None and name in _LISTINGS:
+        reason = f'the PostgreSQL port does not list {name}: run iotdb sql --tables -e "SHOW {name.upper()}"'
+        raise PostgresError(SqlState.NOT_SUPPORTED, reason)
+    return commands.ShowSetting(name)
 
 
 def _reset(tokens: TokenStream) -> SessionCommand:
@@ -284,7 +294,7 @@ _RULES: dict[str, Callable[[TokenStream], SessionCommand]] = {
     "rollback": partial(_end, commits=False),
     "savepoint": lambda tokens: commands.CreateSavepoint(tokens.name()),
     "set": _set,
-    "show": lambda tokens: commands.ShowSetting(None if tokens.accept("all") else _setting_name(tokens)),
+    "show": _show,
     "start": _start,
     "unlisten": _unlisten,
 }

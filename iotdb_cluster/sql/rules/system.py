@@ -12,7 +12,7 @@ from iotdb_cluster.sql.ast.show import ShowSystem
 from iotdb_cluster.sql.ast.statements import ChangePrivileges
 from iotdb_cluster.sql.names import IDENTIFIER, unquote
 from iotdb_cluster.sql.rules.common import check_names, raise_syntax_error
-from iotdb_cluster.sql.source import SOURCE
+from iotdb_cluster.sql.source import SOURCE, USE_TABLE_SESSION
 
 NAME_CHARS_MIN = 4
 _ID_DIGITS_MAX = 20  # a longer number is not the id of a query
@@ -174,7 +174,7 @@ class SystemRules:
     def unsupported(self, *words: Token) -> st.Unsupported:
         subject = words[-2].upper()
         if subject == "VIEW":
-            text = "View is not supported: use the source series"
+            text = f"View is not supported: use the source series, or a view over tables. {USE_TABLE_SESSION}"
             return st.Unsupported("CREATE_VIEW", Status.INTERNAL_SERVER_ERROR, text)
         name, advice = next((name, advice) for name, subjects, advice in _UNSUPPORTED if subject in subjects.split())
         text = f"{name.replace('_', ' ')} is not supported: {advice}"

@@ -226,6 +226,22 @@ def test_a_view_of_a_table_session_is_listed_and_read(
             connection.execute(write)
 
 
+def test_statements_of_table_sessions_are_refused_with_their_own_command(connection: psycopg.Connection) -> None:
+    for text, advice in {
+        "create link c FOR DATABASE plant TO 'https://c.test' USER u PASSWORD 'secret'": "CREATE LINK ...",
+        "CREATE SITE s USER u INTO DATABASE d": "CREATE SITE ...",
+        "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT 1": "CREATE MATERIALIZED VIEW ...",
+        "CREATE DATABASE d": "CREATE DATABASE ...",
+        "FLUSH LINK c": "FLUSH ...",
+        "VERIFY LINK c": "VERIFY ...",
+        "SHOW LINKS": "SHOW LINKS",
+        "show sites": "SHOW SITES",
+    }.items():
+        with pytest.raises(psycopg.Error) as raised:
+            connection.execute(text)
+        assert re.findall('run iotdb sql .* -e "(.*)"', str(raised.value)) == [advice]
+
+
 def test_advice_for_create_table_is_a_valid_statement(postgres: PostgresNode, connection: psycopg.Connection) -> None:
     with pytest.raises(errors.ReadOnlySqlTransaction) as raised:
         connection.execute("CREATE TABLE name (device text, value float8)")
