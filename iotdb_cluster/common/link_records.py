@@ -38,7 +38,9 @@ class LinkOptions(msgspec.Struct, frozen=True):
 
 
 class LinkedTable(msgspec.Struct, frozen=True):
-    """The names under which a link sends a table and its columns, by id. Renames at the edge do not change them.
+    """The names under which a link sends a table and its columns, by id.
+
+    Once the center has accepted a name, a rename at the edge does not change it.
 
     * `breaks` counts the columns that were created under the name of a dropped one, and the drops among the tree
       `databases` that a view reads.

@@ -22,9 +22,10 @@ _STRINGS = {ClientType.STRING, ClientType.TEXT}
 def table_names(tables: Sequence[Table], records: Sequence[LinkedTable]) -> dict[int, str]:
     """Return the name at the center of each linked table, by id.
 
-    A renamed table keeps its first name, unless a new table has taken it: then it is sent under its present one.
+    A renamed table keeps the first name that the center has accepted, unless a new table has taken it: then it is sent
+    under its present one.
     """
-    first_names = {record.id: record.name for record in records}
+    first_names = {record.id: record.name for record in records if record.center_version}
     names = {table.id: first_names.get(table.id, table.name) for table in tables}
     while True:
         taken = {table.name for table in tables if names[table.id] == table.name}
@@ -96,7 +97,10 @@ def _check_declaration(site: Site, name: str, declared: Sequence[DeclaredColumn]
     names = [column.name for column in declared]
     if site.tag in names:
         text = f"the center stores the site's name in the column '{site.tag}', which this table also has"
-        raise semantic_error(f"{text}: create the site with another tag, such as WITH (tag='origin')")
+        advice = (
+            "rename it at the edge, or create all sites of the database with another tag, as in WITH (tag='origin')"
+        )
+        raise semantic_error(f"{text}: {advice}")
     if len(set(names)) < len(names) or any(item != item.lower() for item in (name, *names)):
         raise semantic_error("the names of a table and its columns must be distinct and in lower case")
 
@@ -109,7 +113,7 @@ def _needed_type(table: Table, sent: TableColumn) -> ClientType:
     if stored.category is not sent.category or not common:
         kinds = [f"{column.type.name} {column.category.name}" for column in (sent, stored)]
         text = f"the column '{sent.name}' is {kinds[0]} at the edge, but {kinds[1]} at the center"
-        raise semantic_error(f"{text}: drop it at the edge, or rename it at the center")
+        raise semantic_error(f"{text}: rename it at the center, or at the edge if it has never been sent")
     return common[0]
 
 

@@ -80,6 +80,9 @@ class Declarations:
         cost = len(declaration.columns) / INLINE_ITEMS_MAX
         for _ in range(CHANGES_MAX):
             site = current()
+            if node.meta.state.tables.database(site.database) is None:
+                text = f"the database '{site.database}' was dropped at the center"
+                raise semantic_error(f"{text}: create it there again")
             table = node.meta.state.tables.get(site.database, name)
             arguments = site, name, table, declaration.columns
             change = await run_by_cost(node.world.workers, cost, needed_change, *arguments)

@@ -88,14 +88,18 @@ class DeclaredTable:
         return await self.accept(outcome)
 
     async def declaration(self) -> Declaration:
-        """Record the names of new columns, and return the table's next declaration. Raises CallerError."""
+        """Record any break, and return the table's next declaration. Raises CallerError."""
         node = self._node
         table = self.table
         if node.meta.state.sites.receives(table.database, table.name):
             raise semantic_error("the table receives the rows of sites, and cannot pass them on: link other tables")
         link = self._connection.link()
-        record = next((item for item in link.tables if item.id == table.id), self._record)
-        await self._store(updated_record(structs.replace(record, name=self.name), table, self.tracked.databases))
+        record = next((item for item in link.tables if item.id == table.id), LinkedTable(table.id, self.name))
+        self._record = updated_record(structs.replace(record, name=self.name), table, self.tracked.databases)
+        # A new column's name is fixed only once the center accepts it, so that a rename can resolve a conflict.
+        accepted = set(record.columns)
+        kept = tuple(column for column in self._record.columns if column in accepted)
+        await self._store(structs.replace(self._record, columns=kept))
         columns = columns_by_sent_name(self._record, table)
         declared = tuple(DeclaredColumn(name, column.type, column.category) for name, column in columns.items())
         self.key = TableKey(self.name, node.world.random.getrandbits(KEY_BITS))
@@ -110,7 +114,8 @@ class DeclaredTable:
         columns = columns_by_sent_name(self._record, table)
         if len(response.types) != len(columns):
             raise ChannelError("the center has responded with the types of other columns", is_lasting=True)
-        await self._store(structs.replace(self._record, center_version=response.version))
+        self._record = structs.replace(self._record, center_version=response.version)
+        await self._store(self._record)
         self.tracked = structs.replace(
             self.tracked, version=tracked_table(node.meta.state, self._connection.link(), table).version
         )
@@ -128,7 +133,6 @@ class DeclaredTable:
         return self.mapping
 
     async def _store(self, record: LinkedTable) -> None:
-        self._record = record
         if record not in (link := self._connection.link()).tables:
             await self._node.meta.propose(commands.RecordLinkedTable(link.id, record), self._node.write_deadline())
             await self._connection.confirm()

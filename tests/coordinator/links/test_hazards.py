@@ -384,6 +384,21 @@ def test_a_site_changes_only_its_own_rows(pair: LinkedClusters) -> None:
     assert_equal(pair, 20)
 
 
+def test_the_rows_of_an_edge_with_the_wrong_account_can_be_removed(pair: LinkedClusters) -> None:
+    south = pair.add_edge(11)
+    create_meters(south)
+    insert(south, range(5, 15), 2.0)
+    pair.link(edge=south)
+    south("FLUSH LINK center")
+    assert len(center_rows(pair)) == 30
+    assert "copied or replaced" in flush_error(pair)
+    south("DROP LINK center")
+    pair.center("DELETE FROM meters WHERE site = 'north'")
+    pair.edge("ALTER LINK center RESUME")
+    verify(pair)
+    assert_equal(pair, 20)
+
+
 def test_a_table_that_receives_rows_is_not_passed_on(pair: LinkedClusters) -> None:
     pair.center.open_channel = pair.wan.open_channel
     pair.center.restart()
@@ -428,6 +443,44 @@ def test_renames_at_the_edge_change_nothing_at_the_center(pair: LinkedClusters) 
     pair.flush()
     assert len(center_rows(pair)) == 23
     assert center_rows(pair, "kw, state", "readings") == edge_rows(pair, "power, state", "readings")
+
+
+@pytest.mark.parametrize(("column", "error"), [("site STRING TAG", "also has"), ("note STRING", "BOOLEAN FIELD at")])
+@pytest.mark.parametrize("table", ["meters", "pumps"])
+def test_a_rename_at_the_edge_resolves_the_conflict_of_a_new_column(
+    pair: LinkedClusters, table: str, column: str, error: str
+) -> None:
+    name = column.split()[0]
+    pair.center("CREATE TABLE pumps (site TAG, meter TAG, note BOOLEAN)")
+    pair.center("ALTER TABLE meters ADD COLUMN note BOOLEAN")
+    is_new = table == "pumps"
+    pair.edge(f"CREATE TABLE pumps (meter TAG, {column})" if is_new else f"ALTER TABLE meters ADD COLUMN {column}")
+    pair.edge(f"INSERT INTO {table} (time, meter, {name}) VALUES (50, 'a', 'x')")
+    assert error in flush_error(pair)
+    pair.edge.restart()
+    pair.edge(f"ALTER TABLE {table} RENAME COLUMN {name} TO hall")
+    assert_equal(pair, 1 if is_new else 21, "hall", table)
+    pair.edge(f"ALTER TABLE {table} RENAME COLUMN hall TO room")
+    pair.edge(f"INSERT INTO {table} (time, meter, room) VALUES (51, 'a', 'y')")
+    pair.flush()
+    assert center_rows(pair, "hall", table) == edge_rows(pair, "room", table)
+
+
+def test_a_table_that_the_center_has_refused_is_sent_under_its_new_name(pair: LinkedClusters) -> None:
+    pair.center("CREATE TABLE pumps (unit TAG, flow DOUBLE)")
+    pair.edge("CREATE TABLE pumps (meter TAG, speed DOUBLE)")
+    pair.edge("INSERT INTO pumps VALUES (1, 'a', 2.5)")
+    assert "has no tag 'site'" in flush_error(pair)
+    pair.edge("ALTER TABLE pumps RENAME TO drives")
+    assert_equal(pair, 1, "speed", "drives")
+
+
+def test_the_edge_says_that_the_center_has_dropped_the_database(pair: LinkedClusters) -> None:
+    pair.center("DROP DATABASE fleet")
+    assert "'fleet' was dropped at the center" in flush_error(pair)
+    pair.center("CREATE DATABASE fleet")
+    pair.center("USE fleet")
+    assert_equal(pair, 20)
 
 
 def test_a_later_version_is_answered_with_this_one_and_garbage_is_refused(pair: LinkedClusters) -> None:

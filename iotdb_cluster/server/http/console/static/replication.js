@@ -37,8 +37,10 @@ export function showReplication(view) {
     error && small(error),
   ];
 
-  const completeCell = ({ complete_until: time, lag_ms: lag }) =>
-    time === null ? "Not yet" : [timeOf(time), small(`lag: ${span(Number(lag) / 1000)}`)];
+  const completeCell = ({ complete_until: time, lag_ms: lag, state }) => {
+    if (time === null) return state === "DROPPED" ? "–" : "Not yet";
+    return [timeOf(time), small(`lag: ${span(Number(lag) / 1000)}`)];
+  };
 
   function heldCell(row) {
     const parts = [
