@@ -13,6 +13,7 @@ import msgspec
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.link_records import Connection, SiteReport
+from iotdb_cluster.common.time_ranges import intersect
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.links.slices import GROUPS_MAX, STEPS_MAX, Count, Extent, Grid, Int64, Slice
 from iotdb_cluster.tables.catalog import Category
@@ -246,6 +247,8 @@ def decode_request(body: bytes) -> Request:
         case Compare(piece=piece, grid=grid) | Repair(piece=piece, grid=grid):
             if piece.low > piece.high or piece.part >= piece.parts or grid.first > grid.last:
                 raise MalformedMessage("its slice is empty")
+            if intersect([piece.within, ((piece.low, piece.high),)]) != piece.within:
+                raise MalformedMessage("the ranges of its slice are out of order")
     return request
 
 

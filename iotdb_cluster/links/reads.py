@@ -207,7 +207,12 @@ def read_slice(mapping: TableMapping, piece: Slice, bytes_max: int) -> Steps[Lin
                 if is_full or extent.pieces > PIECES_PER_LIMIT:
                     return extent
                 is_estimated = True
-        return collected.join(devices)
+        joined = collected.join(devices)
+    if not piece.within:
+        return joined
+    lows, highs = np.array(piece.within).T
+    nearest = lows.searchsorted(joined.times, "right") - 1
+    return joined.take((nearest >= 0) & (joined.times <= highs[nearest]))
 
 
 def _extent(

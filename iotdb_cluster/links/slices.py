@@ -8,6 +8,7 @@ from typing import Annotated
 import msgspec
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.time_ranges import Intervals
 
 PARTS_MAX = 1 << 16
 PIECES_MAX = 256  # into which a slice is divided at once
@@ -15,6 +16,7 @@ DEVICE_ROWS_MIN = 2_000  # reading fewer rows of a device at a time would decode
 GROUPS_MAX = 64
 STEPS_MAX = 64
 CELL_ROWS_MIN = 64
+JOINED_RANGES_MAX = 48
 
 Int64 = Annotated[int, msgspec.Meta(ge=INT64_MIN, le=INT64_MAX)]
 Count = Annotated[int, msgspec.Meta(ge=0, le=INT64_MAX)]
@@ -23,7 +25,8 @@ Count = Annotated[int, msgspec.Meta(ge=0, le=INT64_MAX)]
 class Slice(msgspec.Struct, frozen=True, array_like=True):
     """The rows in [low, high] of the devices whose hash is `part` modulo `parts`. Times are in the center's precision.
 
-    A slice `of_attributes` has one row at time 0 for each such device, whose fields are its attributes.
+    A slice `of_attributes` has one row at time 0 for each such device, whose fields are its attributes. If a slice
+    lists short ranges `within` its bounds, it has only their rows.
     """
 
     low: Int64
@@ -31,6 +34,11 @@ class Slice(msgspec.Struct, frozen=True, array_like=True):
     part: Annotated[int, msgspec.Meta(ge=0, lt=PARTS_MAX)] = 0
     parts: Annotated[int, msgspec.Meta(ge=1, le=PARTS_MAX)] = 1
     of_attributes: bool = False
+    within: Annotated[tuple[tuple[Int64, Int64], ...], msgspec.Meta(max_length=JOINED_RANGES_MAX)] = ()
+
+    @property
+    def times(self) -> Intervals:
+        return self.within or ((self.low, self.high),)
 
 
 class Extent(msgspec.Struct, frozen=True, array_like=True):
@@ -75,6 +83,8 @@ def divide(whole: Slice, extent: Extent) -> list[Slice]:
 
     Time is divided as far as each device keeps enough rows per slice, and the devices beyond that.
     """
+    if whole.within:
+        return [Slice(low, high, whole.part, whole.parts) for low, high in whole.within]
     pieces = min(max(2, extent.pieces), PIECES_MAX)
     first = min(max(whole.low, extent.first), whole.high)
     length = max(1, min(whole.high, extent.last) - first + 1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import NamedTuple
 
 import numpy as np
@@ -20,7 +21,7 @@ from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.links.checksums import cell_checksums, cells_of
 from iotdb_cluster.links.messages import Checksums, Compare, Reason, Repair, Repaired
 from iotdb_cluster.links.rows import LinkRows, TableMapping
-from iotdb_cluster.links.slices import Extent, Grid, Slice, divide, grid_for
+from iotdb_cluster.links.slices import JOINED_RANGES_MAX, Extent, Grid, Slice, divide, grid_for
 from iotdb_cluster.runtime.channels import ChannelError
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import semantic_error
@@ -28,6 +29,7 @@ from iotdb_cluster.tables.errors import semantic_error
 SLICE_BYTES_MAX = 12 * MIB  # in memory
 SMALL_SLICE_CELLS = 250_000  # after a slice with fewer, the next one spans twice as many partitions
 PARTITIONS_MAX = 32
+JOINED_RANGE_BYTES = 256 * KIB  # reading this much between short ranges costs about as much as a slice of their own
 REQUEST_MS = 1_000  # the target for sending the rows of a slice, during which new rows wait
 REQUEST_BYTES_MIN = 16 * KIB
 REQUEST_BYTES_FIRST = 256 * KIB
@@ -53,7 +55,7 @@ class SliceQueue:
         self.ranges = coarsen(unite([self.ranges, ranges]), RANGES_MAX)
 
     def outstanding(self) -> Intervals:
-        return unite([self.ranges, tuple((piece.low, piece.high) for piece in self.slices)])
+        return unite([self.ranges, *(piece.times for piece in self.slices)])
 
 
 class Mode(NamedTuple):
@@ -114,6 +116,12 @@ class Comparer:
         queue.ranges = intersect([queue.ranges, ((table.first_wanted(), INT64_MAX),)])
         if not queue.ranges:
             return
+        interval = self._node.partition_interval * mapping.time_factor
+        short = tuple(takewhile(lambda times: times[1] - times[0] < interval, queue.ranges[:JOINED_RANGES_MAX]))
+        if len(short) > 1:  # scattered late rows would otherwise cost two requests each
+            queue.slices.append(Slice(short[0][0], short[-1][1], within=short))
+            queue.ranges = queue.ranges[len(short) :]
+            return
         low, high = queue.ranges[0]
         first_row = await self._store.first_row_time(mapping, low, high)
         await table.confirm_read()
@@ -122,7 +130,6 @@ class Comparer:
         if mode.counts_surplus and (first_complete := table.first_complete()) <= high:
             starts.append(max(low, first_complete))
         if first_row is not None:
-            interval = self._node.partition_interval * mapping.time_factor
             high = min(high, (first_row // interval + queue.partitions) * interval - 1)
         if starts and min(starts) <= high:
             queue.slices.append(Slice(min(starts), high))
@@ -132,7 +139,8 @@ class Comparer:
         self, table: DeclaredTable, mapping: TableMapping, piece: Slice, mode: Mode
     ) -> Compared | list[Slice]:
         node = self._node
-        rows = await self._store.read(mapping, piece, SLICE_BYTES_MAX)
+        bytes_max = min(SLICE_BYTES_MAX, JOINED_RANGE_BYTES * len(piece.within) or SLICE_BYTES_MAX)
+        rows = await self._store.read(mapping, piece, bytes_max)
         await table.confirm_read()
         if isinstance(rows, Extent):
             raise SliceTooLarge(rows)
@@ -149,7 +157,7 @@ class Comparer:
             return Compared(piece, len(rows), Repaired(), size)
         if len(response.cells) not in (0, checksums.nbytes):
             raise ChannelError("the center has responded with the checksums of other cells", is_lasting=True)
-        times = ((piece.low, piece.high),)
+        times = piece.times
         if mode.changing and not piece.of_attributes and (changing := await mode.changing(times)):
             return [Slice(low, high, piece.part, piece.parts) for low, high in subtract(times, changing)]
         differs = np.not_equal(checksums, np.frombuffer(response.cells or bytes(checksums.nbytes), "<u8"))

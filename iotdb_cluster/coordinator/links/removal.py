@@ -91,9 +91,8 @@ class Removal:
     async def _count(self) -> Compared | None:
         compared = await self._comparer.step(self._table, self._uncounted, Mode(True, True))
         if compared is not None and compared.repaired.surplus:
-            piece = compared.piece
             # Merged ranges must not reach beyond those in which rows were deleted.
-            self._surplus.add(((piece.low, piece.high),))
+            self._surplus.add(compared.piece.times)
             self._surplus.ranges = intersect([self._surplus.ranges, self._counted])
             self._rows += compared.repaired.surplus
             self._newest = max(self._newest, compared.repaired.newest_surplus)

@@ -141,6 +141,31 @@ def test_large_ranges_are_divided_by_time_and_devices(pair: LinkedClusters, is_c
     assert any(request.piece.parts > 1 for request in pair.requests() if isinstance(request, messages.Compare))
 
 
+@pytest.mark.parametrize("range_bytes", [comparison.JOINED_RANGE_BYTES, 10])
+def test_scattered_changes_share_requests_but_not_the_times_between_them(
+    pair: LinkedClusters, range_bytes: int
+) -> None:
+    insert(pair.edge, [HOUR_MS // 2])
+    pair.link()
+    pair.flush()
+    pair.center(
+        f"INSERT INTO meters VALUES ({HOUR_MS // 2}, 'north', 'a', 7.0, 7), ({HOUR_MS // 2}, 'north', 'z', 7.0, 7)"
+    )
+    pair.edge("ALTER LINK center PAUSE")
+    insert(pair.edge, range(0, 60 * HOUR_MS, HOUR_MS), 2.0)
+    start = len(pair.wan.requests)
+    with patch.object(comparison, "JOINED_RANGE_BYTES", range_bytes):
+        pair.edge("ALTER LINK center RESUME")
+        pair.flush()
+        assert len(center_rows(pair)) == 123
+        pair.edge("DELETE FROM meters WHERE kw = 2 AND meter = 'a'")
+        pair.flush()
+    assert (len(pair.wan.requests) - start < 30) == (range_bytes > 10)
+    assert [row for row in center_rows(pair) if row[1] != "b"] == [(HOUR_MS // 2, name, 7.0, 7) for name in "az"]
+    assert len(center_rows(pair)) == 63
+
+
+@patch.object(comparison, "JOINED_RANGES_MAX", 1)  # makes the backlog take long
 def test_new_rows_go_first_after_an_outage(pair: LinkedClusters) -> None:
     pair.link("max_rate='2KB'")
     pair.flush()
