@@ -34,7 +34,7 @@ def tracked_table(state: MetaState, link: Link, table: Table) -> TrackedTable:
     # A new column of a view over the tree has values already.
     view_columns = "" if table.view is None else table.next_column_id
     databases = tuple(sorted(database.id for database in source_databases(state, table)))
-    version = f"{center_version} {link.options.since} {view_columns}"
+    version = f"{link.identity} {center_version} {link.options.since} {view_columns}"
     return TrackedTable(table.id, databases, version, is_buffered=table.view is None)
 
 

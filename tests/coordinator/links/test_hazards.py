@@ -324,6 +324,17 @@ def test_a_rolled_back_edge_pauses_and_resumes_with_a_break(pair: LinkedClusters
     assert len(center_rows(pair)) == 22
 
 
+def test_a_resumed_edge_compares_what_its_trackers_had_released(pair: LinkedClusters) -> None:
+    pair.center("DELETE FROM meters WHERE time = 3")
+    pair.link(edge=pair.add_edge(11))
+    pair.wait(2_000)
+    insert(pair.edge, [DAY_MS])
+    pair.wait(5_000)
+    assert link_status(pair.edge)["state"] == "PAUSED"
+    pair.edge("ALTER LINK center RESUME")
+    assert_equal(pair, 22)
+
+
 def test_a_replaced_edge_that_is_still_running_pauses(pair: LinkedClusters) -> None:
     replacement = pair.add_edge(11)
     create_meters(replacement)
