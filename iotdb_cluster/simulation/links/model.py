@@ -168,6 +168,7 @@ class TableModel:
         for device, value in attributes.items():
             expected = self.edge.attributes.get(device)
             is_exact = device in present and (device in self._due_devices or not self.has_lost)
+            is_exact &= expected is not None or self._exact_from == INT64_MIN  # after a break, none is removed
             if value != expected and (is_exact or (value and (device, value) not in self._written_attributes)):
                 raise AssertionError(f"the center has the attribute {value} for {device} instead of {expected}")
         self._due.clear()

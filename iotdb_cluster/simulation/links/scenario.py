@@ -234,6 +234,7 @@ class LinkScenario:
         kind = "replaces" if copy is None else "rolls back" if copy.images else "restores"
         self.workload.note(kind, (copy.cluster if copy else self.edge).database)
         self._has_view = False
+        self.workload.sent_fields.clear()  # an earlier state of the edge may not have recorded their names
         for name, model in self.workload.models.items():
             if copy is not None and copy.cluster is self.center:
                 model.roll_back_center()

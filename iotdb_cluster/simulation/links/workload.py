@@ -37,7 +37,7 @@ class LinkWorkload:
         self._random = rng
         self._now_ms = now_ms
         self._numbers = count(1)
-        self._sent_fields: set[tuple[str, str]] = set()  # these keep their names at the center
+        self.sent_fields: set[tuple[str, str]] = set()  # these keep their names at the center
         self.models = {name: TableModel() for name in (MAIN_TABLE, SPARE_TABLE, TREE_VIEW)}
         self.outcomes = Counter[WriteOutcome]()
         self.steps: list[str] = []
@@ -106,7 +106,7 @@ class LinkWorkload:
         elif kind == "drop" and column != "kw":
             await self._run(f"ALTER TABLE {table} DROP COLUMN {names[column]}")
             model.drop_column(column)
-        elif kind == "rename" and column != "kw" and (table, column) in self._sent_fields:
+        elif kind == "rename" and column != "kw" and (table, column) in self.sent_fields:
             await self._run(f"ALTER TABLE {table} RENAME COLUMN {names[column]} TO {new}")
             names[column] = new
         else:
@@ -229,4 +229,4 @@ class LinkWorkload:
                 model.check(cells, attributes, max(self._now_ms(), horizons.get(table, 0)))
             except AssertionError as difference:
                 raise AssertionError(f"{table}: {difference}") from None
-            self._sent_fields |= {(table, column) for column in model.edge.names}
+            self.sent_fields |= {(table, column) for column in model.edge.names}
