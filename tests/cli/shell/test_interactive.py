@@ -496,6 +496,7 @@ def test_terminal_session_supports_completion_paging_paste_and_history(
     shell.expect("Msg: The statement is executed successfully.")
     shell.expect("IoTDB>")
     shell.type("alter link center set (proxy='http://gw:hunter2@proxy')\r")
+    shell.expect("does not exist")  # the prompt is also drawn while the line is typed
     shell.expect("IoTDB>")
     shell.type("half a line\x03")
     shell.type("quit\r")
