@@ -12,6 +12,7 @@ from iotdb_cluster.common.link_addresses import without_password
 from iotdb_cluster.common.link_records import Link, LinkedTable, sql_name
 from iotdb_cluster.common.time_ranges import coarsen, unite
 from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.named_records import NamedRecords
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error, unknown_database
@@ -36,34 +37,17 @@ def linked_tables(catalog: TableCatalog, link: Link) -> list[Table]:
     ]
 
 
-class Links:
+class Links(NamedRecords[Link]):
     """The links by name."""
+
+    noun = "link"
 
     def __init__(self, dumped: Iterable[Any] = ()) -> None:
         """Load the values of `dump`. Raises ValueError if they are malformed."""
-        self._by_name = {link.name: link for link in msgspec.convert(list(dumped), list[Link])}
-
-    def __len__(self) -> int:
-        return len(self._by_name)
-
-    def all(self) -> list[Link]:
-        return [link for _, link in sorted(self._by_name.items())]
-
-    def get(self, name: str) -> Link | None:
-        return self._by_name.get(name)
+        super().__init__(msgspec.convert(list(dumped), list[Link]))
 
     def by_id(self, link_id: int) -> Link | None:
         return next((link for link in self._by_name.values() if link.id == link_id), None)
-
-    def named(self, name: str) -> Link:
-        """Return a link. Raises CallerError if it does not exist."""
-        if name not in self._by_name:
-            raise semantic_error(f"the link '{name}' does not exist: see SHOW LINKS")
-        return self._by_name[name]
-
-    def dump(self) -> list[dict[str, Any]]:
-        """Return the links as JSON values, ordered by name. They include the passwords."""
-        return list(msgspec.json.decode(msgspec.json.encode(self.all())))
 
     def for_backup(self) -> Links:
         """Return the links as a restore installs them: paused, and without passwords or identities."""
@@ -87,9 +71,7 @@ class Links:
             case commands.CreateLink():
                 self._create(index, command, catalog)
             case commands.DropLink(name, if_exists):
-                if not if_exists:
-                    self.named(name)
-                self._by_name.pop(name, None)
+                self._drop(name, if_exists)
             case commands.AlterLink(name, url, secret, options):
                 link = self.named(name)
                 password = link.password if secret is None else secret
@@ -112,9 +94,6 @@ class Links:
                 if (current := self.by_id(command.link)) is not None:
                     self._store(_with_progress(current, command, catalog))
         return None
-
-    def _store(self, link: Link) -> None:
-        self._by_name[link.name] = link
 
     def _create(self, index: int, command: commands.CreateLink, catalog: TableCatalog) -> None:
         link = command.link

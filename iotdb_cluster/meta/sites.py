@@ -12,6 +12,7 @@ from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.link_records import Connection, Site, SiteTable
 from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.named_records import NamedRecords
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.tables.changes import CreateDatabase
 from iotdb_cluster.tables.errors import semantic_error
@@ -21,38 +22,21 @@ SITE_TABLES_MAX = 1_000
 FORMER_IDENTITIES_MAX = 8
 
 
-class Sites:
+class Sites(NamedRecords[Site]):
     """The sites by name."""
+
+    noun = "site"
 
     def __init__(self, dumped: Iterable[Any] = ()) -> None:
         """Load the values of `dump`. Raises ValueError if they are malformed."""
-        self._by_name = {site.name: site for site in msgspec.convert(list(dumped), list[Site])}
-
-    def __len__(self) -> int:
-        return len(self._by_name)
-
-    def all(self) -> list[Site]:
-        return [site for _, site in sorted(self._by_name.items())]
-
-    def get(self, name: str) -> Site | None:
-        return self._by_name.get(name)
+        super().__init__(msgspec.convert(list(dumped), list[Site]))
 
     def of_user(self, user: str) -> Site | None:
         return next((site for site in self._by_name.values() if site.user == user), None)
 
-    def named(self, name: str) -> Site:
-        """Return a site. Raises CallerError if it does not exist."""
-        if name not in self._by_name:
-            raise semantic_error(f"the site '{name}' does not exist: see SHOW SITES")
-        return self._by_name[name]
-
     def receives(self, database: str, table: str) -> bool:
         """Return whether any site sends rows to this table."""
         return any(site.database == database and site.table(table) for site in self._by_name.values())
-
-    def dump(self) -> list[dict[str, Any]]:
-        """Return the sites as JSON values, ordered by name."""
-        return list(msgspec.json.decode(msgspec.json.encode(self.all())))
 
     def disown(self, user: str) -> None:
         """Keep a later account of the same name from sending as the site of a dropped one."""
@@ -82,9 +66,7 @@ class Sites:
             case commands.CreateSite():
                 self._create(command, auth, catalog)
             case commands.DropSite(name, if_exists):
-                if not if_exists:
-                    self.named(name)
-                self._by_name.pop(name, None)
+                self._drop(name, if_exists)
             case commands.DecideDeletes():
                 return self._decide(command)
             case commands.AcceptConnection():
@@ -101,9 +83,6 @@ class Sites:
                     self._store(replace(site, contact_ms=command.contact_ms, report=command.report))
                 return True
         return None
-
-    def _store(self, site: Site) -> None:
-        self._by_name[site.name] = site
 
     def _store_table(self, site: Site, table: SiteTable) -> None:
         tables = {**{other.name: other for other in site.tables}, table.name: table}
