@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Hashable, Iterable
 from typing import NamedTuple
 
-from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.replicas import NodeContext, leader_replica
+from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.read.remote_cursors import QueryInterrupted
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
+from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query.budget import is_over_budget
 from iotdb_cluster.runtime.tasks import completes_within
 
@@ -53,6 +55,14 @@ class JobScheduler:
     def may_read(self) -> bool:
         """Whether the jobs that write no rows may run on this node now."""
         return self._node.meta.leads and not self._node.meta.state.restoring
+
+    async def require_leadership(self, deadline: Deadline) -> None:
+        """Raise CallerError unless this node leads the meta group, and then start the jobs that are due."""
+        group = leader_replica(self._node.driver, META_GROUP)
+        await self._node.meta.barrier(deadline)
+        if not self._node.meta.leads:
+            raise group.not_leader()
+        self.start_due()
 
     async def run(self) -> None:
         while True:

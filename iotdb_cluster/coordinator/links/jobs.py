@@ -6,14 +6,12 @@ import asyncio
 import logging
 from functools import partial
 
-from iotdb_cluster.cluster.replicas import leader_replica
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.link_messages import AWAIT_LINK, LINK_STATUS, AwaitLink, LinkOutcome, LinkStatus
 from iotdb_cluster.common.link_records import Link
 from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob
 from iotdb_cluster.coordinator.links.progress import LinkProgress, Waiter
 from iotdb_cluster.coordinator.links.services import LinkServices
-from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.meta.links import linked_tables
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -83,19 +81,12 @@ class LinkJobs:
             for link in (state.links.all() if self._node.meta.leads else ())
         ]
 
-    async def _require_leadership(self, deadline: Deadline) -> None:
-        group = leader_replica(self._node.driver, META_GROUP)
-        await self._node.meta.barrier(deadline)
-        if not self._node.meta.leads:
-            raise group.not_leader()
-        self._scheduler.start_due()
-
     async def _serve_status(self, _: None, deadline: Deadline) -> list[LinkStatus]:
-        await self._require_leadership(deadline)
+        await self._scheduler.require_leadership(deadline)
         return self.statuses()
 
     async def _await_link(self, request: AwaitLink, deadline: Deadline) -> LinkOutcome:
-        await self._require_leadership(deadline)
+        await self._scheduler.require_leadership(deadline)
         link = self._node.meta.state.links.by_id(request.link)
         if link is None or link.pause is not None or (progress := self._progress.get(link.id)) is None:
             return LinkOutcome(False, "it was dropped" if link is None else link.pause or "a restore is running", [])

@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
 
-from iotdb_cluster.cluster.replicas import leader_replica
 from iotdb_cluster.cluster.transport import (
     AWAIT_REFRESH,
     ROLLUP_STATUS,
@@ -29,7 +28,6 @@ from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_ro
 from iotdb_cluster.coordinator.views.gaps import Interruption
 from iotdb_cluster.coordinator.views.health import INCOMPLETE, STUCK, Defect, find_defect, gaps_of
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
-from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import Table
@@ -193,15 +191,8 @@ class RollupJobs:
 
     # --- requests of other nodes --------------------------------------------------------------------------------------
 
-    async def _require_leadership(self, deadline: Deadline) -> None:
-        group = leader_replica(self._node.driver, META_GROUP)
-        await self._node.meta.barrier(deadline)
-        if not self._node.meta.leads:
-            raise group.not_leader()
-        self._services.scheduler.start_due()
-
     async def _await_refresh(self, request: AwaitRefresh, deadline: Deadline) -> RefreshOutcome:
-        await self._require_leadership(deadline)
+        await self._services.scheduler.require_leadership(deadline)
         progress = self.progress[current_view(self._node.meta.state, request.database, request.table)[0].id]
         process, ticket = (self._node.id, self._node.requests.start), request.ticket
         if ticket is None or ticket[:2] != process:
@@ -216,7 +207,7 @@ class RollupJobs:
         return RefreshOutcome(ticket, progress.completed > ticket[2], failure)
 
     async def _serve_status(self, _: None, deadline: Deadline) -> list[RollupStatus]:
-        await self._require_leadership(deadline)
+        await self._services.scheduler.require_leadership(deadline)
         return list(map(self.status, self.progress.values()))
 
     def warnings(self) -> Iterator[Finding]:
