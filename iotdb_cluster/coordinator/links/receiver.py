@@ -144,12 +144,11 @@ class SiteReceiver:
         traffic = self._traffic_of(site)
         traffic.contact_ms = node.world.clock.wall_ms()
         traffic.bytes += size
-        if isinstance(request, messages.Append) and request.report is not None:
-            traffic.report = request.report
-        if not isinstance(request, messages.Append) or (report := traffic.report) is None:
+        if not isinstance(request, messages.Append) or (report := request.report) is None:
             return
+        traffic.report = report
         pause_ms = CONTACT_RECORD_MS if report.problems == site.report.problems else PROBLEMS_RECORD_MS
-        if request.report is not None and not 0 <= traffic.contact_ms - (site.contact_ms or 0) < pause_ms:
+        if not 0 <= traffic.contact_ms - (site.contact_ms or 0) < pause_ms:
             command = commands.RecordSiteContact(site.name, request.token, traffic.contact_ms, report)
             await node.meta.propose(command, node.write_deadline())
 

@@ -18,6 +18,7 @@ from iotdb_cluster.coordinator.links.connection import CenterConnection
 from iotdb_cluster.coordinator.links.linked_table import DeclaredTable
 from iotdb_cluster.coordinator.links.new_rows import NewRows
 from iotdb_cluster.coordinator.links.progress import LinkProgress
+from iotdb_cluster.coordinator.links.reports import IDLE_REPORT_MS
 from iotdb_cluster.coordinator.links.services import LinkServices
 from iotdb_cluster.coordinator.links.tables import TableRowStore
 from iotdb_cluster.coordinator.links.trackers import GroupClaim, LinkTrackers
@@ -35,7 +36,6 @@ ROUND_MS = 10_000  # between claims, unless the link's interval is longer
 UNSETTLED_ROUND_MS = 500  # the same while slots are moving, if a statement is waiting
 BUSY_INTERVAL_MS = 1_000  # longest interval between reads of the buffers during comparisons
 RESTING_CHECK_MS = 250  # while a table waits to repeat a step
-REPORT_MS = 30_000  # between the signs of life of an idle link, unless its interval is longer
 PROGRESS_RECORD_MS = 60_000
 RENEWAL_MS = 3_600_000  # between connections, so that a rollback of either end is noticed
 BUSY_RENEWAL_MS = 120_000  # the same while rows are sent, ...
@@ -320,7 +320,7 @@ class Sender:
         return None if report == self._report else self._reported(report)
 
     def _report_due_ms(self) -> float:
-        return self._reported_ms + max(REPORT_MS, self._interval_ms + BUSY_INTERVAL_MS)
+        return self._reported_ms + max(IDLE_REPORT_MS, self._interval_ms + BUSY_INTERVAL_MS)
 
     async def _wait(self) -> None:
         """Wait until something is due, a statement asks for a round, or a buffer is filling up."""
