@@ -51,16 +51,18 @@ class RealInfluxDb(NamedTuple):
             for values in series["values"]
         ]
 
-    def wait_for_flush(self) -> None:
-        """Wait until all points are in TSM files."""
+    def wait_until_settled(self) -> None:
+        """Wait until all points are in TSM files, and no compaction is due that would replace them during an export."""
 
-        def is_flushed() -> bool:
+        def is_settled() -> bool:
+            # A delete leaves a tombstone, which only a compaction removes.
+            if any(file.suffix in (".tombstone", ".tmp") for file in self.directory.glob("data/*/*/*/*")):
+                return False
             with suppress(FileNotFoundError):
                 return not any(file.stat().st_size for file in self.directory.glob("wal/**/*.wal"))
             return False
 
-        until(is_flushed)
-        assert is_flushed()
+        assert until(is_settled)
 
 
 @contextmanager

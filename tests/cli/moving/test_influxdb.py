@@ -65,12 +65,12 @@ def fill(influxdb: RealInfluxDb) -> None:
     influxdb.write("plant", [*map(line_of, readings), *ODD_LINES, f"pump,device_id=gone Flow=1 {START_NS}"])
     hourly = 'SELECT mean("Flow") AS "Flow" INTO hourly.pump FROM pump WHERE $timeFilter GROUP BY time(1h), *'
     influxdb.query("plant", WHOLE.expand(hourly))
-    influxdb.wait_for_flush()
+    influxdb.wait_until_settled()
     influxdb.query("plant", "DELETE FROM pump WHERE device_id = 'gone'")
     influxdb.write(
         "plant", [line_of(reading._replace(flow=index + 0.25)) for index, reading in enumerate(readings[:50])]
     )
-    influxdb.wait_for_flush()
+    influxdb.wait_until_settled()
 
 
 @pytest.fixture(scope="module")
@@ -83,7 +83,7 @@ def move(guide: Guide, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mov
         fill(influxdb)
         run(*commands_of("Export and import the history"))
         influxdb.write("plant", [f"pump,device_id=2 Flow=7,strokes=1i {time.time_ns() // 1000 * 1000}"])
-        influxdb.wait_for_flush()  # a flush during the export would hide the point from it
+        influxdb.wait_until_settled()  # a flush during the export would hide the point from it
         outputs = [run(block) for block in commands_of("Repoint the collectors")]
         with guide.connect("plant") as connection:
             yield Move(influxdb, connection, outputs)
