@@ -51,10 +51,10 @@ PANELS = {
     "alarms": QueryType("SELECT {time}, meter, volts FROM {alarms} ORDER BY 1 DESC", DAY_MS),
 }
 _IN_FORMULA = {  # the value of each panel, and an expression around it that no server rounds differently
-    "current": ("{field}", "round({field}, 3)"),
+    "current": ("{field}", "{round}({field}, 3)"),
     "meter_raw": ("{field}", "{field} * 1000"),
     "meter_week": ("avg({field})", "avg({field}) / 4"),
-    "site_day": ("max({field})", "round(max({field}), 3)"),
+    "site_day": ("max({field})", "{round}(max({field}), 3)"),
     "alarms": ("volts FROM", "volts - 230 FROM"),
 }
 FORMULA_PANELS = {
@@ -96,6 +96,7 @@ class Query(NamedTuple):
         return (template if isinstance(template, str) else template[dialect]).format(
             time=time,
             field=self.field,
+            round="round_half_even" if dialect == "questdb" else "round",  # its round(16.83, 3) is 16.831
             hour=f"{_HOUR[dialect]} AS h",
             meter=f"{TABLE} WHERE meter = 'm{self.meter}' AND {in_range}",
             site=f"{TABLE} WHERE site = 's{self.meter % SITES}' AND {in_range}",
