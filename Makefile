@@ -225,8 +225,8 @@ bench-sparse: env ## storage engine only: aggregate and flush series with a poin
 bench-load: env  ## send inserts or queries to a running cluster: ARGS="--mode tablet --ports 56560,56561"
 	$(PY) -m bench.requests.load $(or $(ARGS),--help)
 
-storage-model: env ## compare the store with a dict model: N=20000 random histories, JOBS processes
-	$(PY) -m tests.storage.histories --n $(N) --seed $(SEED) --jobs $(JOBS)
+storage-model: env ## compare the store with a dict model: N=20000 random histories from FIRST=0, JOBS processes
+	$(PY) -m tests.storage.histories --n $(N) --first $(or $(FIRST),0) --seed $(SEED) --jobs $(JOBS)
 
 powercut: env    ## power failure at each of the first CALLS=2000 disk operations, on one, two or all nodes; JOBS, STEP=1
 	$(PY) -m iotdb_cluster.simulation.powercut --calls $(CALLS) --step $(STEP) --jobs $(JOBS) --seed $(SEED)

@@ -1,7 +1,7 @@
 """Runs many random histories against the store and a dict: writes, late rows, overwrites, deletes, expiry, flushes,
 compactions, restarts, copies, corruption with repair, and power cuts at any disk call.
 
-    python -m tests.storage.histories --n 20000 [--seed 1] [--jobs 2]
+    python -m tests.storage.histories --n 20000 [--seed 1] [--jobs 2] [--first 0]
 
 Half of the histories have power cuts, half have several shards that share files, and half treat their data as wide
 and sparse. The last line of output is a JSON summary.
@@ -24,7 +24,9 @@ from pathlib import Path
 from tests.storage import store_model, test_model, test_shared_files
 
 HERE = Path(__file__).parent
-LIMIT_S = 7_200
+HISTORY_S_MAX = 10  # on average; five times the usual cost
+LIMIT_S_MIN = 600
+PROGRESS_HISTORIES = 200
 
 
 def run_one(seed: int, number: int) -> str:
@@ -50,7 +52,8 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=0, help="begin with this history")
     parser.add_argument("--jobs", type=int, default=1)
     options = parser.parse_args()
-    print(f"{options.n} histories of the store against a dict; at most {LIMIT_S // 60} minutes", flush=True)
+    limit_s = max(LIMIT_S_MIN, options.n * HISTORY_S_MAX // options.jobs)
+    print(f"{options.n} histories of the store against a dict; at most {limit_s // 60} minutes", flush=True)
     began = time.monotonic()
     done, failures = 0, []
     numbers = range(options.first, options.first + options.n)
@@ -60,7 +63,9 @@ def main() -> int:
             if failure:
                 failures.append(failure)
                 print(failure, flush=True)
-            if time.monotonic() - began > LIMIT_S or len(failures) >= 10:
+            if done % PROGRESS_HISTORIES == 0:
+                print(f"{len(failures)} failed before history {options.first + done}", flush=True)
+            if time.monotonic() - began > limit_s or len(failures) >= 10:
                 pool.shutdown(cancel_futures=True)
                 break
     ok = not failures and done == options.n
