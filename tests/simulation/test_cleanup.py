@@ -100,6 +100,19 @@ def test_expiry_removes_partitions_and_devices_according_to_the_removal_mode(
         assert sorted(sql("SELECT k, v FROM m")) == [("live", 1), ("plain", 2)]
 
 
+def test_a_busy_cluster_removes_devices_from_a_database_with_many_shards(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Forty steps of 0.4 s, one after another, would outlast the lock on the devices."""
+    monkeypatch.setattr("iotdb_cluster.cluster.maintenance.cleanup_steps.SHARDS_PER_STEP", 1)
+    before_steps(monkeypatch, lambda _: asyncio.sleep(0.4))
+    with Trial(1, nodes=1, replication=1, write_timeout_ms=30_000) as trial:
+        sql = create_table(trial, CENTURY_MS)
+        kept = [(f"d{number:02}", number * PARTITION_MS) for number in range(40)]
+        assert send(trial, 1, lines([*kept, ("gone", 1)])) == []
+        sql("DELETE FROM m WHERE k = 'gone'")
+        trial.simulation.run_until(trial.world.clock.monotonic_ms() + 30_000)
+        assert [tag for tag, _ in sql("SHOW DEVICES FROM m")] == [tag for tag, _ in kept]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("retires", [True, False], ids=["empty partition", "only empty devices"])
 def test_write_before_any_step_of_a_cleanup_is_kept(retires: bool, monkeypatch: pytest.MonkeyPatch) -> None:

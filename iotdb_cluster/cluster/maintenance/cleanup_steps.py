@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain, compress
-from typing import Any, NamedTuple
+from itertools import chain, compress, islice
+from typing import Any, NamedTuple, TypeVar
 
 import numpy as np
 
@@ -35,10 +35,11 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import SchemaView
 
 logger = logging.getLogger(__name__)
+T = TypeVar("T")
 
 SHARDS_PER_STEP = 250  # per call or log entry, which then takes a few milliseconds of the event loop
 DEVICES_PER_ENTRY, ENTRY_CHARS_MAX = 500, 256 * KIB
-REMOVALS_IN_FLIGHT = 8  # entries; one per round trip cannot keep up with tag churn on a busy cluster
+LOCKED_STEPS_IN_FLIGHT = 16  # while devices are locked; one per round trip outlasts the lock on a busy cluster
 STEP_TIMEOUT_MS = 5_000
 CENSUS_TIMEOUT_MS = 60_000  # for reading the shards of one step
 DEVICE_LOCK_SHARE = 0.3  # share of the write timeout for which writes to locked devices may wait
@@ -71,6 +72,12 @@ class RemovalPolicy(NamedTuple):
             devices += selected
         step = min(DEVICES_PER_ENTRY, ENTRY_CHARS_MAX // longest)
         return [devices[start : start + step] for start in range(0, len(devices), step)]
+
+
+def _rounds(steps: Iterable[T], size: int) -> Iterator[list[T]]:
+    remaining = iter(steps)
+    while together := list(islice(remaining, size)):
+        yield together
 
 
 class DatabaseCleanup:
@@ -146,15 +153,17 @@ class DatabaseCleanup:
             closed += await self.propose(request.group, CloseShards(cleanup.number, shards, tuple(empty)))
         return int(await self._propose_at_schema_slot(EndCleanup(cleanup.number, tuple(closed))))
 
-    async def _without_points(self, hashes: Array, timeout_ms: Callable[[], float]) -> Array:
+    async def _without_points(self, hashes: Array, timeout_ms: Callable[[], float], in_flight: int = 1) -> Array:
         """Filter device hashes, keeping the devices that have no points in any shard."""
-        for request in self._requests(sorted(self.state.directory, key=key_partition, reverse=True)):
+        node = self._node
+        newest_first = sorted(self.state.directory, key=key_partition, reverse=True)
+        for requests in _rounds(self._requests(newest_first), in_flight):
             if not len(hashes):
                 break
-            live = await self._node.send_to_leader(
-                request.group, LIVE_HASHES, request, self._node.deadline(timeout_ms())
-            )
-            hashes = hashes[~await self._node.world.workers.run(contains_each, np.frombuffer(live, HASH), hashes)]
+            deadline = node.deadline(timeout_ms())
+            calls = (node.send_to_leader(request.group, LIVE_HASHES, request, deadline) for request in requests)
+            for live in await gather_all(calls):
+                hashes = hashes[~await node.world.workers.run(contains_each, np.frombuffer(live, HASH), hashes)]
         return hashes
 
     async def expired_devices(self, policy: RemovalPolicy) -> Array:
@@ -171,18 +180,21 @@ class DatabaseCleanup:
         if self.state.cleanup != begin:
             raise NotReady("the schema slot has another leader")
         floor, lock_deadline = self.state.epoch, node.deadline(DEVICE_LOCK_SHARE * node.settings.write_timeout_ms)
-        for request in self._requests(self.state.directory):
-            await self.propose(request.group, MarkShards(begin.number, tuple(request.shards), floor))
-        hashes = await self._without_points(hashes, lambda: lock_deadline.left_ms)
+        for requests in _rounds(self._requests(self.state.directory), LOCKED_STEPS_IN_FLIGHT):
+            await gather_all(
+                self.propose(request.group, MarkShards(begin.number, tuple(request.shards), floor))
+                for request in requests
+            )
+        hashes = await self._without_points(hashes, lambda: lock_deadline.left_ms, LOCKED_STEPS_IN_FLIGHT)
 
         async def remove(batch: list[str]) -> int:
             devices = tuple(compress(batch, contains_each(hashes, hash_devices(batch))))
             return int(await self._propose_at_schema_slot(RemoveDevices(begin.number, devices, policy.with_attributes)))
 
-        for start in range(0, len(batches), REMOVALS_IN_FLIGHT):
+        for together in _rounds(batches, LOCKED_STEPS_IN_FLIGHT):
             if lock_deadline.passed:
                 self.is_incomplete = True
                 break
-            removed += sum(await gather_all(map(remove, batches[start : start + REMOVALS_IN_FLIGHT])))
+            removed += sum(await gather_all(map(remove, together)))
         await self.finish()
         return removed
