@@ -43,6 +43,8 @@ COUNTS = {
 }
 QUERIES = {
     "SELECT mode('a'), mode(7), mode(-w), mode(DISTINCT w) FROM n": [("a", 7, -30, 10)],
+    "SELECT 1 / least(-(temp - temp), temp), 1 / greatest(-(temp - temp), -temp) FROM m WHERE kwh = 100":
+        [(-math.inf, -math.inf)],
     "SELECT substring(null, 1, -1), (SELECT CAST(null AS DATE)) + 1h": [(None, None)],
     "SELECT avg(nullif(temp, -999.9)) FROM m": [(pytest.approx(20.925),)],
     "SELECT (max(time) - min(time)) / 1h, max(time) - min(time) FROM m": [(3, 3 * HOUR)],

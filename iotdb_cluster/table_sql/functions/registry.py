@@ -40,6 +40,7 @@ from iotdb_cluster.table_sql.expressions.types import (
     BLOB,
     BOOLEAN,
     DOUBLE,
+    FLOAT,
     FLOATS,
     INT32,
     INT64,
@@ -103,6 +104,13 @@ def _sign(call: SqlCall) -> Sql:
     x, kind = call.sql[0], call.values[0].type
     sign = Sql("CAST(sign({}) AS {})", x, SQL_TYPES[kind])
     return Sql("CASE WHEN isnan({x}) THEN {x} ELSE {} END", x, sign) if kind in FLOATS else sign
+
+
+def _extreme_argument(name: str, call: SqlCall) -> Sql:
+    if call.values[0].type is not FLOAT:
+        return call.apply(name, *call.sql)
+    # With FLOAT arguments, DuckDB drops the sign of a zero.
+    return Sql("CAST({} AS FLOAT)", call.apply(name, *(Sql("CAST({} AS DOUBLE)", x) for x in call.sql)))
 
 
 def _round(call: SqlCall) -> Sql:
@@ -292,10 +300,10 @@ _GENERAL = (
         "nullif(n, 4) -> null, null, 10", repeats=True, coercion=Coercion.AS_COMPARED),
     SqlScalarFunction("if", (TEST, SHARED, replace(SHARED, name="y", optional=True)), None, _if,
         "x if the condition is true, otherwise y or null.", "if(x > 0, n, 0) -> 0, 0, 10", dialects=Dialects.TABLE),
-    SqlScalarFunction("greatest", (SHARED,), None, "greatest", "The greatest argument that is not null.",
-        "greatest(n, 5) -> 5, 5, 10", variadic=True),
-    SqlScalarFunction("least", (SHARED,), None, "least", "The least argument that is not null.",
-        "least(n, 5) -> 4, 4, 5", variadic=True),
+    SqlScalarFunction("greatest", (SHARED,), None, partial(_extreme_argument, "greatest"),
+        "The greatest argument that is not null.", "greatest(n, 5) -> 5, 5, 10", variadic=True),
+    SqlScalarFunction("least", (SHARED,), None, partial(_extreme_argument, "least"),
+        "The least argument that is not null.", "least(n, 5) -> 4, 4, 5", variadic=True),
     SqlScalarFunction("format", (string_parameter("template"), X), STRING, format_sql,
         "Fills a constant template with Java's specifiers: `%s`, `%b`, `%d`, `%x`, `%o`, `%f`, `%e`, and those "
         "of times, such as `%tF`.", "format('%03d %s', n, s) -> '004 pump', '004 Fan', '010 null'", variadic=True,
