@@ -25,8 +25,9 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
+from unittest.mock import patch
 
-from iotdb_cluster.raft import leader
+from iotdb_cluster.raft import election, leader
 from tests.raft.interaction import (
     SCRIPTS,
     Environment,
@@ -149,6 +150,10 @@ class ComparisonCounts:
         return [command for command in commands() if not self.commands[command] and command not in hooked]
 
 
+# etcd appends an invalid configuration change and panics when applying it. This core would not append it.
+@patch.object(leader, "is_valid_change", lambda *_: True)
+# In etcd, a removed replica does not send its commit index with the rejection of a vote.
+@patch.object(election, "_commit_hint", lambda _: (0, 0))
 def compare(
     oracle: Path,
     seed: int,
@@ -162,8 +167,6 @@ def compare(
 
     `part` and `parts` select every n-th script of the seed, so that several processes can share a run.
     """
-    # etcd appends an invalid configuration change and panics when applying it. This core would not append it.
-    leader.is_valid_change = lambda *_: True
     timeouts = sets_timeouts(oracle)
     end = time.monotonic() + seconds_max
     figures = ComparisonCounts()

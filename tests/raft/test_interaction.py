@@ -129,12 +129,11 @@ def test_script_listing_ignores_hidden_files_and_editor_backups(tmp_path: Path) 
 
 # --- etcd -------------------------------------------------------------------------------------------------------------
 @pytest.mark.slow
-def test_random_directives_give_the_same_output_as_etcd(harness: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_random_directives_give_the_same_output_as_etcd(harness: Path) -> None:
     """Random test directives give the same output in this Raft core as in etcd's.
 
     This compares 20,000 directives; `make raft-oracle` runs any number.
     """
-    monkeypatch.setattr(oracle.leader, "is_valid_change", oracle.leader.is_valid_change)  # the program replaces it
     figures = oracle.compare(harness, seed=20, total=20_000, steps=60)
     assert figures.differences == 0
     assert figures.directives >= 20_000
