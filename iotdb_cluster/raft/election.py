@@ -69,7 +69,7 @@ def handle_vote_request(core: RaftCore, message: Message) -> None:
     )
     # A learner votes too: an entry that has not reached it may have made it a voter.
     if not can_vote or not core.log.is_up_to_date(message.log_term, message.index):
-        commit, commit_term = _commit_hint(core)
+        commit, commit_term = commit_hint(core)
         core.send(
             Message(_RESPONSES[kind], source, term=core.term, reject=True, commit=commit, log_term=commit_term),
         )
@@ -81,7 +81,7 @@ def handle_vote_request(core: RaftCore, message: Message) -> None:
         core.vote = source
 
 
-def _commit_hint(core: RaftCore) -> tuple[int, int]:
+def commit_hint(core: RaftCore) -> tuple[int, int]:
     """Return the (commit index, its term) to send with a vote rejection, or zeros if this replica is a voter.
 
     A removed voter may have the longest log but can never lead. A candidate that has the removal entry, but has not

@@ -153,7 +153,7 @@ class ComparisonCounts:
 # etcd appends an invalid configuration change and panics when applying it. This core would not append it.
 @patch.object(leader, "is_valid_change", lambda *_: True)
 # In etcd, a removed replica does not send its commit index with the rejection of a vote.
-@patch.object(election, "_commit_hint", lambda _: (0, 0))
+@patch.object(election, "commit_hint", lambda _: (0, 0))
 def compare(
     oracle: Path,
     seed: int,
