@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain, compress, islice
-from typing import Any, NamedTuple, TypeVar
+from itertools import chain, compress
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -31,11 +31,11 @@ from iotdb_cluster.data.entries import EntryHeader, encode
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.runtime.tasks import gather_all
+from iotdb_cluster.runtime.turns import paced_batches
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import SchemaView
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 
 SHARDS_PER_STEP = 250  # per call or log entry, which then takes a few milliseconds of the event loop
 DEVICES_PER_ENTRY, ENTRY_CHARS_MAX = 500, 256 * KIB
@@ -72,12 +72,6 @@ class RemovalPolicy(NamedTuple):
             devices += selected
         step = min(DEVICES_PER_ENTRY, ENTRY_CHARS_MAX // longest)
         return [devices[start : start + step] for start in range(0, len(devices), step)]
-
-
-def _rounds(steps: Iterable[T], size: int) -> Iterator[list[T]]:
-    remaining = iter(steps)
-    while together := list(islice(remaining, size)):
-        yield together
 
 
 class DatabaseCleanup:
@@ -157,7 +151,7 @@ class DatabaseCleanup:
         """Filter device hashes, keeping the devices that have no points in any shard."""
         node = self._node
         newest_first = sorted(self.state.directory, key=key_partition, reverse=True)
-        for requests in _rounds(self._requests(newest_first), in_flight):
+        async for requests in paced_batches(self._requests(newest_first), in_flight):
             if not len(hashes):
                 break
             deadline = node.deadline(timeout_ms())
@@ -180,7 +174,7 @@ class DatabaseCleanup:
         if self.state.cleanup != begin:
             raise NotReady("the schema slot has another leader")
         floor, lock_deadline = self.state.epoch, node.deadline(DEVICE_LOCK_SHARE * node.settings.write_timeout_ms)
-        for requests in _rounds(self._requests(self.state.directory), LOCKED_STEPS_IN_FLIGHT):
+        async for requests in paced_batches(self._requests(self.state.directory), LOCKED_STEPS_IN_FLIGHT):
             await gather_all(
                 self.propose(request.group, MarkShards(begin.number, tuple(request.shards), floor))
                 for request in requests
@@ -191,7 +185,7 @@ class DatabaseCleanup:
             devices = tuple(compress(batch, contains_each(hashes, hash_devices(batch))))
             return int(await self._propose_at_schema_slot(RemoveDevices(begin.number, devices, policy.with_attributes)))
 
-        for together in _rounds(batches, LOCKED_STEPS_IN_FLIGHT):
+        async for together in paced_batches(batches, LOCKED_STEPS_IN_FLIGHT):
             if lock_deadline.passed:
                 self.is_incomplete = True
                 break
