@@ -46,6 +46,8 @@ CURSOR_SHARE = 0.9
 PINNED_SHARE = 0.1
 KEPT_ENTRIES = 100  # entries below the checkpoint that stay in the log for members that are slightly behind
 PINNED_PAUSE_MS = 5_000  # minimum interval between checkpoints that only free disk space
+# Entries that a restart may have to replay, in all groups together: about 2 s. Single rows fill no memtable for hours.
+REPLAY_ENTRIES_MAX = 50_000
 IDLE_FLUSH_MS = 60_000  # a group without writes for this long is flushed to free its memory
 IDLE_FLUSH_BYTES_MIN = 8 * MIB  # an idle group with smaller memtables is not flushed, to avoid small files
 QUIET_MS = 3_000  # the log is quiet if it takes longer than this ...
@@ -277,6 +279,7 @@ class Checkpointer:
             or self._node.log.bytes_pinned() > self._node.settings.log_bytes_max
         )
         usage = {group_id: self._usage_of(group_id) if log_full else 0.0 for group_id in sizes}
+        slowest_to_replay = self._slowest_to_replay()
         for group_id, size in sorted(sizes.items(), key=lambda item: (-usage[item[0]], -item[1])):
             status = self._status(group_id)
             if size != status.bytes:
@@ -298,10 +301,25 @@ class Checkpointer:
                 frees_space and now - status.checkpointed_ms > PINNED_PAUSE_MS and self._unpublished_entries(group_id)
             )
             is_large = size > self._node.settings.memtable_flush_bytes or (size and memory_is_low)
-            if is_large or old or is_idle or stale or (data.needs_checkpoint and not data.store.corrupt):
+            is_required = group_id == slowest_to_replay or (data.needs_checkpoint and not data.store.corrupt)
+            if is_large or old or is_idle or stale or is_required:
                 due.append(group_id)
                 memory_is_low = False
         return due
+
+    def _slowest_to_replay(self) -> int | None:
+        """Return the group with the most entries to replay, or None if a restart would be quick enough.
+
+        Groups with a corrupt shard do not count, because their flushes may not end in a checkpoint.
+        """
+        entry_counts = {
+            group_id: self._unpublished_entries(group_id)
+            for group_id, machine in self._node.machines.items()
+            if not machine.data.store.corrupt
+        }
+        if sum(entry_counts.values()) <= REPLAY_ENTRIES_MAX:
+            return None
+        return max(entry_counts, key=entry_counts.__getitem__)
 
     def _usage_of(self, group_id: int) -> float:
         """Return how much log a group's local replica retains, as a multiple of the limit."""

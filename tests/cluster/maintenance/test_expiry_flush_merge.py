@@ -207,6 +207,29 @@ def test_idle_memtable_is_flushed_unless_it_is_tiny(monkeypatch: pytest.MonkeyPa
         assert trial.memory("root.a") > 0
 
 
+def test_single_rows_are_flushed_before_a_restart_would_replay_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The limit applies to all groups of a node together, and nothing is flushed below it."""
+    monkeypatch.setattr(checkpoints, "REPLAY_ENTRIES_MAX", 100)
+    with MaintenanceTrial(5) as trial:
+
+        def entries_to_replay(number: int) -> list[int]:
+            return [machine.data.applied - machine.data.published for machine in trial.machines(number).values()]
+
+        devices = [f"root.db{number}.d" for number in range(6)]
+        for first in range(0, 30, 5):
+            for device in devices:
+                trial.insert(device, list(range(first, first + 5)))
+            trial.simulation.run_until(3_000)
+            assert all(sum(entries_to_replay(number)) <= 100 for number in trial.nodes)
+            if not first:
+                assert sum(count > 5 for count in entries_to_replay(1)) > 1
+                assert trial.files() == 0
+        assert trial.files() > 0
+        trial.restart_all()
+        trial.session = trial.client(1)
+        assert [len(trial.query(f"SELECT s1 FROM {device}")) for device in devices] == [30] * len(devices)
+
+
 def test_merge_compacts_overlapping_files_and_full_merge_leaves_one_file_per_shard() -> None:
     with MaintenanceTrial(4) as trial:
         for times in ([1, 5, 9], [20, 25], [3, 4]):  # the third overlaps the first
