@@ -8,12 +8,13 @@ from typing import Any
 import numpy as np
 import pytest
 
-from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.blocks import Devices, Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import ShardId, Store
+from iotdb_cluster.storage import ShardId, Store, StoreOptions
 from iotdb_cluster.storage.chunk.caches import PAGE_OVERHEAD_BYTES, FileCache, PageCache
+from iotdb_cluster.storage.read import inventory
 from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
 
@@ -105,4 +106,23 @@ def test_pages_that_decode_faster_than_a_lookup_are_not_cached() -> None:
     for _ in range(3):
         with store.reader(SHARD) as reader:
             assert sum(len(times) for times, _ in reader.read(*SERIES, 0, 30_000)) == 30_000
+    assert store.cache.pages.bytes == 0
+
+
+def test_compaction_and_digest_of_many_devices_cache_no_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Pages that span several slices of a scan are not mistaken for pages that are read repeatedly."""
+    monkeypatch.setattr(inventory, "GROUP_SLICE_CELLS", 10_000)
+    store = Store.open(SimulatedDisk(random.Random(1)), "/s", StoreOptions(compaction_files_min=2))
+    store.open_shard(SHARD, (1, 0))
+    devices = Devices([f"root.sg.d{number}" for number in range(20_000)])
+    generator = np.random.default_rng(1)
+    for tick in range(1, 5):
+        column = Column(DataType.DOUBLE, generator.normal(size=20_000).round(2))
+        store.write(
+            SHARD, 1, tick, [Tablet(devices, shape_of(("a",), (column.type,)), np.full(20_000, tick), [column])]
+        )
+        store_model.flush(store)
+    digest = store.digest(SHARD)
+    assert store_model.compact(store)
+    assert store.digest(SHARD) == digest
     assert store.cache.pages.bytes == 0

@@ -27,7 +27,7 @@ from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 GROUP_SLICE_CELLS = 1 << 20
 SPARSE_SLICE_VALUES = 512  # for each column of a wide and sparse group, because each costs Python time in every slice
-KEPT_PAGE_CELLS_MAX = 8 << 20  # of the pages of wide and sparse groups that a scan keeps from one slice to the next
+KEPT_PAGE_CELLS_MAX = 8 << 20  # of the pages that a scan keeps from one slice to the next
 SMALL_GROUP_ROWS = 256  # groups with fewer values per series are pooled, ...
 POOLING_GAIN_MIN = 4  # ... if that divides their number of columns by this
 
@@ -273,9 +273,9 @@ class Inventory:
 
 
 def _groups_with_kept_pages(scan: MultiDeviceScan) -> Iterator[MultiDeviceGroup]:
-    """Yield the groups whose current pages should stay decoded. A page of sparse columns has rows of many slices."""
+    """Yield the groups whose current pages should stay decoded. A page that spans slices would otherwise be cached."""
     cells = 0
-    for source, _, _ in scan.located if scan.keeps_sparse else ():
+    for source, _, _ in scan.located:
         if isinstance(group := source.device_set, MultiDeviceGroup):
             bounds = group.head.page_offsets
             text_bytes = group.text_bytes(scan.wanted, bounds)
