@@ -1,8 +1,8 @@
 """A fleet that sends a row per device every 10 s for a long time: memory and backlogs must stay flat.
 
 After each tick one fleet query runs, and during each tick small ones; all results are compared with numpy's. Prints a
-line per minute and a line of JSON. Exits with 1 if a result was wrong, a request failed, or a measurement was clearly
-higher in the last third of the run than in the second third.
+line per minute and a line of JSON. Exits with 1 if a result was wrong, a request failed, a node used more memory than
+docs/sizing.md recommends, or a measurement was clearly higher in the last third of the run than in the second third.
 """
 
 from __future__ import annotations
@@ -27,9 +27,21 @@ from bench.harness.report import print_result
 from bench.harness.resources import cpu_ms, memory_mb, open_files
 
 ROUND_TICKS = 6  # the expected data is only kept for the current round
+# From docs/sizing.md. A node without a limit sizes its caches for the machine, and they may take hours to fill.
+NODE_BYTES = 1 << 30
+DEVICE_BYTES = 330
 GROWTH_MAX = 0.15
 # What each measurement may grow by in addition. Tiered compaction adds a few files whenever the data doubles.
-ALLOWANCES = {"memory_mb": 0, "flush_queue": 1, "data_files": 8, "open_files": 8, "tasks": 5, "lag_s": 5}
+ALLOWANCES = {
+    "memory_mb": 0,
+    "other_mb": 25,
+    "flush_queue": 1,
+    "data_files": 8,
+    "open_files": 8,
+    "tasks": 5,
+    "lag_s": 5,
+}
+CACHES = 'iotdb_memory_account_bytes{account="caches"}'
 METRICS = {
     "memtable_mb": ("iotdb_memtable_bytes", 1e6),
     "flush_queue": ("iotdb_flush_queue", 1),
@@ -102,6 +114,9 @@ class FleetSoak(FleetRun):
             nodes.append(
                 {
                     "memory_mb": memory_mb(pid),
+                    "peak_mb": memory_mb(pid, peak=True),
+                    # Under its limit, a node would make room for a leak by shrinking its caches.
+                    "other_mb": memory_mb(pid) - (values[CACHES] + values["iotdb_memtable_bytes"]) / 1e6,
                     **{name: values[metric] / unit for name, (metric, unit) in METRICS.items()},
                     "data_files": sum(1 for _ in (member.directory / "data" / "data").rglob("*.chunk")),
                     "open_files": open_files(pid),
@@ -131,16 +146,18 @@ def main() -> int:
     options, began = parser.parse_args(), time.monotonic()
     if options.devices < 2 * MODELS or options.tick_seconds <= 0:
         parser.error(f"a fleet needs at least {2 * MODELS} devices, and a positive time between ticks")
-    with this_server(options.nodes) as server:
+    limit_bytes = NODE_BYTES + DEVICE_BYTES * options.devices
+    with this_server(options.nodes, node_memory_mb=limit_bytes >> 20) as server:
         soak = FleetSoak(server, options)
         soak.soak()
+    peak_mb = round(max((row["peak_mb"] for row in soak.samples), default=0))
     outcome, medians = soak.outcome, thirds(soak.samples) if len(soak.samples) >= 3 else {}
     grown = [name for name, (middle, end) in medians.items() if end > middle * (1 + GROWTH_MAX) + ALLOWANCES[name]]
     result = {
-        "ok": not (grown or outcome.wrong or outcome.failed),
+        "ok": not (grown or outcome.wrong or outcome.failed or peak_mb * 1e6 > limit_bytes),
         "grown": grown,
         "second_and_last_third": medians,
-        "memory_mb_max": round(max((row["memory_mb"] for row in soak.samples), default=0)),
+        "memory_mb_max": peak_mb,
         "slowest_small_query_ms": {phase: round(wait) for phase, wait in outcome.waits_ms.items()},
         "points": outcome.points,
         "checked": outcome.checked,
