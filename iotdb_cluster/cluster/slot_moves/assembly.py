@@ -23,7 +23,9 @@ class SlotMoveServices:
         self.moves = SlotMoves(node)
         source = MoveSource(node, self.copies, maintenance.checkpointer, maintenance.comparison)
         target = MoveTarget(node, self.fetcher)
-        repair = ShardRepair(node, self.copies, self.fetcher, maintenance.checkpointer, maintenance.comparison)
+        repair = ShardRepair(
+            node, self.copies, self.fetcher, maintenance.checkpointer, maintenance.comparison, maintenance.health
+        )
         node.exit_stack.callback(self.copies.close)
         node.exit_stack.push_async_callback(target.close)
         self.loops = [service.run for service in (self.copies, repair, self.moves, source, target)]

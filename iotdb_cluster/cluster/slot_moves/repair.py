@@ -10,12 +10,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Collection, Coroutine
 from dataclasses import dataclass
+from typing import Any, TypeVar
 
 from iotdb_cluster.cluster.maintenance import Checkpointer
 from iotdb_cluster.cluster.multiraft import Channel, RaftGroup
 from iotdb_cluster.cluster.replicas import (
     NO_COPY_REMEDY,
+    Health,
     NodeContext,
     ReplicaComparison,
     local_replica,
@@ -32,10 +35,12 @@ from iotdb_cluster.cluster.transport.messages import (
 )
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.runtime.world import make_durable_directories
 from iotdb_cluster.storage import ShardId
 
 logger = logging.getLogger("iotdb_cluster.cluster.migration.repair")
+T = TypeVar("T")
 
 ROUND_MS = 300
 RETRY_MS = 2_000  # interval between attempts to repair a shard
@@ -53,6 +58,7 @@ class ShardRepair:
     _fetcher: FileFetcher
     _checkpointer: Checkpointer
     _comparison: ReplicaComparison
+    _health: Health
 
     def __post_init__(self) -> None:
         self._tried_ms: dict[tuple[int, ShardId], float] = {}
@@ -129,13 +135,16 @@ class ShardRepair:
             )
             return
         logger.warning("group %d: shard %s is corrupt, fetching a copy: %s", group.id, shard, reason)
-        for node in sorted(others, key=lambda node: node != group.leader_node):
+        candidates = set(others)
+        for node in sorted(others, key=lambda node: (not self._is_healthy(node), node != group.leader_node)):
             if shard not in data.store.corrupt:  # dropped while it was fetched
                 return
             index, directory = data.applied, data.store.begin_repair(shard)
             try:
-                await self._fetch(node, group.id, data, shard, index, directory)
+                await self._fetch(node, group.id, data, shard, index, directory, candidates)
             except (CallerError, OSError, SystemFault) as error:
+                if self._is_healthy(node):  # it may have no intact copy, so a sick node must get its turn
+                    candidates.remove(node)
                 logger.warning("group %d: cannot fetch shard %s from node %d: %s", group.id, shard, node, error)
                 await self._node.world.workers.run(self._remove, directory)
             else:
@@ -150,19 +159,43 @@ class ShardRepair:
         if self._node.world.files.exists(directory):
             self._node.world.files.remove_tree(directory)
 
-    async def _fetch(self, node: int, group: int, data: DataGroup, shard: ShardId, index: int, directory: str) -> None:
-        listing = await self._node.send(
-            node,
-            MIRROR_OPEN,
-            ShardCopyRequest(group, (shard.database_id, shard.shard_key), index),
-            OPEN_TIMEOUT_MS,
-            Channel.SNAPSHOT,
-        )
+    def _is_healthy(self, node: int) -> bool:
+        return self._health.penalty_ms(node) == 0
+
+    async def _unless_sick(self, node: int, candidates: Collection[int], work: Coroutine[Any, Any, T]) -> T:
+        """Return the result of work that depends on a node. Raises CallerError if it is sick and a candidate is not.
+
+        A node whose disk hangs would otherwise delay this repair, and all that follow it, until the work times out.
+        """
+        task = asyncio.get_running_loop().create_task(work)
+        try:
+            while True:
+                await asyncio.wait([task], timeout=ROUND_MS / 1000)
+                if task.done():
+                    return task.result()
+                if not self._is_healthy(node) and any(map(self._is_healthy, candidates)):
+                    raise CallerError(Status.TIME_OUT, "it is slow or unreachable, so another replica will be asked")
+        finally:
+            await cancel_and_wait(task)
+
+    async def _fetch(
+        self,
+        node: int,
+        group: int,
+        data: DataGroup,
+        shard: ShardId,
+        index: int,
+        directory: str,
+        candidates: Collection[int],
+    ) -> None:
+        request = ShardCopyRequest(group, (shard.database_id, shard.shard_key), index)
+        opening = self._node.send(node, MIRROR_OPEN, request, OPEN_TIMEOUT_MS, Channel.SNAPSHOT)
+        listing = await self._unless_sick(node, candidates, opening)
         mismatch: ChecksumMismatch | None = None
         try:
             await self._node.world.workers.run(make_durable_directories, self._node.world.files, directory)
             files = [(file, f"{directory}/{file.name}") for file in listed_files(listing)]
-            await self._fetcher.fetch(node, listing.copy, files)
+            await self._unless_sick(node, candidates, self._fetcher.fetch(node, listing.copy, files))
             repaired = await self._node.world.workers.run(
                 data.store.open_repaired, shard, directory, bytes(listing.buffers[0])
             )

@@ -237,3 +237,43 @@ def test_scan_retries_on_another_replica_after_hitting_corruption(leaders: int) 
             for series, points in trial.written.acknowledged.items():
                 assert trial.run(client.points(series)) == points
             client.disconnect()
+
+
+def test_repair_does_not_wait_for_a_replica_whose_disk_hangs() -> None:
+    """The leader's disk hangs just before it is asked for a copy, so it is not yet known to be sick."""
+    with CorruptionTrial(9) as trial:
+        trial.write(1, range(0, 2_000, 90))
+        trial.execute("FLUSH")
+        trial.write(1, range(35, 2_000, 90))  # a copy now needs a flush
+        group = next(group for group, machine in trial.machines(1).items() if machine.data.store.shards())
+        leader = trial.leader(group)
+        victim = next(number for number in trial.nodes if number != leader)
+        syncs = trial.simulation.nodes[f"node{leader}"].syncs
+        syncs.directories = "all"
+        syncs.stall()
+        store = trial.machines(victim)[group].data.store
+        for shard in store.shards():
+            store.mark_corrupt(shard, "planted")
+        trial.until(lambda: not trial.corrupt_shards(victim), 15_000)
+        syncs.resume()
+        trial.verify()
+
+
+def test_repair_waits_for_a_slow_replica_that_has_the_only_intact_copy() -> None:
+    with CorruptionTrial(10) as trial:
+        trial.write(1, range(0, 2_000, 90))
+        trial.execute("FLUSH")
+        trial.write(1, range(35, 2_000, 90))
+        syncs = trial.simulation.nodes["node3"].syncs
+        syncs.directories = "all"
+        syncs.delay_ms = (400, 500)
+        trial.write(1, range(5, 2_000, 90))
+        trial.until(lambda: bool(trial.nodes[1].maintenance.health.penalty_ms(3)))
+        for number in (1, 2):
+            for machine in trial.machines(number).values():
+                for shard in machine.data.store.shards()[:1]:
+                    machine.data.store.mark_corrupt(shard, "planted")
+        assert trial.corrupt_shards(1)
+        trial.until(lambda: not trial.corrupt_shards(1) and not trial.corrupt_shards(2))
+        syncs.delay_ms = None
+        trial.verify()
