@@ -341,7 +341,7 @@ class CheckpointHarness:
 
 def machine_of(data: Any, memory_bytes: int = 0, pinned_bytes: int = 0) -> Any:
     """Build a fake state machine whose memtables have the given size."""
-    data.store = SimpleNamespace(memory_bytes=lambda: memory_bytes, pinned_bytes=lambda: pinned_bytes)
+    data.store = SimpleNamespace(memory_bytes=lambda: memory_bytes, pinned_bytes=lambda: pinned_bytes, corrupt={})
     data.last_drop = 0
     data.needs_checkpoint = False
     return SimpleNamespace(data=data, replaced=[])
