@@ -71,6 +71,17 @@ async def completes_within(work: Awaitable[object], timeout_ms: float) -> bool:
     return True
 
 
+async def watched(work: Coroutine[Any, Any, T], check: Callable[[], None], interval_ms: float) -> T:
+    """Return the result of `work`, calling `check` at intervals while it runs. An error of `check` cancels the work."""
+    task = asyncio.get_running_loop().create_task(work)
+    try:
+        while not (await asyncio.wait([task], timeout=interval_ms / 1000))[0]:
+            check()
+        return task.result()
+    finally:
+        await cancel_and_wait(task)
+
+
 async def gather_all(work: Iterable[Awaitable[T]]) -> list[T]:
     """Run awaitables concurrently and return their results. The first error is raised only after all have ended."""
     results = []

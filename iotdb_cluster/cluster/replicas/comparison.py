@@ -36,7 +36,7 @@ from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.partition.slots import partition_bounds
-from iotdb_cluster.runtime.tasks import cancel_and_wait, gather_all
+from iotdb_cluster.runtime.tasks import cancel_and_wait, gather_all, watched
 from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import Pool, is_file_damage
 from iotdb_cluster.storage import ShardId, ShardReader, Store
@@ -337,14 +337,12 @@ class ReplicaComparison:
         self, node: int, method: PeerMethod[RequestT, ResponseT], request: RequestT, deadline: Deadline
     ) -> ResponseT:
         """Call a node. A count may take long, so a dead node is recognized by its link instead of by a timeout."""
-        call = asyncio.get_running_loop().create_task(self._node.calls.call(node, method, request, deadline))
-        try:
-            while not (await asyncio.wait([call], timeout=LINK_CHECK_MS / 1000))[0]:
-                if self._links.is_cut(node) and node not in self._node.calls.relays:
-                    raise CallerError(Status.NO_CONNECTION, f"node {node} does not respond")
-            return call.result()
-        finally:
-            await cancel_and_wait(call)
+
+        def check_link() -> None:
+            if self._links.is_cut(node) and node not in self._node.calls.relays:
+                raise CallerError(Status.NO_CONNECTION, f"node {node} does not respond")
+
+        return await watched(self._node.calls.call(node, method, request, deadline), check_link, LINK_CHECK_MS)
 
     async def _handle_count(self, request: CountPoints, deadline: Deadline) -> PointCounts:
         data = await caught_up_replica(self._node, request.group, request.position, deadline)

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Coroutine
+from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from functools import partial
 
 from iotdb_cluster.cluster.maintenance import Checkpointer
 from iotdb_cluster.cluster.multiraft import Channel, RaftGroup
@@ -35,12 +35,11 @@ from iotdb_cluster.cluster.transport.messages import (
 )
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.runtime.tasks import cancel_and_wait
+from iotdb_cluster.runtime.tasks import watched
 from iotdb_cluster.runtime.world import make_durable_directories
 from iotdb_cluster.storage import ShardId
 
 logger = logging.getLogger("iotdb_cluster.cluster.migration.repair")
-T = TypeVar("T")
 
 ROUND_MS = 300
 RETRY_MS = 2_000  # interval between attempts to repair a shard
@@ -162,21 +161,13 @@ class ShardRepair:
     def _is_healthy(self, node: int) -> bool:
         return self._health.penalty_ms(node) == 0
 
-    async def _unless_sick(self, node: int, candidates: Collection[int], work: Coroutine[Any, Any, T]) -> T:
-        """Return the result of work that depends on a node. Raises CallerError if it is sick and a candidate is not.
+    def _check_source(self, node: int, candidates: Collection[int]) -> None:
+        """Raise CallerError if the source of a copy is sick and another candidate is not.
 
-        A node whose disk hangs would otherwise delay this repair, and all that follow it, until the work times out.
+        A node whose disk hangs would otherwise delay this repair, and all that follow it, until its calls time out.
         """
-        task = asyncio.get_running_loop().create_task(work)
-        try:
-            while True:
-                await asyncio.wait([task], timeout=ROUND_MS / 1000)
-                if task.done():
-                    return task.result()
-                if not self._is_healthy(node) and any(map(self._is_healthy, candidates)):
-                    raise CallerError(Status.TIME_OUT, "it is slow or unreachable, so another replica will be asked")
-        finally:
-            await cancel_and_wait(task)
+        if not self._is_healthy(node) and any(map(self._is_healthy, candidates)):
+            raise CallerError(Status.TIME_OUT, "it is slow or unreachable, so another replica will be asked")
 
     async def _fetch(
         self,
@@ -190,12 +181,13 @@ class ShardRepair:
     ) -> None:
         request = ShardCopyRequest(group, (shard.database_id, shard.shard_key), index)
         opening = self._node.send(node, MIRROR_OPEN, request, OPEN_TIMEOUT_MS, Channel.SNAPSHOT)
-        listing = await self._unless_sick(node, candidates, opening)
+        check_source = partial(self._check_source, node, candidates)
+        listing = await watched(opening, check_source, ROUND_MS)
         mismatch: ChecksumMismatch | None = None
         try:
             await self._node.world.workers.run(make_durable_directories, self._node.world.files, directory)
             files = [(file, f"{directory}/{file.name}") for file in listed_files(listing)]
-            await self._unless_sick(node, candidates, self._fetcher.fetch(node, listing.copy, files))
+            await watched(self._fetcher.fetch(node, listing.copy, files), check_source, ROUND_MS)
             repaired = await self._node.world.workers.run(
                 data.store.open_repaired, shard, directory, bytes(listing.buffers[0])
             )
