@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import argparse
 import itertools
-import statistics
 import sys
 import time
 from contextlib import ExitStack
@@ -25,23 +24,22 @@ from bench.harness.http import metrics
 from bench.harness.launcher import Server, this_server
 from bench.harness.report import print_result
 from bench.harness.resources import cpu_ms, memory_mb, open_files
+from bench.soak import growth
 
 ROUND_TICKS = 6  # the expected data is only kept for the current round
 # From docs/sizing.md. A node without a limit sizes its caches for the machine, and they may take hours to fill.
 NODE_BYTES = 1 << 30
 DEVICE_BYTES = 330
-GROWTH_MAX = 0.15
 # What each measurement may grow by in addition. Tiered compaction adds a few files whenever the data doubles.
 ALLOWANCES = {
     "memory_mb": 0,
-    "other_mb": 25,
+    "other_mib": growth.OTHER_MIB_ALLOWANCE,
     "flush_queue": 1,
     "data_files": 8,
     "open_files": 8,
     "tasks": 5,
     "lag_s": 5,
 }
-CACHES = 'iotdb_memory_account_bytes{account="caches"}'
 METRICS = {
     "memtable_mb": ("iotdb_memtable_bytes", 1e6),
     "flush_queue": ("iotdb_flush_queue", 1),
@@ -115,8 +113,7 @@ class FleetSoak(FleetRun):
                 {
                     "memory_mb": memory_mb(pid),
                     "peak_mb": memory_mb(pid, peak=True),
-                    # Under its limit, a node would make room for a leak by shrinking its caches.
-                    "other_mb": memory_mb(pid) - (values[CACHES] + values["iotdb_memtable_bytes"]) / 1e6,
+                    "other_mib": growth.other_mib(pid, values),
                     **{name: values[metric] / unit for name, (metric, unit) in METRICS.items()},
                     "data_files": sum(1 for _ in (member.directory / "data" / "data").rglob("*.chunk")),
                     "open_files": open_files(pid),
@@ -124,13 +121,6 @@ class FleetSoak(FleetRun):
                 }
             )
         return {name: max(node[name] for node in nodes) for name in nodes[0]}
-
-
-def thirds(samples: list[dict[str, float]]) -> dict[str, list[float]]:
-    """Return the medians of the second and of the last third of the samples."""
-    third = len(samples) // 3
-    parts = samples[third : 2 * third], samples[2 * third :]
-    return {name: [round(statistics.median(row[name] for row in part), 1) for part in parts] for name in ALLOWANCES}
 
 
 def main() -> int:
@@ -151,8 +141,9 @@ def main() -> int:
         soak = FleetSoak(server, options)
         soak.soak()
     peak_mb = round(max((row["peak_mb"] for row in soak.samples), default=0))
-    outcome, medians = soak.outcome, thirds(soak.samples) if len(soak.samples) >= 3 else {}
-    grown = [name for name, (middle, end) in medians.items() if end > middle * (1 + GROWTH_MAX) + ALLOWANCES[name]]
+    outcome = soak.outcome
+    medians = growth.medians_of_thirds(soak.samples, ALLOWANCES)
+    grown = growth.grown(medians, ALLOWANCES)
     result = {
         "ok": not (grown or outcome.wrong or outcome.failed or peak_mb * 1e6 > limit_bytes),
         "grown": grown,

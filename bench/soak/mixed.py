@@ -30,11 +30,10 @@ from bench.harness.processes import Processes
 from bench.harness.report import finish_run
 from bench.harness.resources import MIB_PER_MB, memory_mb, open_files
 from bench.harness.thrift import RequestFailed
+from bench.soak import growth, mixed_ports
 from bench.soak import mixed_clients as clients
-from bench.soak import mixed_ports
 from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
-from iotdb_cluster.common.limits import MIB
 
 NODES, COLLECTORS, CONCURRENT_QUERIES = 3, 9, 20
 LIMIT_MIB = 1_024
@@ -44,24 +43,22 @@ OPEN_FILES = 4_096  # for the clients' connections
 SAMPLE_S = 2
 OVER_BUDGET_SAMPLES = 2  # in a row; a single one may be taken just before the node shrinks its caches
 RELEASE_S_MAX = 90  # after the last client has left
-LASTING_ACCOUNTS = ("memtables", "caches", "log")
-ACCOUNT_METRIC = 'iotdb_memory_account_bytes{account="'
 FAILURES_MAX = 30  # the run ends early after this many
-GROWTH_MAX = 0.15
 # Rows expire after two minutes and are cleaned up about once a minute. A shorter run is still filling up.
 GROWTH_MINUTES_MIN = 10
 # What each measurement may grow by in addition. The devices swing by the 30,000 that one cleanup removes, whereas a
-# leak would add 200,000 in a third of 20 minutes. `other_mib` omits memtables and caches, so 15 % of it is little.
-ALLOWANCES = {"other_mib": 25, "devices": 25_000, "shards": 5, "directories": 5, "open_files": 10, "tasks": 10}
+# leak would add 200,000 in a third of 20 minutes.
+ALLOWANCES = {
+    "other_mib": growth.OTHER_MIB_ALLOWANCE,
+    "devices": 25_000,
+    "shards": 5,
+    "directories": 5,
+    "open_files": 10,
+    "tasks": 10,
+}
 METRICS = {"devices": "iotdb_devices", "shards": "iotdb_listed_shards", "tasks": "iotdb_event_loop_tasks"}
 
 Start = Callable[[], clients.Client]
-
-
-def accounts_of(values: dict[str, float]) -> dict[str, float]:
-    """Return the MiB of each memory account in a node's metrics."""
-    names = (name for name in values if name.startswith(ACCOUNT_METRIC))
-    return {name.removeprefix(ACCOUNT_METRIC).removesuffix('"}'): values[name] / MIB for name in names}
 
 
 def workload(ports: list[mixed_ports.NodePorts], seed: int) -> Iterator[tuple[str, Start]]:
@@ -144,8 +141,8 @@ class MixedSoak:
 
     @staticmethod
     def _held_for_clients(member: LoopbackNode) -> dict[str, float]:
-        accounts = accounts_of(metrics(member))
-        return {name: size for name, size in accounts.items() if size and name not in LASTING_ACCOUNTS}
+        accounts = growth.accounts_mib(metrics(member))
+        return {name: size for name, size in accounts.items() if size and name not in growth.LASTING_ACCOUNTS}
 
     def _check_accounts(self, member: LoopbackNode, accounts: dict[str, float]) -> None:
         for name, size in accounts.items():
@@ -193,7 +190,7 @@ class MixedSoak:
         nodes = []
         for member, pid in zip(self._cluster.members, self._pids, strict=True):
             values = metrics(member)
-            accounts = accounts_of(values)
+            accounts = growth.accounts_mib(values)
             if not accounts:
                 raise RequestFailed(f"node {member.number} did not report its metrics in time")
             self._check_accounts(member, accounts)
@@ -201,8 +198,7 @@ class MixedSoak:
                 {
                     "memory_mib": memory_mb(pid) * MIB_PER_MB,
                     "peak_mib": memory_mb(pid, peak=True) * MIB_PER_MB,
-                    # Memtables and caches fill up and empty again, and the budget limits them.
-                    "other_mib": memory_mb(pid) * MIB_PER_MB - sum(accounts[name] for name in LASTING_ACCOUNTS),
+                    "other_mib": growth.other_mib(pid, values),
                     "accounts_mib": sum(accounts.values()),
                     **{name: values[metric] for name, metric in METRICS.items()},
                     "directories": sum(1 for _ in os.walk(member.directory / "data" / "data")),
@@ -212,13 +208,8 @@ class MixedSoak:
         return {name: max(node[name] for node in nodes) for name in nodes[0]}
 
     def report(self, minutes: float) -> dict[str, Any]:
-        third = len(self._quiet_samples) // 3
-        parts = self._quiet_samples[third : 2 * third], self._quiet_samples[2 * third :]
-        medians = {
-            name: [round(statistics.median(sample[name] for sample in part)) for part in parts]
-            for name in (ALLOWANCES if third else ())
-        }
-        grown = [name for name, (middle, end) in medians.items() if end > middle * (1 + GROWTH_MAX) + ALLOWANCES[name]]
+        medians = growth.medians_of_thirds(self._quiet_samples, ALLOWANCES)
+        grown = growth.grown(medians, ALLOWANCES)
         failures = self._failures + self._cluster.complaints()
         return {
             "ok": not failures and (not grown or minutes < GROWTH_MINUTES_MIN),

@@ -4,14 +4,14 @@ Ten clients insert tablets of 100 rows x 10 DOUBLE columns into 500 devices, at 
 --share of that rate. Other clients insert single rows and query last values, raw rows and aggregates. A TTL and a log
 size limit keep the amount of data constant. Finally, each writer counts its rows of the last minute.
 
-The last line is JSON. Exits with 1 if resource use grows, rows are missing, or a request fails or stalls.
+The last line is JSON. Exits with 1 if resource use grows, a node exceeds its memory limit, rows are missing, or a
+request fails or stalls.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import statistics
 import sys
 import tempfile
 import time
@@ -28,8 +28,9 @@ import numpy as np
 from bench.harness.http import metrics
 from bench.harness.processes import Processes
 from bench.harness.report import finish_run
-from bench.harness.resources import open_files, resident_bytes
+from bench.harness.resources import MIB_PER_MB, memory_mb, open_files
 from bench.harness.thrift import DOUBLE, SUCCESS_CODES_0_12, THRIFT, AsyncSession, decode, encode
+from bench.soak import growth
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 
 CLIENTS, DEVICES, DATABASES, ROWS = 10, 500, 10, 100
@@ -38,8 +39,19 @@ TTL_S = 120
 LOG_BYTES = 256 << 20  # the log size limit, which is reached within minutes
 COUNTED_S = 60
 STALL_S_MAX = 1.0
-GROWTH_MAX = 0.15  # from the second third of the run to the last
+# From docs/sizing.md. A node without a limit sizes its caches for the machine, and they may take hours to fill.
+NODE_MIB = 1_024
+# What each measurement may grow by in addition.
+ALLOWANCES = {
+    "memory_mb": 0,
+    "other_mib": growth.OTHER_MIB_ALLOWANCE,
+    "open_files": 0,
+    "tasks": 0,
+    "files": 0,
+    "disk_mb": 0,
+}
 SAMPLE_S = 5.0
+SAMPLES_MIN = 6  # a short run samples more often
 PAUSES_S = {"record": 0.05, "last": 0.05, "raw": 0.2, "aggregation": 0.2}  # between two calls of a kind
 
 
@@ -168,12 +180,13 @@ async def send_small_requests(port: int, kind: str, until_s: float, calls: CallS
 
 def sample(member: LoopbackNode, pid: int) -> dict[str, float]:
     """Return a node's current use of memory, files, tasks and disk space."""
-    tasks = metrics(member)["iotdb_event_loop_tasks"]
+    values = metrics(member)
     stored = [path.stat().st_size for path in member.directory.rglob("*") if path.is_file()]
     return {
-        "memory_mb": resident_bytes(pid) / 1e6,
+        "memory_mb": memory_mb(pid),
+        "other_mib": growth.other_mib(pid, values),
         "open_files": open_files(pid),
-        "tasks": tasks,
+        "tasks": values["iotdb_event_loop_tasks"],
         "files": len(stored),
         "disk_mb": sum(stored) / 1e6,
     }
@@ -182,6 +195,7 @@ def sample(member: LoopbackNode, pid: int) -> dict[str, float]:
 async def watch(cluster: Processes, until_s: float) -> list[dict[str, float]]:
     """Sample resource use until `until_s`. Each sample has the maximum over the nodes."""
     samples = []
+    pause_s = min(SAMPLE_S, (until_s - time.monotonic()) / SAMPLES_MIN)
     while time.monotonic() < until_s:
         try:
             nodes = [
@@ -190,15 +204,8 @@ async def watch(cluster: Processes, until_s: float) -> list[dict[str, float]]:
         except FileNotFoundError:  # a file was deleted during the count
             continue
         samples.append({name: max(node[name] for node in nodes) for name in nodes[0]})
-        await asyncio.sleep(SAMPLE_S)
+        await asyncio.sleep(pause_s)
     return samples
-
-
-def drift(samples: list[dict[str, float]]) -> dict[str, list[float]]:
-    """Return each measurement's median in the second and in the last third of the samples."""
-    third = max(1, len(samples) // 3)
-    parts = samples[third : 2 * third] or samples, samples[-third:]
-    return {name: [round(statistics.median(row[name] for row in part), 1) for part in parts] for name in samples[0]}
 
 
 async def soak(cluster: Processes, minutes: float, share: float, trial_s: float) -> dict[str, Any]:
@@ -235,16 +242,19 @@ async def soak(cluster: Processes, minutes: float, share: float, trial_s: float)
             )
         )
         calls.add(await small_calls)
-    drifts = drift(await watched)
+    medians = growth.medians_of_thirds(await watched, ALLOWANCES)
     lost = sum([await writer.missing() for writer in writers])
     stall_s = max(max(latencies) for latencies in calls.seconds.values())
-    grown = [name for name, (before, after) in drifts.items() if after > before * (1 + GROWTH_MAX)]
+    grown = growth.grown(medians, ALLOWANCES)
+    peak_mib = round(max(memory_mb(pid, peak=True) for pid in cluster.pids) * MIB_PER_MB)
+    has_failed = lost or calls.errors or trial.errors or cluster.complaints()
     return {
-        "ok": not (grown or lost or calls.errors or trial.errors or stall_s > STALL_S_MAX or cluster.complaints()),
+        "ok": not (has_failed or grown or stall_s > STALL_S_MAX or peak_mib > NODE_MIB),
         "most_points_per_s": round(peak_rate * ROWS * len(NAMES)),
         "points_per_s": round(done * ROWS * len(NAMES) / (minutes * 60)),
         "calls": calls.summary(),
-        "second_and_last_third": drifts,
+        "second_and_last_third": medians,
+        "peak_mib": peak_mib,
         "grown": grown,
         "missing_rows": lost,
         "errors": {**trial.errors, **calls.errors},
@@ -260,7 +270,9 @@ def main() -> int:
     parser.add_argument("--keep", action="store_true", help="keep data and logs")
     options = parser.parse_args()
     began, directory = time.monotonic(), Path(tempfile.mkdtemp(prefix="iotdb-soak-"))
-    with Processes(directory, options.nodes, log_bytes_max=LOG_BYTES, ttl_grace_ms=0) as cluster:
+    with Processes(
+        directory, options.nodes, node_memory_mb=NODE_MIB, log_bytes_max=LOG_BYTES, ttl_grace_ms=0
+    ) as cluster:
         figures = asyncio.run(soak(cluster, options.minutes, options.share, min(10.0, options.minutes * 10)))
     return finish_run("soak", directory, figures, seed=1, began=began, keep=options.keep)
 
