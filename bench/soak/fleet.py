@@ -23,13 +23,11 @@ from bench.fleet.run import FleetRun
 from bench.harness.http import metrics
 from bench.harness.launcher import Server, this_server
 from bench.harness.report import print_result
-from bench.harness.resources import cpu_ms, memory_mb, open_files
+from bench.harness.resources import MIB, cpu_ms, memory_mb, open_files
 from bench.soak import growth
 
 ROUND_TICKS = 6  # the expected data is only kept for the current round
-# From docs/sizing.md. A node without a limit sizes its caches for the machine, and they may take hours to fill.
-NODE_BYTES = 1 << 30
-DEVICE_BYTES = 330
+DEVICE_BYTES = 330  # what docs/sizing.md adds to the memory of a node
 # What each measurement may grow by in addition. Tiered compaction adds a few files whenever the data doubles.
 ALLOWANCES = {
     "memory_mb": 0,
@@ -136,7 +134,7 @@ def main() -> int:
     options, began = parser.parse_args(), time.monotonic()
     if options.devices < 2 * MODELS or options.tick_seconds <= 0:
         parser.error(f"a fleet needs at least {2 * MODELS} devices, and a positive time between ticks")
-    limit_bytes = NODE_BYTES + DEVICE_BYTES * options.devices
+    limit_bytes = growth.NODE_MIB * MIB + DEVICE_BYTES * options.devices
     with this_server(options.nodes, node_memory_mb=limit_bytes >> 20) as server:
         soak = FleetSoak(server, options)
         soak.soak()

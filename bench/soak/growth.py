@@ -12,6 +12,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from bench.harness.resources import MIB, MIB_PER_MB, memory_mb
 
 GROWTH_MAX = 0.15
+# From docs/sizing.md. A node without a limit sizes its caches for the machine, and they may take hours to fill.
+NODE_MIB = 1_024
 LASTING_ACCOUNTS = ("memtables", "caches", "log")  # the others are empty when no client is connected
 ACCOUNT_METRIC = 'iotdb_memory_account_bytes{account="'
 # What `other_mib` may grow by in addition. It omits the largest users of memory, so 15 % of it is little.

@@ -39,8 +39,6 @@ TTL_S = 120
 LOG_BYTES = 256 << 20  # the log size limit, which is reached within minutes
 COUNTED_S = 60
 STALL_S_MAX = 1.0
-# From docs/sizing.md. A node without a limit sizes its caches for the machine, and they may take hours to fill.
-NODE_MIB = 1_024
 # What each measurement may grow by in addition.
 ALLOWANCES = {
     "memory_mb": 0,
@@ -249,7 +247,7 @@ async def soak(cluster: Processes, minutes: float, share: float, trial_s: float)
     peak_mib = round(max(memory_mb(pid, peak=True) for pid in cluster.pids) * MIB_PER_MB)
     has_failed = lost or calls.errors or trial.errors or cluster.complaints()
     return {
-        "ok": not (has_failed or grown or stall_s > STALL_S_MAX or peak_mib > NODE_MIB),
+        "ok": not (has_failed or grown or stall_s > STALL_S_MAX or peak_mib > growth.NODE_MIB),
         "most_points_per_s": round(peak_rate * ROWS * len(NAMES)),
         "points_per_s": round(done * ROWS * len(NAMES) / (minutes * 60)),
         "calls": calls.summary(),
@@ -271,7 +269,7 @@ def main() -> int:
     options = parser.parse_args()
     began, directory = time.monotonic(), Path(tempfile.mkdtemp(prefix="iotdb-soak-"))
     with Processes(
-        directory, options.nodes, node_memory_mb=NODE_MIB, log_bytes_max=LOG_BYTES, ttl_grace_ms=0
+        directory, options.nodes, node_memory_mb=growth.NODE_MIB, log_bytes_max=LOG_BYTES, ttl_grace_ms=0
     ) as cluster:
         figures = asyncio.run(soak(cluster, options.minutes, options.share, min(10.0, options.minutes * 10)))
     return finish_run("soak", directory, figures, seed=1, began=began, keep=options.keep)
