@@ -38,6 +38,25 @@ PAGE_BYTES_MAX = 32 << 20  # a page of rows that takes more memory ends early, a
 WIDE_COLUMNS = 64  # row groups of more columns have pages of PAGE_ROWS at most
 
 
+class _ChunkOutput:
+    """Appends to a new file and computes its checksum.
+
+    The parts of a `ChunkWriter` refer to this and not to the writer, because a reference cycle would keep the device
+    names of every written file in memory until the next full garbage collection.
+    """
+
+    def __init__(self, files: FileSystem, path: str) -> None:
+        self.file = SyncedWriter(files, path)
+        self.crc = 0
+
+    def append(self, data: bytes) -> int:
+        """Append bytes to the file and return their offset."""
+        offset = self.file.position
+        self.crc = crc32c(data, self.crc)
+        self.file.append(data)
+        return offset
+
+
 class ChunkWriter:
     """Writes one chunk file. Add row groups and multi-device groups, then call `finish`.
 
@@ -58,17 +77,16 @@ class ChunkWriter:
         self.page_statistics = page_statistics
         self._version = layout.STATISTICS_VERSION if page_statistics else layout.MULTI_DEVICE_VERSION
         self._page_rows = page_rows
-        self._out = SyncedWriter(files, path)
+        self._out = _ChunkOutput(files, path)
         self._level = level
         self.hints: EncodingHints = {}
-        self.text_pages = TextPages(self._append, with_filters=page_filters)
-        self._crc = 0
+        self.text_pages = TextPages(self._out.append, with_filters=page_filters)
         self._devices: dict[str, int] = {}
         self._groups: list[tuple[int, int, int, int, int, int, int]] = []
         self._multi_device_groups: list[tuple[layout.MultiDeviceRecord, Int64Array, Int64Array]] = []
         self.directory: tuple[bytes, list[int]] = b"", []  # set by `finish`: its bytes, and the device count per group
         self._directory_names: Sequence[str] = ()
-        self._append(layout.HEADER.pack(layout.MAGIC, self._version))
+        self._out.append(layout.HEADER.pack(layout.MAGIC, self._version))
 
     @property
     def is_empty(self) -> bool:
@@ -76,7 +94,7 @@ class ChunkWriter:
 
     @property
     def size(self) -> int:
-        return self._out.position
+        return self._out.file.position
 
     @property
     def times(self) -> tuple[int, int]:
@@ -85,16 +103,9 @@ class ChunkWriter:
         spans += [(record.first_time, record.last_time) for record, _, _ in self._multi_device_groups]
         return min(first for first, _ in spans), max(last for _, last in spans)
 
-    def _append(self, data: bytes) -> int:
-        """Append bytes to the file and return their offset."""
-        offset = self._out.position
-        self._crc = crc32c(data, self._crc)
-        self._out.append(data)
-        return offset
-
     def write_page(self, count: int, codec: Codec, data: bytes) -> tuple[int, int, int, int, int, int, int]:
         """Write an encoded page and return its PAGE record."""
-        return (self._append(data), len(data), crc32c(data), count, int(codec), CODEC_VERSION, 0)
+        return (self._out.append(data), len(data), crc32c(data), count, int(codec), CODEC_VERSION, 0)
 
     def write_row_groups(
         self,
@@ -119,9 +130,9 @@ class ChunkWriter:
             self._finish_group(group)
 
     def _finish_group(self, group: RowGroupWriter) -> None:
-        head = group.finish(self._append)
+        head = group.finish(self._out.append)
         number = self._devices.setdefault(group.device, len(self._devices))
-        offset = self._append(head)
+        offset = self._out.append(head)
         self._groups.append((number, len(head), crc32c(head), group.rows, offset, group.first_time, group.last_time))
 
     def write_multi_device_groups(
@@ -147,7 +158,7 @@ class ChunkWriter:
             if group is None:
                 statistics = StatisticsWriter(series, with_totals=with_totals) if self.page_statistics else None
                 group = MultiDeviceWriter(
-                    self._append, series, self._level, self.hints, statistics, density, self.text_pages
+                    self._out.append, series, self._level, self.hints, statistics, density, self.text_pages
                 )
             group.append(devices, counts, rows)
             yield
@@ -164,7 +175,7 @@ class ChunkWriter:
         names = self._directory_names if used.all() else list(compress(self._directory_names, used.tolist()))
         data = encode_directory(names, (np.cumsum(used) - 1)[numbers], np.concatenate(counts), self._level)
         self.directory = data, list(map(len, devices))
-        head = layout.DIRECTORY.pack(len(records), self._append(data), len(data), crc32c(data))
+        head = layout.DIRECTORY.pack(len(records), self._out.append(data), len(data), crc32c(data))
         return head + b"".join([layout.MULTI_DEVICE_RECORD.pack(*record) for record in records])
 
     def finish(self) -> tuple[int, int]:
@@ -181,15 +192,15 @@ class ChunkWriter:
             )
         )
         packed: bytes = lz4.block.compress(plain, store_size=False)
-        offset = self._append(packed)
+        offset = self._out.append(packed)
         trailer = layout.TRAILER.pack(offset, len(packed), len(plain), crc32c(packed), self._version, layout.END_MAGIC)
-        self._append(trailer + crc32c(trailer).to_bytes(4, "little"))
-        self._out.close_synced()
-        return self._out.position, self._crc
+        self._out.append(trailer + crc32c(trailer).to_bytes(4, "little"))
+        self._out.file.close_synced()
+        return self.size, self._out.crc
 
     def abandon(self) -> None:
         """Close the unfinished file. It is removed at the next start, if not earlier."""
-        self._out.abandon()
+        self._out.file.abandon()
 
 
 class RowGroupWriter:

@@ -1,0 +1,51 @@
+"""Flushes, compactions and reads free their memory without the garbage collector.
+
+The collector runs after a number of allocations, whatever their size, so a node may keep a large cycle for hours.
+"""
+
+from __future__ import annotations
+
+import gc
+import random
+from collections import Counter
+from collections.abc import Callable
+from contextlib import nullcontext
+
+import pytest
+
+from iotdb_cluster.simulation.disk import SimulatedDisk
+from tests.storage import store_model
+from tests.storage.test_shared_files import History
+
+
+def cyclic_garbage(work: Callable[[], None]) -> Counter[str]:
+    """Count by class the server's objects that `work` leaves to the garbage collector."""
+    gc.collect()
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    try:
+        work()
+        gc.collect()
+        classes = map(type, gc.garbage)
+        return Counter(kind.__qualname__ for kind in classes if kind.__module__.startswith("iotdb_cluster."))
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()
+
+
+@pytest.mark.parametrize("limits", [nullcontext, store_model.sparse_limits], ids=["dense", "sparse"])
+def test_the_work_of_a_store_leaves_no_reference_cycles(limits):
+    history = History(SimulatedDisk(random.Random(1)), random.Random(1))
+
+    def work():
+        for _ in range(3):
+            history.write_some()
+            store_model.flush(history.store)
+        shard = min(history.models)
+        history.add(shard, "delete", (r"root\.sg.*\.d0\..*", 0, 400))
+        history.separate(shard)
+        history.idle()
+        history.write_some()
+        history.check()
+
+    with store_model.tiny_pages(), limits():
+        assert not cyclic_garbage(work)
