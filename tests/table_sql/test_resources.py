@@ -1,6 +1,7 @@
 """Spill files stay above the disk reserve, and the memory of an ended query is freed."""
 
 import asyncio
+import errno
 import gc
 import weakref
 from dataclasses import replace
@@ -63,6 +64,26 @@ def test_spills_leave_the_disk_reserve_to_writes(world, tmp_path):
         await until(lambda: not any(tmp_path.iterdir()))
 
     asyncio.run(run())
+
+
+def test_a_query_that_needs_no_disk_runs_while_the_disk_fails(world, tmp_path, caplog):
+    def fail(path):
+        raise OSError(errno.EIO, "Input/output error", path)
+
+    settings = SimpleNamespace(system_path=str(tmp_path), disk_free_min_bytes=GIB)
+    node = SimpleNamespace(world=replace(world, files=SimpleNamespace(list=fail, free_bytes=fail)), settings=settings)
+
+    async def run():
+        pool = EnginePool(node, QueryQueue(node))
+        query = ActiveQuery(RunningQuery(0, 1, ""), Session(1, "u", "Z", ""))
+        await pool.load()
+        lease = await pool.lease(query, MemoryAccount(NodeBudget(), settings), 24 * MIB)
+        assert lease.connection.table("SELECT count(*) FROM range(10)", {})[0].to_pylist() == [10]
+        await pool.release(lease)
+
+    asyncio.run(run())
+    assert "cannot remove the temporary files" in caplog.text
+    assert "cannot be determined" in caplog.text
 
 
 @pytest.mark.slow

@@ -130,10 +130,17 @@ class EnginePool:
         from iotdb_cluster.table_sql.execute.formulas import shared_engine
 
         shared_engine()
+        self._remove_old_spill_files()
+
+    def _remove_old_spill_files(self) -> None:
+        """Remove the spill files that a crash has left. Queries can run even if that fails."""
         files, directory = self._node.world.files, self._node.settings.system_path
-        for name in files.list(directory):
-            if name.startswith(SPILL_PREFIX):  # left by a crash
-                files.remove_tree(f"{directory}/{name}")
+        try:
+            for name in files.list(directory):
+                if name.startswith(SPILL_PREFIX):
+                    files.remove_tree(f"{directory}/{name}")
+        except OSError as error:
+            logger.warning("cannot remove the temporary files of earlier queries from %s: %s", directory, error)
 
     def _start(self, number: int, memory_bytes: int) -> Engine:
         from iotdb_cluster.table_sql.execute.engine import Engine, EngineLimits
@@ -147,9 +154,13 @@ class EnginePool:
         return self._free_bytes - self._node.settings.disk_free_min_bytes - SPILL_MARGIN_BYTES
 
     async def _measure_disk(self, age_ms_max: float = 2 * SAMPLE_MS) -> None:
+        """Update the free disk space. If that fails, keep the last value: most queries do not need the disk."""
         world, path = self._node.world, self._node.settings.system_path
         if world.clock.monotonic_ms() - self._free_at_ms >= age_ms_max:
-            self._free_bytes = await world.workers.run(world.files.free_bytes, path, pool=Pool.SHORT)
+            try:
+                self._free_bytes = await world.workers.run(world.files.free_bytes, path, pool=Pool.SHORT)
+            except OSError as error:
+                logger.warning("the free disk space for queries cannot be determined: %s", error)
             self._free_at_ms = world.clock.monotonic_ms()
 
     async def _sample_while_used(self) -> None:
