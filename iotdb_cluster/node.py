@@ -316,7 +316,8 @@ class ClusterNode:
 
         calls.features_of = lambda node: machine.state.features_of(node)
         calls.runs_older_release = lambda node: machine.state.runs_older_release(node)
-        leaders, machines = Leaders(world, driver.leader_node, members, probe), Machines()
+        leaders = Leaders(world, driver.leader_node, members, probe, calls.patience_ms)
+        machines = Machines()
         self._replicas = Replicas(
             world,
             settings,

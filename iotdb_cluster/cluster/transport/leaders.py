@@ -63,7 +63,7 @@ class _Attempt:
     """One call to one node. It continues while the node passes liveness probes, so that slow work is not repeated."""
 
     def __init__(self, node: int, probe: LivenessProbe, patience_ms: float) -> None:
-        """Start watching a call. It is abandoned after `client_timeout_ms` without a response or a successful probe."""
+        """Start watching a call. It is abandoned after `patience_ms` without a response or a successful probe."""
         self.node = node
         self.limit = asyncio.timeout(None)
         self.is_responsive = False  # the node has passed a liveness probe since the call began
@@ -103,14 +103,17 @@ class Leaders:
         local_leader: Callable[[int], int],
         members: Callable[[int], list[int]],
         probe: LivenessProbe = failing_probe,
+        patience_ms: Callable[[float], float] = lambda timeout_ms: timeout_ms,
     ) -> None:
         """Create a router. `local_leader(group)` returns the leader's node according to the local replica, or 0.
 
         `probe(node, ms)` returns when the node has responded, and raises CallerError if that takes longer than `ms`.
+        `patience_ms(ms)` extends a short timeout for the current round trips, of which a relayed probe needs two.
         """
         self._world = world
         self._local_leader = local_leader
         self._probe = probe
+        self._patience_ms = patience_ms
         self.members = members
         self._hints: dict[int, int] = {}
         self._suspects: set[int] = set()
@@ -159,7 +162,7 @@ class Leaders:
         patience_ms: float = math.inf,
     ) -> T:
         """Make one retryable call, registered in `running`. Raises OutcomeUnknown if it is abandoned."""
-        attempt = _Attempt(node, self._probe, min(patience_ms, ATTEMPT_MS_MAX))
+        attempt = _Attempt(node, self._probe, min(self._patience_ms(patience_ms), ATTEMPT_MS_MAX))
         running[attempt] = None
         try:
             async with attempt.limit:

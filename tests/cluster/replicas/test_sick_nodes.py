@@ -148,6 +148,16 @@ def test_both_ends_of_a_broken_link_serve_clients(nodes: int, replication: int) 
         trial.verify()
 
 
+def test_calls_are_relayed_over_long_round_trips() -> None:
+    """A relayed call and its liveness probe each take two round trips, which the caller must wait for."""
+    with Observed(3, 5) as trial:
+        trial.simulation.network.round_trip_ms = 400
+        for number in (2, 3, 4):
+            trial.simulation.network.block(node_name(number), node_name(1))
+        trial.simulation.run_until(RECOVERY_MS)
+        assert max(trial.latencies_ms([1], 5_000)) < 12_000
+
+
 def test_leadership_leaves_a_node_whose_data_disk_hangs_although_its_log_works() -> None:
     with Observed(4, memtable_flush_bytes=1) as trial:
         syncs = trial.simulation.nodes["node1"].syncs
