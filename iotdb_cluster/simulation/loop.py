@@ -80,6 +80,19 @@ class _Handle(asyncio.TimerHandle):
         return f"<callback {self._callback!r} of {self.run}>"
 
 
+class _Task(asyncio.Task[Any]):
+    """A task whose hash is a serial number, so that the order of a set of tasks does not depend on their addresses."""
+
+    __slots__ = ("_number",)
+
+    def __init__(self, number: int, coroutine: Coroutine[Any, Any, Any], **options: Any) -> None:
+        self._number = number
+        super().__init__(coroutine, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
 class VirtualLoop(asyncio.BaseEventLoop):
     """An event loop whose time is virtual seconds from 0. It drops the callbacks and tasks of crashed node runs.
 
@@ -100,6 +113,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._ready: deque[_Handle] = deque()
         self._timers: list[tuple[float, int, _Handle]] = []
         self._timer_numbers = count()
+        self._task_numbers = count()
         self._executor_delay = executor_delay
         self.set_task_factory(self._make_task)  # type: ignore[arg-type]
 
@@ -240,11 +254,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
             if handle.run is run:
                 handle.cancel()
 
-    @staticmethod
     def _make_task(
-        loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, Any], **options: Any
+        self, loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, Any], **options: Any
     ) -> asyncio.Task[Any]:
-        task = asyncio.Task(coroutine, loop=loop, **options)
+        task = _Task(next(self._task_numbers), coroutine, loop=loop, **options)
         context = options.get("context")
         run = NODE_RUN.get() if context is None else context.get(NODE_RUN)
         if run is not None:

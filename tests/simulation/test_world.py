@@ -567,3 +567,19 @@ def test_a_cancelled_connect_leaves_no_connection_open() -> None:
 
         simulation.run(cancel_during_handshake())
         assert simulation.network.open_endpoints == 0
+
+
+def test_a_set_of_tasks_has_the_same_order_in_every_run() -> None:
+    tasks_of_all_runs = []  # keeps them alive, so that each run gets other addresses
+
+    async def order() -> list[int]:
+        tasks = [asyncio.create_task(asyncio.sleep(0, number)) for number in range(50)]
+        tasks_of_all_runs.append(tasks)
+        done, _ = await asyncio.wait(tasks)
+        return [task.result() for task in done]
+
+    orders = []
+    for _ in range(2):
+        with Simulation(1) as simulation:
+            orders.append(simulation.run(order()))
+    assert orders[0] == orders[1]
