@@ -103,6 +103,15 @@ class CallerError(Exception):
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.code.name}={int(self.code)}, {self.message!r})"
 
+    def drop_tracebacks(self) -> None:
+        """Forget where this error and its parts were raised, and which errors caused them.
+
+        A frame that has the error in a variable forms a reference cycle with it, which would keep the rows of a failed
+        request in memory until the next garbage collection.
+        """
+        for error in filter(None, (self, *self.parts)):
+            error.__traceback__ = error.__context__ = error.__cause__ = None
+
     def at(self, offset: int | None) -> Self:
         """Set the error's place in the text of a statement, and return the error."""
         self.offset = offset

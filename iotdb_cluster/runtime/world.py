@@ -10,6 +10,7 @@ import asyncio
 import ctypes
 import errno
 import fcntl
+import gc
 import os
 import posixpath
 import random
@@ -182,6 +183,8 @@ class World:
     """The memory limit of the control group or the machine; 0 if it is unknown."""
     caches: NoCaches = field(default_factory=NoCaches)
     """The caches of the process, if the node has the process to itself."""
+    collect_garbage: Callable[[], object] = lambda: None
+    """Free all unreachable reference cycles. No other thread runs meanwhile."""
     open_channel: Callable[[Endpoint], Channel] = no_channel
     """Return a channel from a link to its center. Raises ChannelError."""
 
@@ -528,4 +531,4 @@ def _resident_bytes() -> int:
 def real_world(usable_bytes: int = 0) -> World:
     """Create the `World` of this machine, with cryptographically secure random numbers."""
     parts = _RealClock(), random.SystemRandom(), RealFileSystem(), _RealNetwork(), RealWorkers()
-    return World(*parts, _release_memory, _resident_bytes, usable_bytes, ProcessCaches())
+    return World(*parts, _release_memory, _resident_bytes, usable_bytes, ProcessCaches(), gc.collect)

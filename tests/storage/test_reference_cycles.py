@@ -1,14 +1,8 @@
-"""Flushes, compactions and reads free their memory without the garbage collector.
-
-The collector runs after a number of allocations, whatever their size, so a node may keep a large cycle for hours.
-"""
+"""Flushes, compactions and reads free their memory without the garbage collector."""
 
 from __future__ import annotations
 
-import gc
 import random
-from collections import Counter
-from collections.abc import Callable
 from contextlib import nullcontext
 
 import pytest
@@ -16,20 +10,7 @@ import pytest
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from tests.storage import store_model
 from tests.storage.test_shared_files import History
-
-
-def cyclic_garbage(work: Callable[[], None]) -> Counter[str]:
-    """Count by class the server's objects that `work` leaves to the garbage collector."""
-    gc.collect()
-    gc.set_debug(gc.DEBUG_SAVEALL)
-    try:
-        work()
-        gc.collect()
-        classes = map(type, gc.garbage)
-        return Counter(kind.__qualname__ for kind in classes if kind.__module__.startswith("iotdb_cluster."))
-    finally:
-        gc.set_debug(0)
-        gc.garbage.clear()
+from tests.support.garbage import cyclic_garbage
 
 
 @pytest.mark.parametrize("limits", [nullcontext, store_model.sparse_limits], ids=["dense", "sparse"])

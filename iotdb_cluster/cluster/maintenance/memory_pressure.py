@@ -28,11 +28,14 @@ LARGE_CACHE_MARGINS = 2  # leaves room for a flush, which allocates faster than 
 LARGE_CACHE_SHARE = 1 / 3  # ... at the expense of what the caches hold beyond this share of their limit
 CACHE_MARGINS = 1.5
 BUFFER_MARGINS = 1.5  # buffers still displace caches, whose memory counts as room for them
+GARBAGE_MARGINS = 1.25
 MEMTABLE_MARGINS = 0.75
 SHRINK_BUDGET_SHARE = 15 / 16  # the rest absorbs the growth between two checks
 CACHE_GROWTH_MAX = 8  # growing caches get a multiple of their size for each GiB of the node, up to this
 RELEASE_BYTES = 32 * MIB  # free memory is returned to the system once caches and buffers have shrunk by this much, ...
 RELEASE_EVERY_MS = 1_000  # ... and at this interval while the process is large
+COLLECT_EVERY_MS_MIN = 1_000
+COLLECT_TIME_SHARE_MAX = 1 / 100  # a garbage collection blocks the event loop
 
 
 class FreedMemory:
@@ -69,6 +72,7 @@ class MemoryPressure:
         self._warnings: list[str] = []
         self._high_bytes = 0  # the most that caches and buffers have held since memory was last returned
         self._released_ms = -math.inf
+        self._next_collection_ms = -math.inf
         self.reclaimed_bytes = 0
 
     def reconfigure(self) -> None:
@@ -108,9 +112,21 @@ class MemoryPressure:
         for account, margins in ((memory.buffers, BUFFER_MARGINS), (memory.memtables, MEMTABLE_MARGINS)):
             account.ceiling_bytes = account.measure() + room_bytes(margins) + memory.reclaimable_bytes + freed
         memory.root.expire_approvals()
+        if room_bytes(GARBAGE_MARGINS) < 0:
+            self._collect_garbage()
         self._release(is_large=room_bytes(CACHE_MARGINS) < 0)
         delay_ms = CHECK_AGAIN_MS if freed else CHECK_EVERY_MS
         self._timer = asyncio.get_running_loop().call_later(delay_ms / 1000, self._check)
+
+    def _collect_garbage(self) -> None:
+        """Free reference cycles if that is due. Python's own schedule ignores the size of the buffers in them."""
+        world = self._node.world
+        began_ms = world.clock.monotonic_ms()
+        if began_ms >= self._next_collection_ms:
+            world.collect_garbage()
+            pause_ms = world.clock.monotonic_ms() - began_ms
+            self._next_collection_ms = began_ms + max(COLLECT_EVERY_MS_MIN, pause_ms / COLLECT_TIME_SHARE_MAX)
+            self._node.query_budget.on_pressure()
 
     def _release(self, *, is_large: bool) -> None:
         """Return freed memory to the system if that is due. The allocator would keep it for the same thread."""

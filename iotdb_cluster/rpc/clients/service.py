@@ -428,6 +428,7 @@ class ClientService:
         except CallerError as error:
             stats.record_failure(error.code)
             self._on_failure(session, method, error)
+            error.drop_tracebacks()
             raise
         except Exception:
             stats.record_failure(Status.INTERNAL_SERVER_ERROR)
@@ -586,6 +587,7 @@ class ClientService:
 
     def record_failure(self, session: Session | None, method: str, error: CallerError) -> None:
         """Count a failed call, and pass it to `on_failure` if the client has a session."""
+        error.drop_tracebacks()
         self.call_stats.of(method).record_failure(error.code)
         if method.startswith("insert"):
             self.rejected_writes.add("Session API", session, error)

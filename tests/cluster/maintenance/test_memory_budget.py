@@ -71,6 +71,7 @@ class Node:
         self.memory = NodeMemory(SETTINGS, GIB)
         self.world = SimpleNamespace(caches=cache.ProcessCaches(), resident_bytes=lambda: self.resident_mb * MIB)
         self.world.clock = SimpleNamespace(monotonic_ms=lambda: asyncio.get_running_loop().time() * 1000)
+        self.world.collect_garbage = lambda: None
         self.log = SimpleNamespace(memory_bytes=lambda: self.entries.bytes_held, shrink_cache=self.entries.shrink)
         self.query_budget = NodeBudget()
         self.exit_stack = AsyncExitStack()
@@ -94,6 +95,26 @@ def test_the_largest_cache_shrinks_first_then_the_log_and_memtables_keep_a_minim
         node.memory.buffers.add_port("port", GIB).measure = lambda: 192 * MIB
         assert await node.settled_mb() == (54, 10, 31)
         assert node.memory.memtables.allowed_bytes == 96 * MIB
+
+    run_virtual(main)
+
+
+@pytest.mark.parametrize(("pause_ms", "expected"), [(1, 20), (50, 4)])
+def test_garbage_is_collected_before_queries_are_cancelled_within_a_share_of_the_time(
+    pause_ms: float, expected: int
+) -> None:
+    async def main() -> None:
+        node = Node()
+        loop = asyncio.get_running_loop()
+        pauses_ms: list[float] = []
+        node.world.collect_garbage = lambda: pauses_ms.append(pause_ms)
+        node.world.clock.monotonic_ms = lambda: loop.time() * 1000 + sum(pauses_ms)
+        node.resident_mb = 750
+        await asyncio.sleep(5)
+        assert not pauses_ms
+        node.resident_mb = 800
+        await asyncio.sleep(19.5)
+        assert len(pauses_ms) == expected
 
     run_virtual(main)
 
