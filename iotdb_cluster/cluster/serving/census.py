@@ -23,7 +23,7 @@ from iotdb_cluster.cluster.replicas import (
     caught_up_replica,
     leader_replica,
 )
-from iotdb_cluster.cluster.serving.points import corruption_error
+from iotdb_cluster.cluster.serving.points import read_error
 from iotdb_cluster.cluster.transport import (
     READ_TRACKER,
     REPLICA_EMPTY_SHARDS,
@@ -46,7 +46,7 @@ from iotdb_cluster.cluster.transport.messages import (
     LastDeletions,
     ShardsRequest,
 )
-from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.errors import SystemFault
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.packing import Buffer
 from iotdb_cluster.common.value_types import DataType
@@ -149,8 +149,8 @@ class CensusServing:
                     else:
                         readers[key] = pins.enter_context(reader)
                 return await node.world.workers.run(compute, readers, pool=Pool.LONG)
-        except CorruptData as error:
-            raise corruption_error(node, request.group, error) from None
+        except SystemFault as error:
+            raise read_error(node, request.group, error) from None
 
 
 def _empty_keys(request: ShardsRequest, readers: Mapping[int, ShardReader]) -> list[int]:

@@ -14,12 +14,12 @@ import numpy as np
 
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leader_replica, wait_until_applied
-from iotdb_cluster.cluster.serving.points import corruption_error
+from iotdb_cluster.cluster.serving.points import read_error
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline
 from iotdb_cluster.cluster.transport.messages import INSERT_COMPARED
 from iotdb_cluster.common.blocks import Block, span_of, times_of
-from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, OutcomeUnknown, StaleSchema, Status
+from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status, SystemFault
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.data.bodies import EntryKind
 from iotdb_cluster.data.entries import EntryHeader, decode_header, decode_insert, encode_insert
@@ -123,8 +123,8 @@ class ComparedInserts:
                 if fits_inline(len(block) / INLINE_ROWS_MAX) and is_new(reader, block.devices, times_of(block)):
                     return [], payload
                 return await node.world.workers.run(run, pool=pool)
-        except CorruptData as error:
-            raise corruption_error(node, group.id, error) from None
+        except SystemFault as error:
+            raise read_error(node, group.id, error) from None
         except (Moved, StaleSchema) as error:  # validation skips these checks for a request that was applied before
             raise OutcomeUnknown(f"the rows were written, but their shard has changed since: {error.message}") from None
 

@@ -18,7 +18,7 @@ from iotdb_cluster.cluster.serving.fragments import FragmentServing
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.cluster.transport.messages import ReadPoints
 from iotdb_cluster.common.columns import RowBatch
-from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, CURSORS_MAX
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.outcomes import NotReady
@@ -90,8 +90,8 @@ class PointServing:
                 if not refusal.shard_closed:
                     raise
                 continue
-            except CorruptData as error:
-                raise corruption_error(self._node, group_id, error) from None
+            except SystemFault as error:
+                raise read_error(self._node, group_id, error) from None
             pins.callback(reader.close)
             shards.append(ReadableShard.of_shard(reader, key, interval))
         return shards
@@ -114,8 +114,8 @@ class PointServing:
                 return await self._node.world.workers.run(
                     self._account(pins).run, _compute, shards, request, pool=Pool.LONG
                 )
-            except CorruptData as error:
-                raise corruption_error(self._node, message.group, error) from None
+            except SystemFault as error:
+                raise read_error(self._node, message.group, error) from None
 
     def _account(self, pins: ExitStack) -> MemoryAccount:
         """Open an account in the node's query budget, which is closed together with the pins."""
@@ -164,10 +164,10 @@ class PointServing:
         encoded: bytes
         try:
             encoded, more = await self._node.world.workers.run(cursor.account.run, _pull_one, cursor, pool=Pool.LONG)
-        except CorruptData as error:
+        except SystemFault as error:
             self._end(cursor_id)
             # With other copies, the coordinator starts the statement again if the client has no rows yet.
-            raise corruption_error(self._node, cursor.group, error) from None
+            raise read_error(self._node, cursor.group, error) from None
         except BaseException:
             self._end(cursor_id)
             raise
@@ -237,10 +237,15 @@ class PointServing:
             self._end(cursor_id)
 
 
-def corruption_error(node: NodeContext, group_id: int, error: CorruptData) -> CallerError:
-    """Return the error for a read that found corrupt data. It is retryable if another replica has a copy."""
+def read_error(node: NodeContext, group_id: int, error: SystemFault) -> CallerError:
+    """Return the error for a read of a corrupt or unreadable file. It is retryable if another replica has a copy."""
+    is_only_copy = node.machines[group_id].is_only_voter
+    if not isinstance(error, CorruptData):
+        logger.warning("group %d: a read failed: %s", group_id, error)
+        text = f"a file cannot be read on node {node.id}: {error}. Check its disk, and try again"
+        return CallerError(Status.INTERNAL_SERVER_ERROR, text) if is_only_copy else NotReady(text)
     logger.warning("group %d: a read found corrupt data: %s", group_id, error)
-    if node.machines[group_id].is_only_voter:
+    if is_only_copy:
         text = f"a file is corrupt, and there is no other copy: {error}. {NO_COPY_REMEDY}"
         return CallerError(Status.INTERNAL_SERVER_ERROR, text)
     return NotReady(

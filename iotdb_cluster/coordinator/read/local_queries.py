@@ -16,7 +16,7 @@ import numpy as np
 
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Column, RowBatch, TextColumn
-from iotdb_cluster.common.errors import CallerError, CorruptData
+from iotdb_cluster.common.errors import CallerError, CorruptData, SystemFault
 from iotdb_cluster.common.limits import (
     CACHED_RESULT_BYTES_MAX,
     INLINE_SKIPS_FIRST,
@@ -255,7 +255,7 @@ class LocalQueries:
                     return outcome
         except Abandoned:
             self._slow.record_failure(local.text)
-        except (CallerError, CorruptData, FastPathUnavailable, RecursionError):
+        except (CallerError, SystemFault, FastPathUnavailable, RecursionError):
             pass  # the distributed path retries, or reports the error
         return None
 
