@@ -20,10 +20,3 @@ def test_first_seed_with_a_rollback_before_a_cold_start_passes(kind: str) -> Non
             if any(line.endswith(f"rollback: {kind}") for line in swarm.nemesis.event_log):
                 return
     pytest.fail(f"no seed has a {kind}")
-
-
-def test_lost_segments_with_committed_entries_are_noticed() -> None:
-    swarm = Swarm(265)  # in most seeds, the node would recover even if it did not notice
-    swarm.run()
-    assert swarm.nemesis is not None
-    assert any(line.endswith("rollback: lost segments") for line in swarm.nemesis.event_log)

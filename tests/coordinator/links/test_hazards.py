@@ -239,7 +239,13 @@ def test_rows_that_were_buffered_at_a_crash_are_compared(pair: LinkedClusters) -
     assert_equal(pair, 22)
 
 
-def test_a_delayed_request_overwrites_nothing(pair: LinkedClusters) -> None:
+@pytest.mark.parametrize("is_first", [False, True], ids=["later", "first"])
+def test_a_delayed_request_overwrites_nothing(pair: LinkedClusters, is_first: bool) -> None:
+    if is_first:  # the first rows of a connection do not depend on earlier ones, so the center can still decode them
+        pair.wan.is_cut = True
+        pair.wait(60_000)
+        pair.wan.is_cut = False
+        pair.flush()
     pair.next_request(messages.Append, Fate.HELD)
     insert(pair.edge, [10], 1.0)
     pair.wait(lambda: bool(pair.wan.held))
