@@ -381,7 +381,7 @@ class QueryExecutor:
             return
         entry.close_result = None
         if entry.failure is not None:  # its frames refer to the entry, and to the query's buffers
-            entry.failure.__traceback__ = entry.failure.__context__ = None
+            entry.failure.drop_tracebacks()
         outcome = "killed" if entry.killed else outcome
         self.slow_log.record(entry.session, entry.info.statement, entry.worked_ms, entry.rows, outcome)
         if entry.rows_read is not None:
