@@ -10,21 +10,21 @@ from functools import reduce
 from operator import or_
 
 from iotdb_cluster.common.limits import INT64_MAX
-from iotdb_cluster.common.link_records import SiteReport
 from iotdb_cluster.common.time_ranges import Intervals, unite
 from iotdb_cluster.coordinator.links.backlog import TableBacklog, declare_tables
+from iotdb_cluster.coordinator.links.claims import Claims
 from iotdb_cluster.coordinator.links.comparison import Comparer
 from iotdb_cluster.coordinator.links.connection import CenterConnection
 from iotdb_cluster.coordinator.links.linked_table import DeclaredTable
 from iotdb_cluster.coordinator.links.new_rows import NewRows
 from iotdb_cluster.coordinator.links.progress import LinkProgress
+from iotdb_cluster.coordinator.links.reporter import Reporter
 from iotdb_cluster.coordinator.links.reports import IDLE_REPORT_MS
 from iotdb_cluster.coordinator.links.services import LinkServices
 from iotdb_cluster.coordinator.links.tables import TableRowStore
-from iotdb_cluster.coordinator.links.trackers import GroupClaim, LinkTrackers
+from iotdb_cluster.coordinator.links.trackers import LinkTrackers
 from iotdb_cluster.coordinator.links.verification import Verification
 from iotdb_cluster.data.link_tracking import TableChanges, TrackedTable
-from iotdb_cluster.links.messages import PROBLEM_CHARS_MAX, PROBLEMS_MAX, Append, Appended
 from iotdb_cluster.links.schemas import table_names
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.links import linked_tables
@@ -58,19 +58,16 @@ class Sender:
         self._interval_ms = progress.link.options.interval_ms
         self._trackers = LinkTrackers(node, progress.link.id)
         self._comparer = Comparer(node, connection, TableRowStore(services))
-        self._new_rows = NewRows(node, connection, self._trackers, self._current_tables, self._changed_report)
+        report_period_ms = max(IDLE_REPORT_MS, self._interval_ms + BUSY_INTERVAL_MS)
+        self._reporter = Reporter(self._clock, connection, progress, report_period_ms)
+        self._new_rows = NewRows(node, connection, self._trackers, self._current_tables, self._reporter.take_changed)
+        self._claims = Claims(node, self._trackers, self._new_rows, self._send_rows)
         self._tables: dict[int, TableBacklog] = {}
         self._catalog_index = -1
         self._settled_ms = self._clock.monotonic_ms() + settle_ms if settle_ms else None
-        self._claims: dict[int, GroupClaim] = {}
-        self._claimed_tables: list[TrackedTable] | None = None
-        self._claimed_slots = -1
-        self._kept: dict[int, TableChanges] | None = None
         self._round: tuple[int, int] | None = None  # the number and wall-clock start of a round that has all changes
         self._round_due_ms = 0.0
         self._rows_sent_ms = -math.inf
-        self._report: SiteReport | None = None
-        self._reported_ms = -math.inf
         self._recorded_ms = -math.inf
         self._published_ms = -math.inf
         self._is_renewed = False
@@ -88,7 +85,7 @@ class Sender:
             if (
                 now_ms >= self._round_due_ms
                 or self._progress.is_round_awaited
-                or self._tracked() != self._claimed_tables
+                or self._tracked() != self._claims.tables
             ):
                 await self._begin_round()
             elif now_ms - self._rows_sent_ms >= min(self._interval_ms, BUSY_INTERVAL_MS if has_worked else math.inf):
@@ -144,7 +141,7 @@ class Sender:
         if await self._new_rows.send():
             self._rows_sent_ms = -math.inf
 
-    # --- claims -------------------------------------------------------------------------------------------------------
+    # --- rounds -------------------------------------------------------------------------------------------------------
 
     async def _begin_round(self) -> None:
         """Claim the changes so far, send their buffered rows, and add the others to the backlog."""
@@ -166,10 +163,10 @@ class Sender:
         has_settled = self._settled_ms is not None and began_ms >= self._settled_ms
         is_claim = (
             has_settled
-            or (tracked, slots) != (self._claimed_tables, self._claimed_slots)
+            or (tracked, slots) != (self._claims.tables, self._claims.members_changed)
             or any(not group.is_current or any(group.pending.values()) for group in groups)
         )
-        delivered, undelivered = await self._claim(tracked, slots, has_settled) if is_claim else ({}, {})
+        delivered, undelivered = await self._claims.claim(tracked, slots, has_settled) if is_claim else ({}, {})
         for key, table in self._current_tables().items():
             changes = delivered.get(key, TableChanges()), undelivered.get(key, TableChanges())
             table.add(*changes, is_claim=is_claim, is_awaited=is_awaited)
@@ -183,45 +180,10 @@ class Sender:
         pause_ms = UNSETTLED_ROUND_MS if is_moving and self._progress.waiters else max(ROUND_MS, self._interval_ms)
         self._round_due_ms = min(began_ms + pause_ms, self._settled_ms or math.inf)
 
-    async def _claim(
-        self, tracked: list[TrackedTable], slots: int, repeats_all: bool
-    ) -> tuple[dict[int, TableChanges], dict[int, TableChanges]]:
-        """Return the new changes by table: of groups whose buffered rows have all been sent, and of the others."""
-        if not self._new_rows.cursors:
-            await self._send_rows()  # starts the buffers, so that only the first claim has to be compared
-        earlier = self._claims
-        claims = await self._trackers.claim(tracked)
-        # A buffered row that is sent after a comparison would revive a row that this claim has deleted.
-        while self._is_behind(claims):
-            await self._send_rows()
-        delivered: dict[int, TableChanges] = {}
-        undelivered: dict[int, TableChanges] = {}
-        for group, claim in claims.items():
-            is_known = claim.is_continuous and group in earlier and not repeats_all
-            is_unbroken = is_known and self._new_rows.is_unbroken_since(group, earlier[group].index)
-            is_same_owner = slots == self._claimed_slots == self._node.meta.state.members_changed
-            changes = delivered if is_unbroken and is_same_owner else undelivered
-            for key, item in (claim.new if is_known else claim.tables).items():
-                changes[key] = changes.get(key, TableChanges()) | item
-        self._claims = claims
-        self._claimed_tables = tracked
-        self._claimed_slots = slots
-        self._kept = None
-        return delivered, undelivered
-
-    def _is_behind(self, claims: Mapping[int, GroupClaim]) -> bool:
-        cursors = self._new_rows.cursors
-        groups = [group.id for group in self._node.meta.state.groups if group.id in claims]
-        return any(cursors.get(group, -1) < claims[group].index for group in groups)
-
     async def _release(self) -> None:
         """Release the claimed changes that the center has, unless a delayed write could still overwrite them."""
-        if not self._claims or self._settled_ms is not None:
-            return
-        kept = {key: changes for key, table in self._tables.items() if (changes := table.outstanding())}
-        if kept != self._kept:
-            await self._trackers.release(self._claims, kept)
-            self._kept = kept
+        if self._settled_ms is None:
+            await self._claims.release(self._tables)
 
     # --- comparisons --------------------------------------------------------------------------------------------------
 
@@ -272,7 +234,7 @@ class Sender:
         """Update the link's status, tell the center if that is due, and then wake the statements that are waiting."""
         progress = self._progress
         tables = list(self._current_tables().values())
-        started = self._round if self._tracked() == self._claimed_tables else None
+        started = self._round if self._tracked() == self._claims.tables else None
         for table in tables:
             table.publish()
             if started is not None and table.is_complete:
@@ -288,11 +250,7 @@ class Sender:
         has_advanced = complete_round > progress.complete_round
         if has_advanced:
             await self._release()
-        report = self._current_report()
-        is_news = self._report is None or report.problems != self._report.problems
-        is_news |= has_advanced and (bool(progress.waiters) or not (self._report and self._report.complete_until_ms))
-        if is_news or self._clock.monotonic_ms() >= self._report_due_ms():
-            await self._connection.request(Append(self._connection.token, (), self._reported(report)), Appended)
+        await self._reporter.send_if_due(has_advanced=has_advanced)
         progress.complete_round = max(progress.complete_round, complete_round)
         if progress.complete_until_ms and self._clock.monotonic_ms() - self._recorded_ms >= PROGRESS_RECORD_MS:
             await self._record_progress(None)
@@ -302,29 +260,9 @@ class Sender:
         await self._node.meta.propose(command, self._node.write_deadline())
         self._recorded_ms = self._clock.monotonic_ms()
 
-    def _current_report(self) -> SiteReport:
-        link = self._connection.link()
-        names = {record.id: record.name for record in link.tables}
-        problems = [f"{table.name}: {table.error}" for table in self._progress.tables.values() if table.error]
-        problems += [f"{names.get(key, key)}: rows expired at the edge before they were sent" for key, _ in link.gaps]
-        shown = tuple(problem[:PROBLEM_CHARS_MAX] for problem in sorted(problems)[:PROBLEMS_MAX])
-        return SiteReport(self._interval_ms, self._progress.complete_until_ms, shown)
-
-    def _reported(self, report: SiteReport) -> SiteReport:
-        self._report = report
-        self._reported_ms = self._clock.monotonic_ms()
-        return report
-
-    def _changed_report(self) -> SiteReport | None:
-        report = self._current_report()
-        return None if report == self._report else self._reported(report)
-
-    def _report_due_ms(self) -> float:
-        return self._reported_ms + max(IDLE_REPORT_MS, self._interval_ms + BUSY_INTERVAL_MS)
-
     async def _wait(self) -> None:
         """Wait until something is due, a statement asks for a round, or a buffer is filling up."""
-        due_ms = min(self._round_due_ms, self._rows_sent_ms + self._interval_ms, self._report_due_ms())
+        due_ms = min(self._round_due_ms, self._rows_sent_ms + self._interval_ms, self._reporter.due_ms)
         wait_ms = max(1.0, due_ms - self._clock.monotonic_ms())  # after rounding, nothing may be due at `due_ms`
         if self._verification is not None or not all(table.is_complete for table in self._tables.values()):
             wait_ms = min(wait_ms, RESTING_CHECK_MS)
