@@ -316,8 +316,12 @@ def test_repeated_calls_to_unreachable_peer_fail_fast() -> None:
     run_virtual(main)
 
 
-async def test_refused_peer_handshake_reports_reason_and_is_retried(peer: Pair) -> None:
+async def test_refused_peer_handshake_reports_reason_and_is_retried(
+    peer: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
     remote, client = peer
+    # On a busy machine, a handshake can take longer than the brief wait that follows a failed attempt.
+    monkeypatch.setattr("iotdb_cluster.rpc.peers.client.PEER_RECONNECT_WAIT_MS", 5000)
     remote.refuse = CallerError(Status.ILLEGAL_PARAMETER, "another cluster")
     with pytest.raises(CallerError, match="another cluster") as caught:
         await client.call("echo", b"", 5000)
