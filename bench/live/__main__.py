@@ -50,7 +50,6 @@ TARGETS = (  # phase, figure, part, the part that it is compared with, the highe
     ("with_reports", "panel_p99_ms", "rest", "questdb", 0.25),
     ("with_reports", "write_p99_ms", "rest", "questdb", 0.25),
 )
-FORMULAS_RATIO_MAX = 1.3  # of the CPU time of the phases `formulas` and `saturated`
 PRINTED_FIGURES = ("cpu_ms", "panels_per_s", "cores", "panel_p99_ms", "write_p99_ms")
 WRITTEN_AHEAD_S = 30  # so that short runs also read unflushed rows
 PartFigures = dict[str, dict[str, float]]  # by phase
@@ -121,12 +120,6 @@ def targets(parts: dict[str, PartFigures]) -> Iterator[tuple[str, float, float]]
     for phase, figure, part, base, limit in TARGETS:
         if all(phase in parts.get(name, ()) for name in (part, base)):
             yield f"{phase} {figure}: {part} / {base}", parts[part][phase][figure] / parts[base][phase][figure], limit
-    if {"formulas", "saturated"} <= (rest := parts.get("rest", {})).keys():
-        yield (
-            "cpu_ms: formulas / saturated",
-            rest["formulas"]["cpu_ms"] / rest["saturated"]["cpu_ms"],
-            FORMULAS_RATIO_MAX,
-        )
 
 
 def main() -> int:

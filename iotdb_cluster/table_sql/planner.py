@@ -15,11 +15,10 @@ from iotdb_cluster.table_sql.expressions.system_access import PythonFunction
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.types import Type, client_type
 from iotdb_cluster.table_sql.expressions.variables import Late, Variable, late_dict, late_record, late_tuple, pinned
-from iotdb_cluster.table_sql.generate.expressions import expression_sql, formula_sql
+from iotdb_cluster.table_sql.generate.expressions import expression_sql
 from iotdb_cluster.table_sql.generate.fragments import fragment_of
 from iotdb_cluster.table_sql.generate.outline import outline
 from iotdb_cluster.table_sql.generate.queries import StagedSql, probe_sql, query_sql, staged_sql
-from iotdb_cluster.table_sql.generate.string_sizes import builds_long_strings
 from iotdb_cluster.table_sql.optimize.rules import RULES, Rule
 from iotdb_cluster.table_sql.parse.literals import QueryText
 from iotdb_cluster.table_sql.parse.parser import parse
@@ -55,7 +54,6 @@ class Translation:
     staged: StagedSql | None  # replaces `sql` for large inputs
     tables: Mapping[TableName, Table]
     direct: DirectPlan | None
-    formulas: Sequence[str]  # the SQL of those of `direct`
     operations: Sequence[str]
     outline: Sequence[str]
     used_column_count: int
@@ -123,8 +121,7 @@ def _generate(
         probes=late_dict({probe: probe_sql(plan, probe) for probe in plan.probes}),
         staged=staged_sql(plan),
         tables=tables,
-        direct=None if plan.formulas and builds_long_strings(workspace.statement, len(used)) else plan.direct,
-        formulas=late_tuple(map(formula_sql, plan.formulas)),
+        direct=plan.direct,
         operations=plan.operations(),
         outline=list(outline(plan)) if workspace.statement.explain else (),
         used_column_count=len(used),

@@ -146,7 +146,7 @@ def test_operators_agree_with_the_engine(seed, is_postgres):
     tables, panels = random_tables(rng), RandomPanels(rng, is_postgres)
     run = tables.postgres_query if is_postgres else tables.query
     without_engine = 0
-    for _ in range(120):
+    for _ in range(180):
         text = panels.query()
         zone = rng.choice((UTC, UTC, ZoneInfo("Europe/Berlin")))
         omitted = rng.choice((None, None, push_conditions))
@@ -178,9 +178,6 @@ def test_operators_agree_with_the_engine(seed, is_postgres):
         "SELECT site, max(d) FROM t GROUP BY site HAVING max(d) > 1.5 ORDER BY 2 DESC LIMIT 3",
         "SELECT DISTINCT site FROM t ORDER BY 1",
         "SELECT time, unit, d FROM t WHERE d > 1 ORDER BY 1 DESC",
-        "SELECT round(d), i / 2.0 FROM t WHERE unit = '2' ORDER BY time DESC LIMIT 1",
-        "SELECT {window}, abs(avg(f)) * 2 FROM t WHERE site = 'n' GROUP BY 1 ORDER BY 1",
-        "SELECT unit, abs(last(d, time)) FROM t WHERE site = 'n' GROUP BY unit ORDER BY 2",
         "SELECT * FROM t WHERE (d < -1.5 OR d >= 2) AND s = 'a' AND i IS NOT NULL",
     ],
 )
@@ -214,16 +211,9 @@ def test_a_repeated_query_reads_the_rows_of_each_execution(text, function):
             assert [cell for (cell,) in numbers_table(values).query(text)[1]] == function(values)
 
 
-def test_a_decimal_formula_of_postgres_needs_no_engine():
-    with patch.object(EngineConnection, "start", side_effect=AssertionError("the engine ran")):
-        _, rows = numbers_table([1, 1, 2], "DOUBLE").postgres_query("SELECT round(avg(n)::numeric, 2) FROM t")
-    assert [str(cell) for (cell,) in rows] == ["1.33"]
-
-
-@pytest.mark.parametrize(
-    "expression",
-    ["length(repeat('x', n::int))", "length(lpad(n::text, 10000, 'x'))", "length(unit) + n", "n + random()"],
-)
-def test_formulas_leave_strings_and_random_numbers_to_the_engine(expression):
-    with patch.object(EngineConnection, "start_unbuffered", side_effect=AssertionError("it ran as a formula")):
-        assert len(numbers_table([1, 2]).postgres_query(f"SELECT {expression} FROM t")[1]) == 2
+@pytest.mark.parametrize("length", [1, 4, 5, 6, 50])
+def test_a_list_in_the_select_list_tests_the_rows_of_each_execution(length):
+    text = f"SELECT CASE WHEN n IN ({', '.join(map(str, range(length)))}) THEN -1 ELSE n END FROM t ORDER BY time"
+    for values in ([100, 0, 300], [777, 888, 0], list(range(300)), [3]):
+        expected = [-1 if value < length else value for value in values]
+        assert [cell for (cell,) in numbers_table(values).query(text)[1]] == expected

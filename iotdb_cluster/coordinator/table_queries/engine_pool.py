@@ -127,9 +127,6 @@ class EnginePool:
 
     def _load(self) -> None:
         load_engine_modules(MODULES)
-        from iotdb_cluster.table_sql.execute.formulas import shared_engine
-
-        shared_engine()
         self._remove_old_spill_files()
 
     def _remove_old_spill_files(self) -> None:

@@ -454,13 +454,6 @@ class EngineConnection:
                 sql = _with_string_reservations(sql, profile.types)
             self._reader = self._relation(sql, inputs).to_arrow_reader(profile.batch_rows)
 
-    def start_unbuffered(self, sql: str, inputs: Mapping[str, EngineInput], batch_rows: int) -> None:
-        """Start a query that reads as little input as possible for each batch that is fetched."""
-        with self._call():
-            if self._cursor is not None:
-                self._cursor.execute("SET max_streaming_buffer_size = '1B'")
-            self._reader = self._relation(sql, inputs).to_arrow_reader(batch_rows)
-
     def reserve_strings(self, size: int) -> None:
         self._unread_bytes += size
         with self.keeping_errors():

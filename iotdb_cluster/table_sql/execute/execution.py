@@ -97,10 +97,7 @@ class Execution:
             direct, first = query.direct, next(iter(inputs.values()), None)
             if any(item.plan.table.id == self._options.target_id and not item.is_complete for item in inputs.values()):
                 self._run(query, inputs, materializes=True)
-            elif (
-                direct is not None
-                and (batches := direct_batches(direct, query.formulas, first, self._read)) is not None
-            ):
+            elif direct is not None and (batches := direct_batches(direct, first, self._read)) is not None:
                 self._batches = batches
                 self._connection.close()
             else:

@@ -14,13 +14,11 @@ from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.runtime.cancellation import interruptible, is_inline
 from iotdb_cluster.table_sql.execute.engine import EngineNeededError
-from iotdb_cluster.table_sql.execute.formulas import evaluate
 from iotdb_cluster.table_sql.execute.inputs import OpenInput, Read
 from iotdb_cluster.table_sql.plan.operators import (
     ColumnSource,
     DirectPlan,
     EndValue,
-    EvaluateFormula,
     FilterRows,
     LimitRows,
     NumberRows,
@@ -64,17 +62,15 @@ class _Rows(NamedTuple):
         return _Rows(len(positions), {name: taken[id(array)] for name, array in self.columns.items()})
 
 
-def direct_batches(
-    plan: DirectPlan, formulas: Sequence[str], opened: OpenInput | None, read: Read | None
-) -> Iterator[pa.RecordBatch] | None:
+def direct_batches(plan: DirectPlan, opened: OpenInput | None, read: Read | None) -> Iterator[pa.RecordBatch] | None:
     """Return the batches of a query's result, or None if its input needs the engine."""
     operators = plan.operators
     if opened is None:
-        return iter((_run(operators, formulas, plan.results, _Rows(1, {})),))
+        return iter((_run(operators, plan.results, _Rows(1, {})),))
     if opened.devices <= 1:
         operators = tuple(each for each in operators if not (isinstance(each, SortRows) and each.is_device_order))
     if all(_streams(each, opened) for each in operators):
-        return (_run(operators, formulas, plan.results, _Rows.of(batch)) for batch in opened.as_input(read).batches())
+        return (_run(operators, plan.results, _Rows.of(batch)) for batch in opened.as_input(read).batches())
     width = len(opened.schema) + sum([len(each.columns) for each in operators if isinstance(each, ProjectRows)])
     if not opened.is_complete or opened.rows > max(CELLS_MAX // width, SMALL_ROWS):
         return None
@@ -83,7 +79,7 @@ def direct_batches(
     reservation = Reservation("the rows of its result", 2 * opened.ahead_bytes)
     batch = opened.ahead[0] if len(opened.ahead) == 1 else pa.concat_batches(opened.ahead)
     try:
-        return iter((_run(operators, formulas, plan.results, _Rows.of(batch)),))
+        return iter((_run(operators, plan.results, _Rows.of(batch)),))
     except EngineNeededError:
         reservation.release()
         return None
@@ -108,23 +104,18 @@ def _may_overflow(window: WindowStart, low: int, high: int) -> bool:
     return max(-low, high, window.width, abs(window.origin)) > MAGNITUDE_MAX
 
 
-def _run(
-    operators: Sequence[PhysicalOperator], formulas: Sequence[str], results: Sequence[str], rows: _Rows
-) -> pa.RecordBatch:
+def _run(operators: Sequence[PhysicalOperator], results: Sequence[str], rows: _Rows) -> pa.RecordBatch:
     for operator in interruptible(operators):
-        rows = _apply(operator, formulas, rows)
+        rows = _apply(operator, rows)
     return pa.RecordBatch.from_arrays([rows.columns[name] for name in results], names=results)
 
 
-def _apply(operator: PhysicalOperator, formulas: Sequence[str], rows: _Rows) -> _Rows:
+def _apply(operator: PhysicalOperator, rows: _Rows) -> _Rows:
     """Return the output of an operator. Raises EngineNeededError."""
     match operator:
         case ProjectRows(sources, keeps_input):
             columns = {name: _column(source, rows) for name, source in sources.items()}
             return _Rows(rows.length, rows.columns | columns if keeps_input else columns)
-        case EvaluateFormula(number, inputs):
-            batch = pa.RecordBatch.from_arrays([rows.columns[name] for name in inputs], names=inputs)
-            return _Rows(rows.length, rows.columns | _Rows.of(evaluate(formulas[number], batch)).columns)
         case FilterRows(alternatives):
             passing = passing_rows(alternatives, rows.columns)
             return rows if len(passing) == rows.length else rows.take(passing)

@@ -128,7 +128,7 @@ class _Request:
         query: Translation = trace.values[result.slot] if isinstance(result, Variable) else result
         if query.is_reusable:
             replay = trace.replay_of(result)
-            chars = len(query.sql) + sum(map(len, (*query.probes.values(), *query.formulas)))
+            chars = len(query.sql) + sum(map(len, query.probes.values()))
             chars += 2 * len(query.sql) if query.staged else 0
             chars += sum(len(scan.fragment.sql) for scan in query.scans if scan.fragment)
             parsed_chars = length + sum(len(view.shape) for view in query.statement.views)

@@ -19,7 +19,6 @@ from iotdb_cluster.table_sql.expressions.tree import (
     Sql,
 )
 from iotdb_cluster.table_sql.expressions.variables import Late, derive
-from iotdb_cluster.table_sql.plan.operators import FORMULA_INPUT
 
 
 class ExpressionWriter:
@@ -96,12 +95,6 @@ def expression_sql(sql: Sql) -> Late[str]:
     """Return the text of an expression without subqueries."""
     writer = ExpressionWriter(defers=True)
     return writer.finish(writer.expression(sql))
-
-
-def formula_sql(columns: Mapping[str, Sql]) -> Late[str]:
-    """Return the query that computes columns for each row of a formula's input."""
-    writer = ExpressionWriter(defers=True)
-    return writer.finish(writer.select_with_picks((), columns, f"FROM {FORMULA_INPUT}"))
 
 
 def _fill(pieces: list[str], *literals: str) -> str:

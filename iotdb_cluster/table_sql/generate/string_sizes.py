@@ -22,7 +22,6 @@ from iotdb_cluster.table_sql.functions.aggregates.strings import is_result_colum
 from iotdb_cluster.table_sql.parse.literals import LiteralToken, QueryText, rounded_size
 from iotdb_cluster.table_sql.parse.parser import Conversion, parse
 
-SHORT_STRINGS_BYTES_MAX = 512  # of one row; enough for a few conversions of numbers
 _SOURCES = ("with_", "from_", "joins")
 
 
@@ -118,12 +117,6 @@ class StringSizes:
         count = count.this if isinstance(count, exp.Neg) else count
         number = integer_of(self._literals[int(count.this)].text) if isinstance(count, exp.Literal) else None
         return STRING_GROWTH_BYTES_MAX if number is None else number
-
-
-def builds_long_strings(statement: QueryText, columns: int) -> bool:
-    """Return whether a statement may build long strings even from columns that have none."""
-    built, _ = StringSizes(statement, columns).per_row({})
-    return built > SHORT_STRINGS_BYTES_MAX
 
 
 def _literal_bytes(literal: LiteralToken, statement: QueryText) -> int:

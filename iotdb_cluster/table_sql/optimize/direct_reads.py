@@ -24,19 +24,8 @@ from iotdb_cluster.table_sql.expressions.nodes import (
 )
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
 from iotdb_cluster.table_sql.expressions.picks import RowPick
-from iotdb_cluster.table_sql.expressions.tree import LITERAL_SIZE, ColumnRef, Literal, Sql, joined
-from iotdb_cluster.table_sql.expressions.types import (
-    BOOLEAN,
-    DOUBLE,
-    INT32,
-    INT64,
-    NUMBERS,
-    NUMERIC,
-    STRING,
-    TEXT,
-    DecimalType,
-    Type,
-)
+from iotdb_cluster.table_sql.expressions.tree import LITERAL_SIZE, ColumnRef, Literal, Sql
+from iotdb_cluster.table_sql.expressions.types import BOOLEAN, DOUBLE, INT32, INT64, STRING, TEXT, DecimalType, Type
 from iotdb_cluster.table_sql.expressions.values import SqlValue
 from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive, late_dict, late_record, late_tuple
 from iotdb_cluster.table_sql.optimize.states import unmerged_aggregates
@@ -56,7 +45,6 @@ from iotdb_cluster.table_sql.plan.operators import (
     ColumnSource,
     DirectPlan,
     EndValue,
-    EvaluateFormula,
     FilterRows,
     LimitRows,
     NumberRows,
@@ -88,9 +76,6 @@ NODES_MAX = 12
 SORT_KEYS_MAX = 8
 _SECONDS = DecimalType(0)  # the only decimals that the operators produce are windows in seconds, as integers
 _CONSTANT_TYPES = (BOOLEAN, INT32, INT64, DOUBLE, STRING, TEXT)
-_FORMULA_TYPES = (BOOLEAN, *NUMBERS)
-FORMULAS_MAX = 2  # each is a call of DuckDB
-FORMULA_SIZE_MAX = 4_000
 ALTERNATIVES_MAX = 8
 CONDITION_SIZE_MAX = 1_000  # the engine is faster for many tests
 EXACT_FLOAT_MAX = 1 << 24  # integers up to this are the same in every numeric type
@@ -131,7 +116,6 @@ def bypass_engine(plan: QueryPlan) -> None:
         for node in reversed(chain):
             builder.add(node)
         plan.direct = derive(DirectPlan, late_tuple(builder.operators), tuple(map(builder.result, plan.results)))
-        plan.formulas = builder.formulas
     except _NoOperatorError:
         plan.direct = None
 
@@ -141,20 +125,17 @@ class _Builder:
 
     def __init__(self, plan: QueryPlan, scan: ScanPlan | None) -> None:
         self.operators: list[Late[PhysicalOperator]] = []
-        self.formulas: list[dict[str, Sql]] = []
         self._plan = plan
         self._scan = scan
         self._states = scan.form.columns if scan is not None and isinstance(scan.form, StateColumns) else {}
         self._seconds: dict[Sql, WindowSeconds] = {}  # by their expressions over a grouping key
-        self._columns_in_seconds: set[str] = set()  # integers, although the engine has another type for them
-        self._converted: set[str] = set()  # the outputs that a formula has already converted for the client
 
     def add(self, node: PlanNode) -> None:
         match node:
             case Filter() if alternatives := row_filter([condition.sql for condition in node.conditions]):
                 self.operators.append(derive(FilterRows, alternatives))
             case Compute():
-                self._project(self._sources(node.columns), keeps_input=True)
+                self.operators.append(ProjectRows(self._sources(node.columns), keeps_input=True))
             case Aggregate():
                 self._aggregate(node)
             case Window() if not node.sorted_by:
@@ -172,9 +153,7 @@ class _Builder:
         if value.name:
             return value.name
         root, columns = self._plan.root, value.sql.columns
-        if not isinstance(root, Select) or len(columns) != 1:
-            raise _NoOperatorError
-        if columns[0] in self._converted or root.outputs[columns[0]].type == _SECONDS:
+        if isinstance(root, Select) and len(columns) == 1 and root.outputs[columns[0]].type == _SECONDS:
             return columns[0]
         raise _NoOperatorError
 
@@ -199,6 +178,7 @@ class _Builder:
                 self._seconds[seconds.replaced({label.sql: ColumnRef(name)})] = WindowSeconds(name, per_second)
 
     def _select(self, node: Select) -> None:
+        outputs = {name: self._typed_source(value.sql, value.type) for name, value in node.outputs.items()}
         if node.is_distinct:
             self._number(number := self._plan.names.new(), list(node.outputs.values()), ())
             self.operators.append(FilterRows(((ValueTest(number, "=", 1),),)))
@@ -207,53 +187,7 @@ class _Builder:
             self.operators.append(SortRows(order, self._is_device_order(order[0])))
         if node.skips_rows:
             self.operators.append(LimitRows(node.offset, node.limit))
-        results = self._plan.results if node is self._plan.root else ()
-        conversions = {value.sql.columns: value.sql for value in results if not value.name}
-        self._compute(node.outputs, conversions)
-
-    def _compute(
-        self,
-        values: Mapping[str, SqlValue | OrderTerm],
-        conversions: Mapping[tuple[str, ...], Sql],
-        *,
-        keeps_input: bool = False,
-    ) -> None:
-        """Define columns, with one formula for those that have no other source.
-
-        `conversions` are the expressions that convert results for the client, by the columns that they read.
-        """
-        sources: dict[str, Late[ColumnSource]] = {}
-        formula: dict[str, Sql] = {}
-        for name, value in values.items():
-            try:
-                sources[name] = self._typed_source(value.sql, value.type)
-            except _NoOperatorError:
-                sql = value.sql
-                if (isinstance(value.type, DecimalType) or value.type is NUMERIC) and (name,) in conversions:
-                    sql = conversions[name,].with_columns({name: sql})
-                    self._converted.add(name)
-                elif value.type not in _FORMULA_TYPES:
-                    raise
-                sources[name] = computed = self._plan.names.new()
-                formula[computed] = sql
-        if formula:
-            self._evaluate(formula)
-        self._project(sources, keeps_input=keeps_input)
-
-    def _evaluate(self, formula: dict[str, Sql]) -> None:
-        whole = joined(formula.values())
-        if self._scan is None or len(self.formulas) == FORMULAS_MAX or whole.size > FORMULA_SIZE_MAX:
-            raise _NoOperatorError
-        if not whole.columns or not whole.is_portable or not self._columns_in_seconds.isdisjoint(whole.columns):
-            raise _NoOperatorError
-        self.operators.append(EvaluateFormula(len(self.formulas), whole.columns))
-        self.formulas.append(formula)
-
-    def _project(self, sources: Mapping[str, Late[ColumnSource]], *, keeps_input: bool) -> None:
-        for name, source in sources.items():
-            if isinstance(source, WindowSeconds) or (isinstance(source, str) and source in self._columns_in_seconds):
-                self._columns_in_seconds.add(name)
-        self.operators.append(late_record(ProjectRows, columns=late_dict(sources), keeps_input=keeps_input))
+        self.operators.append(derive(ProjectRows, late_dict(outputs)))
 
     def _number(self, name: str, partition: Sequence[SqlValue], order: Sequence[OrderTerm]) -> None:
         keys = self._sort_columns(list(map(ascending, partition)))
@@ -267,7 +201,8 @@ class _Builder:
         for key in order:
             name = key.name or self._plan.names.new()
             if not key.name:
-                self._compute({name: key}, {}, keeps_input=True)
+                added = late_dict({name: self._typed_source(key.sql, key.type)})
+                self.operators.append(late_record(ProjectRows, columns=added, keeps_input=True))
             columns.append(SortColumn(name, key.descending, key.nulls_first))
         return tuple(columns)
 

@@ -1,7 +1,7 @@
 """The physical operators that produce a result from the rows of one scan without the engine.
 
-They move, drop and order rows, finish aggregation states, and have DuckDB evaluate formulas. None reports an error: if
-a formula fails, the engine runs the whole query.
+They move, drop and order rows, and finish aggregation states. None evaluates an expression of the user, and none can
+fail, so a query's errors always come from the engine.
 """
 
 from __future__ import annotations
@@ -12,8 +12,6 @@ from typing import NamedTuple, TypeAlias
 
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.scans.value_tests import RowFilter
-
-FORMULA_INPUT = "input"  # the name by which the SQL of a formula reads its rows
 
 
 class WindowStart(NamedTuple):
@@ -73,14 +71,6 @@ class ProjectRows:
 
 
 @dataclass(frozen=True, slots=True)
-class EvaluateFormula:
-    """Adds the columns of the plan's formula with this `number`, which reads the columns `inputs`."""
-
-    number: int
-    inputs: tuple[str, ...]
-
-
-@dataclass(frozen=True, slots=True)
 class FilterRows:
     """Keeps the rows that pass a filter."""
 
@@ -119,9 +109,7 @@ class LimitRows:
     limit: int | None
 
 
-PhysicalOperator: TypeAlias = (
-    ProjectRows | EvaluateFormula | FilterRows | RequireWholeGroups | NumberRows | SortRows | LimitRows
-)
+PhysicalOperator: TypeAlias = ProjectRows | FilterRows | RequireWholeGroups | NumberRows | SortRows | LimitRows
 
 
 @dataclass(frozen=True, slots=True)

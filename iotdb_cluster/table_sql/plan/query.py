@@ -8,7 +8,6 @@ from typing import NamedTuple, TypeAlias
 
 from iotdb_cluster.table_sql.expressions.temporal.keys import TimeKeys
 from iotdb_cluster.table_sql.expressions.times import Calendar
-from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import Type
 from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue
 from iotdb_cluster.table_sql.expressions.variables import Late
@@ -108,7 +107,6 @@ class QueryPlan:
     view_calendars: Sequence[Calendar] = ()
     fallbacks: Fallbacks = NO_FALLBACKS
     direct: Late[DirectPlan] | None = None
-    formulas: Sequence[Mapping[str, Sql]] = ()  # the columns that each `EvaluateFormula` of `direct` computes
     probes: dict[Probe, PlanNode] = field(default_factory=dict)
     lookups: dict[tuple[ScanPlan, bool], Lookup] = field(default_factory=dict)
     stages: dict[PlanNode, Stage] = field(default_factory=dict)  # by their roots
