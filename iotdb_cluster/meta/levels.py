@@ -11,6 +11,7 @@ Every release supports a level. The level of a cluster is the highest one that a
 8. Release 0.6.0: comparisons of replicas, log positions in messages, receipts of corrections, zones in fragments,
    text patterns in fragments, filters of pages, sparse columns in inserts, MQTT sessions, links, sites, saved
    queries and searches for devices.
+9. Release 0.7.0: the flags of that level in `FEATURE_LEVELS`.
 
 `FEATURE_LEVELS` gives each flag its level. A flag at or below `PREVIOUS_LEVEL` is true in every running cluster, and
 remains only if it changes how a meta command is applied, because old logs must replay to the same state.
@@ -21,8 +22,8 @@ from __future__ import annotations
 from functools import cache
 from typing import Final, NamedTuple
 
-LEVEL = 8  # the level of this release
-PREVIOUS_LEVEL = 7  # the level of the oldest release that can run alongside this one
+LEVEL = 9  # the level of this release
+PREVIOUS_LEVEL = 8  # the level of the oldest release that can run alongside this one
 
 
 class Features(NamedTuple):

@@ -22,7 +22,7 @@ from tests.support.processes import Processes
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
-PREVIOUS_RELEASE = "568a9a51"  # 0.5.0
+PREVIOUS_RELEASE = "e0fcb400"  # 0.6.0
 TIMEOUT_S = 90
 
 
