@@ -300,7 +300,9 @@ class ClusterNode:
         world, settings, known_nodes = self._world, self._settings, self._known_nodes
         self._exit_stack.push_async_callback(self._end_tasks, log, Tasks(self._fault).start(log.run()))
         await world.workers.run(reserve_space, world.files, settings.wal_path, settings.start_reserve_bytes)
-        outbox = self._outbox = PeerOutbox(identity.identifier, identity.incarnation, self._peers.send_raft)
+        outbox = PeerOutbox(
+            identity.identifier, identity.incarnation, self._peers.send_raft, self._rollback_guard.progress
+        )
         tick_ms = settings.heartbeat_interval_ms / TICKS_PER_HEARTBEAT
         driver = RaftDriver(world, log, outbox, identity.identifier, tick_ms, self._fault)
         self._peers.on_node_down = driver.on_node_down
@@ -381,8 +383,6 @@ class ClusterNode:
             return
         self._known_nodes.update_from(state)
         self._witness.forget_former_members(state)
-        if state.features.log_positions:
-            self._outbox.progress = self._rollback_guard.progress
         self._clock.since_advance_ms(state.grace)
         self.context.meta.notify_change()
         self._replicas.reconcile()

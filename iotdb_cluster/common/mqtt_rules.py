@@ -57,16 +57,6 @@ class MqttRule(msgspec.Struct, frozen=True, dict=True):
             return [*self.list_path.split("."), ""]
         return self.time.split(".")
 
-    @property
-    def extensions(self) -> list[str]:
-        """The parts of the rule that releases below level 8 do not understand, in words for an error message."""
-        used = {
-            "the option 'list'": self.list_path,
-            "the option 'ignore'": self.ignored,
-            f"the level {self.levels[-1]}": self.topic.endswith("#}"),
-        }
-        return [name for name, is_used in used.items() if is_used]
-
     def topic_levels(self, topic: str) -> list[str]:
         """Split a matching topic into a text for each level of the pattern. The last one has the rest of the topic."""
         levels = topic.split("/", len(self.levels) - 1)

@@ -78,12 +78,12 @@ def nulls_in(block: Block) -> int:
     return len(block.times) * len(block.columns) - sum([column.value_count for column in block.columns])
 
 
-def in_entry_form(piece: BlockPiece, *, sparse: bool) -> BlockPiece:
-    """Return a piece whose mostly null columns store only their values or, unless `sparse`, a cell for every row."""
+def in_entry_form(piece: BlockPiece) -> BlockPiece:
+    """Return a piece whose mostly null columns store only their values."""
     block = piece.block
     if not isinstance(block, Tablet):
         return piece
-    columns = list(map(compact, block.columns)) if sparse else [column.dense() for column in block.columns]
+    columns = list(map(compact, block.columns))
     if all(map(operator.is_, columns, block.columns)):
         return piece
     return BlockPiece(Tablet(block.devices, block.shape, block.times, columns, block.named), piece.origin, piece.rows)

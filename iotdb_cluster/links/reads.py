@@ -87,7 +87,7 @@ def _devices_with_rows(mapping: TableMapping, piece: Slice) -> Steps[DeviceList]
     if table.view is None:
         site = {} if mapping.site_tag is None else {mapping.site_tag[0]: [mapping.site_tag[1]]}
         wanted = DeviceFilter(site, [tag.name for tag in table.tags], *local_range(mapping, piece.low, piece.high))
-        return _linked(mapping, (yield from table_devices(table, wanted, INT64_MIN, may_search=False)), piece)
+        return _linked(mapping, (yield from table_devices(table, wanted, INT64_MIN)), piece)
     devices = yield from view_devices(table, table.view, {}, INT64_MIN)
     sets = [structs.replace(members, visible_from=INT64_MIN) for members in devices.selection.sets]
     return _linked(mapping, replace(devices, selection=replace(devices.selection, sets=sets)), piece)

@@ -9,17 +9,9 @@ import msgspec
 
 from iotdb_cluster.common.mqtt_rules import MqttRule, TopicTree
 from iotdb_cluster.meta import commands
-from iotdb_cluster.meta.levels import Features
 from iotdb_cluster.tables.errors import semantic_error
 
 RULES_MAX = 500
-
-
-def require_supported(rule: MqttRule, features: Features) -> None:
-    """Raise CallerError if a member's release would apply the rule differently."""
-    if rule.extensions and not features.mqtt_rule_extensions:
-        text = f"an MQTT rule with {rule.extensions[0]} needs release 0.6.0 on all nodes: finish the upgrade first"
-        raise semantic_error(text)
 
 
 class MqttRules:

@@ -9,21 +9,12 @@ from typing import Any
 
 from msgspec import structs
 
-from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.meta.levels import Features
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error
 
 SAVED_QUERIES_MAX = 1_000
 VIEW_DEPTH_MAX = 16  # saved queries in a chain in which each reads the next
-
-
-def require_saved_queries(features: Features) -> None:
-    """Raise CallerError unless all nodes can store a saved query."""
-    if not features.saved_queries:
-        text = "views with a query need release 0.6.0 on all nodes: finish the upgrade first"
-        raise CallerError(Status.QUERY_PROCESS_ERROR, text)
 
 
 def defined_view(old: Table, change: changes.DefineView) -> Table:

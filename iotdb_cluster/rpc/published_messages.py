@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import msgspec
-from msgspec import UNSET, UnsetType
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
@@ -38,8 +37,7 @@ class RejectedTopic(NamedTuple):
 class RuleCounts(msgspec.Struct):
     """The messages under one version of a rule.
 
-    `ignored` had nothing to store, and `replaced` are the stored ones that replaced a value of a recent message. These
-    two are sent to other nodes since level 8.
+    `ignored` had nothing to store, and `replaced` are the stored ones that replaced a value of a recent message.
     """
 
     name: str
@@ -48,8 +46,8 @@ class RuleCounts(msgspec.Struct):
     rejected: int = 0
     last_error_ms: int = 0
     last_error: str = ""
-    ignored: int | UnsetType = UNSET
-    replaced: int | UnsetType = UNSET
+    ignored: int = 0
+    replaced: int = 0
 
 
 class PublishedMessages:
@@ -76,11 +74,11 @@ class PublishedMessages:
         """Count a message under a rule that had no error."""
         counts = self.counts_of(message.rule)
         if message.is_ignored:
-            counts.ignored = (counts.ignored or 0) + 1
+            counts.ignored += 1
             return
         counts.stored += 1
         if message.replacement:
-            counts.replaced = (counts.replaced or 0) + 1
+            counts.replaced += 1
             counts.last_error_ms = self._wall_ms()
             counts.last_error = f"{message.topic[:TEXT_CHARS_MAX]}: {message.replacement[:TEXT_CHARS_MAX]}"
 

@@ -91,7 +91,6 @@ class Store:
         # The number of a database's sparse shards from which a flush writes a shared file. 0 disables sharing, for
         # older releases.
         self.shared_shards_min = 0
-        self.writes_page_filters = False  # see `Features.page_filters`
         self.last_points = LatestCache()
         self.corrupt: dict[ShardId, str] = {}
         self.missing: set[ShardId] = set()  # the corrupt shards of which no manifest was found at startup

@@ -138,7 +138,6 @@ def _finished_scan(scan: ScanPlan, used: Collection[str], workspace: Workspace) 
     """Return a scan with only the `used` columns, its generated SQL, and values in place of its variables."""
     columns = {name: column for name, column in scan.columns.items() if name in used}
     tests = (late_record(replace, test, sql=expression_sql(test.condition.sql)) for test in scan.device_tests)
-    scan = scan if workspace.fragments_have_patterns else scan.changed(patterns={})
     finished = scan.changed(
         columns=columns,
         device_tests=late_tuple(tests),

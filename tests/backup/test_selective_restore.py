@@ -13,7 +13,6 @@ from iotdb_cluster.common.blocks import Devices
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.write.database_loader import DatabaseLoader
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.meta.levels import features_at
 from tests.backup.scenario import Plant
 from tests.support.simulated_backups import files_below, run_job, target_with, wait_for_job
 from tests.support.simulated_sessions import SqlSession
@@ -212,8 +211,6 @@ def test_a_full_restore_keeps_saved_queries_and_their_owners() -> None:
         assert not run_job(source, "backup")["failure"]
         files = dict(files_below(source.disk(1), "/backup"))
     with target_with(files) as target:
-        with patch.object(MetaState, "features", features_at(7)):
-            assert "finish the upgrade" in run_job(target, "restore")["failure"]
         assert not run_job(target, "restore")["failure"]
         sql = SqlSession(target)
         assert sql("SELECT n FROM counted") == [(10,)]

@@ -31,7 +31,8 @@ pytestmark = pytest.mark.slow
         ("51cbfc0", None),
         ("742e3cc2", None),
         ("70a8ba32", None),
-        pytest.param("70a8ba32", PREVIOUS_RELEASE, id="unfinished-upgrade"),
+        ("568a9a51", None),
+        pytest.param("568a9a51", PREVIOUS_RELEASE, id="unfinished-upgrade"),
     ],
 )
 def test_old_release_needs_a_full_restart_to_upgrade_even_with_a_dead_member(
@@ -72,7 +73,7 @@ def test_old_release_needs_a_full_restart_to_upgrade_even_with_a_dead_member(
         cluster.loopback.stop([first, second], quietly=True)
         start(previous_tree, first, second)
     cluster.loopback.stop([first], quietly=True)
-    refusal = rf"too old for a rolling upgrade.*node 2 .*node 3 .*0\.5\.0 has not been started on {behind} .*stop all"
+    refusal = rf"too old for a rolling upgrade.*node 2 .*node 3 .*0\.6\.0 has not been started on {behind} .*stop all"
     with pytest.raises(StartError, match=refusal):
         start(ROOT, first)
     start(previous_tree, first)

@@ -10,7 +10,6 @@ import pytest
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.shard_keys import key_partition
-from iotdb_cluster.meta.levels import features_at
 from iotdb_cluster.simulation.nodes import META_PORT, PARTITION_MS, node_name
 from iotdb_cluster.storage import ShardId
 from tests.support.silent_loss import doctor, lose_files, point_counts, shard_of
@@ -88,17 +87,6 @@ def test_cleanup_waits_for_a_stopped_replica() -> None:
         trial.until_serving()
         trial.until(lambda: open_partitions(trial) == {0, 1})
         assert point_counts(trial, group, shard)[3] == POINTS
-
-
-def test_cleanup_waits_for_a_replica_of_the_previous_release(monkeypatch: pytest.MonkeyPatch) -> None:
-    with filled() as (trial, sql, _, _):
-        for node in trial.built():
-            monkeypatch.setattr(node.context.calls, "features_of", lambda _: features_at(7))
-        start_cleanup(sql)
-        trial.simulation.run_until(2_000)
-        assert open_partitions(trial) == {0, 1, 2}
-        monkeypatch.undo()
-        trial.until(lambda: open_partitions(trial) == {0, 1})
 
 
 def test_slot_move_does_not_replace_the_replicas_with_a_short_copy() -> None:

@@ -50,7 +50,6 @@ def open_store(disk: SimulatedDisk, shared: bool = False, options: StoreOptions 
     """Open the test store. With `shared`, flushes use shared files even for a single shard."""
     store = Store.open(disk, "/data/store", options)
     store.shared_shards_min = int(shared)
-    store.writes_page_filters = True
     return store
 
 

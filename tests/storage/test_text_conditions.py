@@ -124,7 +124,6 @@ def serials(request: pytest.FixtureRequest) -> Iterator[TextHistory]:
         patch.object(rare_values, "GROUP_ROWS_MIN", 1 if request.param == "indexed table groups" else END),
     ):
         history = TextHistory()
-        history.store.writes_page_filters = True
         history.write_serials()
         yield history
 

@@ -13,7 +13,6 @@ from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.data.entries import EnsureSets
 from iotdb_cluster.dialects import DEFAULT_DIALECT
-from iotdb_cluster.meta.levels import LEVEL, PREVIOUS_LEVEL
 from iotdb_cluster.storage.memory.memtable import Memtable
 from tests.support.line_protocol import send
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
@@ -186,10 +185,8 @@ def test_sparse_rows_survive_a_restore_and_slot_moves() -> None:
         model.check()
 
 
-@pytest.mark.parametrize("level", [PREVIOUS_LEVEL, LEVEL])
-def test_the_log_has_sparse_columns_only_if_all_nodes_can_read_them(level: int) -> None:
+def test_the_log_has_sparse_columns() -> None:
     with (
-        patch("iotdb_cluster.cluster.membership.registration.LEVEL", level),
         patch.object(Memtable, "write", autospec=True, side_effect=Memtable.write) as writes,
         Trial(1, nodes=1, replication=1, **CLUSTER) as trial,
     ):
@@ -198,7 +195,7 @@ def test_the_log_has_sparse_columns_only_if_all_nodes_can_read_them(level: int) 
         model.write_lines([500])
         model.check()
     columns = [column for call in writes.call_args_list for block in call.args[2] for column in block.columns]
-    assert (SparseColumn in map(type, columns)) is (level == LEVEL)
+    assert SparseColumn in map(type, columns)
 
 
 def test_the_last_values_of_many_devices_exclude_corrected_ones() -> None:

@@ -7,7 +7,6 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.meta.levels import LEVEL, PREVIOUS_LEVEL
 from iotdb_cluster.storage import describe_chunk_file
 from iotdb_cluster.tables.scans import fragment_scans
 from tests.support.memory_tables import MemoryTables
@@ -79,9 +78,7 @@ def test_a_cached_plan_gets_the_patterns_of_each_execution() -> None:
         assert tables.query(text) == tables.query(text, pushdown=False), text
 
 
-@pytest.mark.parametrize("level", [PREVIOUS_LEVEL, LEVEL])
-def test_stored_text_is_filtered_once_all_nodes_can(monkeypatch: pytest.MonkeyPatch, level: int) -> None:
-    monkeypatch.setattr("iotdb_cluster.cluster.membership.registration.LEVEL", level)
+def test_stored_text_is_filtered() -> None:
     rng = random.Random(1)
     columns = [("k", ClientType.STRING, TAG), ("s", ClientType.STRING, FIELD), ("n", ClientType.INT64, FIELD)]
     with Trial(1, nodes=1, replication=1) as trial:
@@ -99,7 +96,7 @@ def test_stored_text_is_filtered_once_all_nodes_can(monkeypatch: pytest.MonkeyPa
             for condition in PUSHED:
                 text = f"SELECT count(*), sum(n), min(time) FROM m WHERE {condition}"
                 assert sql(text) == model.query(text, pushdown=False)[1], condition
-        assert {bool(call.args[0].patterns) for call in requests.call_args_list} == {level == LEVEL}
+        assert {bool(call.args[0].patterns) for call in requests.call_args_list} == {True}
         stores = [machine.data.store for machine in trial.nodes[1].context.machines.values()]
         facts = [
             fact
@@ -108,6 +105,6 @@ def test_stored_text_is_filtered_once_all_nodes_can(monkeypatch: pytest.MonkeyPa
             for info in store.files_of(shard)
             for fact in describe_chunk_file(store.files, info.path, check=True)
         ]
-        assert any("filter_bytes" in fact for fact in facts) == (level == LEVEL)
+        assert any("filter_bytes" in fact for fact in facts)
         assert sql("SELECT time FROM m WHERE raw = X'FF6F6B' AND s LIKE 'o%'") == [(3,)]
         assert sql("SELECT time FROM m WHERE raw IN (X'6F6B', X'FF')") == [(4,)]

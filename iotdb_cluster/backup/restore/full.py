@@ -10,7 +10,6 @@ from iotdb_cluster.backup.restore.data import DataRestore, content_differs
 from iotdb_cluster.backup.restore.metadata import MetadataRestore
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.nodetool import RestoreResult
-from iotdb_cluster.meta.saved_queries import require_saved_queries
 
 DIFFERENCES_SHOWN_MAX = 10
 
@@ -19,8 +18,6 @@ async def restore_cluster(node: NodeContext, data: DataRestore) -> RestoreResult
     """Restore everything, or resume an earlier attempt with the same backup. Return a summary."""
     archive, databases = data.archive, data.archive.meta.databases(hidden=True)
     node.meta.state.check_restorable(archive.fingerprint)  # before a large backup is read
-    if archive.meta.tables.saved_queries():
-        require_saved_queries(node.meta.state.features)
     await data.prepare(databases)
     tables = list(map(data.definition_of, archive.meta.tables.all_tables()))
     metadata = MetadataRestore(node, archive.meta, tables, without_ttl=data.options.without_ttl)

@@ -19,7 +19,6 @@ from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta import MetaState, commands, portable
 from iotdb_cluster.meta.mqtt_records import CHANGES_PER_COMMAND, account_of
-from iotdb_cluster.meta.mqtt_rules import require_supported
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.tables.catalog import Table
 
@@ -83,10 +82,6 @@ class MetadataRestore:
                 f"{administrator} is the administrator here but an ordinary user in the backup: "
                 "create the new cluster with another admin_name",
             )
-        for rule in self._backup.mqtt_rules.all():
-            require_supported(rule, target.features)
-        if (self._backup.links or self._backup.sites) and not target.features.links:
-            raise CallerError(Status.QUERY_PROCESS_ERROR, "the backup has links or sites: upgrade all nodes first")
         if (target.links or target.sites) and not target.restoring:
             text = "this cluster has links or sites, which would act on incomplete data: drop them first"
             raise CallerError(Status.QUERY_PROCESS_ERROR, text)
@@ -102,8 +97,7 @@ class MetadataRestore:
     async def install_definitions(self) -> None:
         """Install templates, TTLs, continuous queries, sites, links and the state of MQTT; the databases must exist."""
         await self._install(portable.DEFINITIONS)
-        if self._meta.state.features.mqtt_records:
-            await self._install_mqtt_records()
+        await self._install_mqtt_records()
 
     async def _install_mqtt_records(self) -> None:
         auth = self._meta.state.auth

@@ -15,7 +15,7 @@ from iotdb_cluster.common.nodetool import AbortedRestores, RestoreResult
 from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
 from iotdb_cluster.meta.partial_restores import PartialRestore, RestoreSubject, TreeDefinitions
 from iotdb_cluster.meta.records import NO_OWNER
-from iotdb_cluster.meta.saved_queries import require_saved_queries, with_owner
+from iotdb_cluster.meta.saved_queries import with_owner
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX
 from iotdb_cluster.tables.catalog import Database, Table
 
@@ -137,8 +137,6 @@ class SelectiveRestore:
         if self._data.options.without_ttl:
             database = structs.replace(database, ttl_ms=None)
             tables = [structs.replace(table, ttl_ms=None) for table in tables]
-        if any(table.query is not None for table in tables):
-            require_saved_queries(self._node.meta.state.features)
         self._node.meta.state.tables.check_restorable(target, tables, is_renamed=target != source.name)
         storages = [self._backup.table_storage(table.storage_path) for table in tables]
         await self._begin(list(filter(None, storages)), source.name, name)

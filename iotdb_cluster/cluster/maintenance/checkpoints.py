@@ -200,7 +200,6 @@ class Checkpointer:
         self._free_pinned()
         for machine in self._node.machines.values():
             machine.data.store.shared_shards_min = self._node.settings.shared_shards_min
-            machine.data.store.writes_page_filters = self._node.meta.state.features.page_filters
         self._log_usage = self._measure_log_usage()
         self._track_log_growth()
         await self._maintain_meta()

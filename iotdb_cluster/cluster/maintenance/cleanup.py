@@ -112,7 +112,7 @@ class MetadataCleanup:
         database, now_ms = meta.database(key[1]), node.world.clock.monotonic_ms()
         if database is None or database.dropping or database.staged:
             return
-        if meta.restoring or meta.moves or self._is_recovering or not meta.features.replica_comparisons:
+        if meta.restoring or meta.moves or self._is_recovering:
             return
         positions = [(group.term, group.indexes.get(database.id)) for group in deletions]
         inputs = positions, node.erasure_policy(database).ttl_ms, node.settings.expired_device_removal

@@ -114,8 +114,6 @@ class DatabaseCleanup:
         yield from (ShardsRequest(owner, self._database_id, shards) for owner, shards in pending.items())
 
     async def _find_empty_shards(self, request: ShardsRequest, timeout_ms: float) -> list[int]:
-        if not self._node.meta.state.features.replica_comparisons:
-            raise NotReady("a leader of the previous release would not ask its followers")
         return await self._node.send_to_leader(request.group, EMPTY_SHARDS, request, self._node.deadline(timeout_ms))
 
     async def retire_partitions(self) -> int:

@@ -1,6 +1,6 @@
 """Batches one turn's Raft messages by peer and connection, and decodes such batches.
 
-A batch, big-endian: u8 version (3), u32 node and u64 incarnation of the sender, then for each message u32 group, u32
+A batch, big-endian: u8 version (4), u32 node and u64 incarnation of the sender, then for each message u32 group, u32
 generation, u64 target replica, u32 length, and the message as `raft.wire` encodes it. Replica 0 addresses the node
 itself, and the group field then holds the message kind: a coalesced heartbeat (0), its response (1) or commit notices
 (2), see `heartbeats`; entries (3) or acknowledgements (4) of the fast path, see `fast_path`. The receiver drops
@@ -28,7 +28,7 @@ from iotdb_cluster.cluster.multiraft.heartbeats import (
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.raft import Message, decode_message, encode_message
 
-VERSION = 3
+VERSION = 3  # release 0.6.0 sends this until it has learned the cluster level
 PROGRESS_VERSION = 4
 NodeMessage: TypeAlias = CoalescedHeartbeat | HeartbeatResponse | CommitNotices | Appends | Acks  # concerns many groups
 _HEADER = struct.Struct(">BIQ")
@@ -85,10 +85,15 @@ class PeerOutbox:
     `send` returns whether the connection took the batch.
     """
 
-    def __init__(self, node: int, incarnation: int, send: Callable[[int, Channel, bytes], bool]) -> None:
-        self._header = _HEADER.pack(VERSION, node, incarnation)
-        self._progress_header = _HEADER.pack(PROGRESS_VERSION, node, incarnation)
-        self.progress: Callable[[], tuple[int, int]] | None = None  # set once all nodes understand version 4
+    def __init__(
+        self,
+        node: int,
+        incarnation: int,
+        send: Callable[[int, Channel, bytes], bool],
+        progress: Callable[[], tuple[int, int]],
+    ) -> None:
+        self._header = _HEADER.pack(PROGRESS_VERSION, node, incarnation)
+        self._progress = progress
         self._send = send
         self._parts: dict[tuple[int, Channel], list[bytes]] = {}
         self._unordered: dict[int, list[bytes]] = {}  # by node: its batch in `_parts` for a heartbeat connection
@@ -174,7 +179,7 @@ class PeerOutbox:
         if self._parts:
             batches, self._parts, self._unordered = self._parts, {}, {}
             entries, self._entries = self._entries, {}
-            header = self._header if self.progress is None else self._progress_header + _PROGRESS.pack(*self.progress())
+            header = self._header + _PROGRESS.pack(*self._progress())
             for (node, channel), parts in batches.items():
                 parts[0] = header
                 if not self._send(node, channel, b"".join(parts)):

@@ -113,8 +113,6 @@ async def confirm_databases(node: NodeContext, database_ids: Sequence[int], low:
             logger.info("the replicas of group %d were not compared: %s", group_id, error.message)
             return ""
 
-    if not node.meta.state.features.replica_comparisons:
-        return
     groups = [record.id for record in node.meta.state.groups if len(record.nodes) > 1]
     followed = [group.id for group in node.driver.groups.values() if group.id in groups and not group.leads]
     asked = [*(ask(group, is_local=False) for group in groups), *(ask(group, is_local=True) for group in followed)]
@@ -148,7 +146,7 @@ class ReplicaComparison:
         few replicas respond. The node `recipient` is not asked, because it is known to lack data.
         """
         store = self._node.machines[group_id].data.store
-        if not self._node.meta.state.features.replica_comparisons or self._node.machines[group_id].is_only_voter:
+        if self._node.machines[group_id].is_only_voter:
             return
         pending: list[ShardId] = []
         turn = TurnBudget(SHARDS_PER_TURN)
@@ -225,7 +223,7 @@ class ReplicaComparison:
     async def compare(self, group_id: int, shards: Sequence[ShardId]) -> None:
         """Compare shards with the replicas that respond, even if they are confirmed, and record any difference."""
         machine = self._node.machines.get(group_id)
-        if machine is not None and self._node.meta.state.features.replica_comparisons:
+        if machine is not None:
             silent: set[int] = set()
             for batch in _batches(machine.data.store, shards):
                 await self._compare(group_id, batch, silent)

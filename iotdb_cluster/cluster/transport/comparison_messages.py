@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 from iotdb_cluster.cluster.transport.messages import ConfirmedIndex, ShardsRequest
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod
-from iotdb_cluster.meta import Features
 
 
 class ReplicaCensus(ShardsRequest, frozen=True):
@@ -39,13 +38,9 @@ class ConfirmShards(PeerMessage, frozen=True):
     high: int
 
 
-def _is_supported(features: Features) -> bool:
-    return features.replica_comparisons
-
-
-REPLICA_EMPTY_SHARDS = PeerMethod("replica empty shards", ReplicaCensus, list[int], read=True, needs=_is_supported)
+REPLICA_EMPTY_SHARDS = PeerMethod("replica empty shards", ReplicaCensus, list[int], read=True)
 # Response: as for `LIVE_HASHES`.
-REPLICA_LIVE_HASHES = PeerMethod("replica live hashes", ReplicaCensus, memoryview, read=True, needs=_is_supported)
-COUNT_POINTS = PeerMethod("count points", CountPoints, PointCounts, read=True, needs=_is_supported)
+REPLICA_LIVE_HASHES = PeerMethod("replica live hashes", ReplicaCensus, memoryview, read=True)
+COUNT_POINTS = PeerMethod("count points", CountPoints, PointCounts, read=True)
 # Response: why the replica's shards must not be relied on, or "" if they may.
-CONFIRM_SHARDS = PeerMethod("confirm shards", ConfirmShards, str, needs=_is_supported)
+CONFIRM_SHARDS = PeerMethod("confirm shards", ConfirmShards, str)

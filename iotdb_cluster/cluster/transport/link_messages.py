@@ -119,8 +119,8 @@ class SettleSite(PeerMessage, frozen=True):
     number: int
 
 
-LINK_STATUS = PeerMethod("link status", NoneType, list[LinkStatus], read=True, needs=lambda features: features.links)
-AWAIT_LINK = PeerMethod("await link", AwaitLink, LinkOutcome, needs=lambda features: features.links)
-SITE_CONTACTS = PeerMethod("site contacts", NoneType, list[SiteContact], needs=lambda features: features.links)
-SETTLE_SITE = PeerMethod("settle site", SettleSite, float, read=True, needs=lambda features: features.links)
-EXPIRY_DELAYS = PeerMethod("expiry delays", NoneType, list[ExpiryDelay], needs=lambda features: features.links)
+LINK_STATUS = PeerMethod("link status", NoneType, list[LinkStatus], read=True)
+AWAIT_LINK = PeerMethod("await link", AwaitLink, LinkOutcome)
+SITE_CONTACTS = PeerMethod("site contacts", NoneType, list[SiteContact])
+SETTLE_SITE = PeerMethod("settle site", SettleSite, float, read=True)
+EXPIRY_DELAYS = PeerMethod("expiry delays", NoneType, list[ExpiryDelay])

@@ -602,7 +602,7 @@ RELOAD = PeerMethod("reload", NoneType, str)
 CERTIFICATE_WARNINGS = PeerMethod("certificate warnings", NoneType, list[str])
 MQTT_RULE_COUNTS = PeerMethod("mqtt rule counts", NoneType, list[RuleCounts])
 MQTT_REJECTIONS = PeerMethod("mqtt rejections", NoneType, list[RejectedTopic])
-MQTT_DRAINING = PeerMethod("mqtt draining", NoneType, bool, needs=lambda features: features.mqtt_records)
+MQTT_DRAINING = PeerMethod("mqtt draining", NoneType, bool)
 META_APPLIED = PeerMethod("meta applied", MetaIndex, NoneType)  # returns once the node has applied that meta entry
 
 

@@ -23,6 +23,4 @@ class TraceResults(PeerMessage, frozen=True):
     age_ms: float
 
 
-TRACE_RESULTS = PeerMethod(
-    "trace results", TraceResults, list[ResultFate], read=True, needs=lambda features: features.receipts
-)
+TRACE_RESULTS = PeerMethod("trace results", TraceResults, list[ResultFate], read=True)

@@ -52,8 +52,6 @@ class AwaitBuffer(PeerMessage, frozen=True):
     wait_ms: float
 
 
-READ_LINK_TRACKERS = PeerMethod(
-    "read link trackers", ReadLinkTrackers, GroupPending, read=True, needs=lambda features: features.links
-)
-READ_BUFFER = PeerMethod("read link buffer", ReadBuffer, EncodedRows, read=True, needs=lambda features: features.links)
-AWAIT_BUFFER = PeerMethod("await link buffer", AwaitBuffer, bool, read=True, needs=lambda features: features.links)
+READ_LINK_TRACKERS = PeerMethod("read link trackers", ReadLinkTrackers, GroupPending, read=True)
+READ_BUFFER = PeerMethod("read link buffer", ReadBuffer, EncodedRows, read=True)
+AWAIT_BUFFER = PeerMethod("await link buffer", AwaitBuffer, bool, read=True)

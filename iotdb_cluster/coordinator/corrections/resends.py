@@ -145,8 +145,6 @@ class ResendGuard:
     async def _check(self, attempt: _Attempt, number: int) -> None:
         """Open a statement's receipt. Raises CallerError if the statement may be a resend."""
         node, token = self._node, attempt.issued.token
-        if not node.meta.state.features.receipts:
-            return
         statement_key = await node.world.workers.run(lambda: attempt.correction.key, pool=Pool.SHORT)
         key = sha256(f"{statement_key} {attempt.user}".encode()).hexdigest()
         receipt = Receipt(token, node.id, key, number, node.world.clock.wall_ms())

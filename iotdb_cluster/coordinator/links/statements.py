@@ -93,8 +93,6 @@ class LinkStatements:
             raise CallerError(Status.NO_PERMISSION, text)
         if not isinstance(statement, st.PauseLink | st.ResumeLink):
             self._privileges.require_writable()
-        if not node.meta.state.features.links:
-            raise semantic_error("links and sites are available once all nodes run release 0.6: finish the upgrade")
         deadline = node.write_deadline()
         try:
             value = await node.meta.propose(self._command(call, statement, context), deadline)

@@ -72,7 +72,7 @@ class MqttClients:
         """Keep this node's replicas available to the nodes that were told to stop together with it."""
         node = self._node
         others = [member.id for member in node.meta.state.nodes if member.registered and member.id != node.id]
-        while others and self._store.is_replicated and deadline.left_ms > 0:
+        while others and deadline.left_ms > 0:
             await asyncio.sleep(POLL_MS / 1000)  # also before the first call: their signals may come a little later
             limit = deadline.within(node.calls.patience_ms(RESPONSE_MS_MAX))
             responses = await node.calls.call_each(others, messages.MQTT_DRAINING, None, limit)
@@ -83,12 +83,10 @@ class MqttClients:
 
     def forget_user(self, user: str) -> None:
         """Remove what only this node knows about the clients of a dropped user."""
-        self._store.forget_user(user)
         self._sessions.forget_user(user)
 
     async def _sweep_forever(self) -> None:
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
-            await self._store.replicate_local()
             await self._sessions.sweep()
             await self._retained.sweep()

@@ -15,13 +15,11 @@ from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.mqtt_records import (
     CHANGES_PER_COMMAND,
     KEY_BYTES,
-    MqttRecords,
     RecordChange,
     RecordKind,
     account_of,
 )
 from iotdb_cluster.runtime.tasks import completes_within
-from iotdb_cluster.runtime.turns import paced
 
 logger = logging.getLogger(__name__)
 
@@ -36,27 +34,19 @@ def record_key(name: str) -> bytes:
 
 
 class RecordStore:
-    """The MQTT records of the meta group, together with this node's changes that are not committed yet.
-
-    While the cluster has members of an earlier release, the records stay in this node's memory.
-    """
+    """The MQTT records of the meta group, together with this node's changes that are not committed yet."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._local = MqttRecords()
         self._pending: dict[tuple[RecordKind, str, bytes], RecordChange] = {}
         self._has_pending = asyncio.Event()
         self._is_awaited = asyncio.Event()
         self._waiters: list[asyncio.Future[CallerError | None]] = []
 
-    @property
-    def is_replicated(self) -> bool:
-        return self._node.meta.state.features.mqtt_records
-
     def get(self, kind: RecordKind, user: str, key: bytes) -> bytes:
         """Return the value of a record, which is empty if there is none."""
         state = self._node.meta.state
-        value = state.mqtt_records[kind].get(user, key) or self._local[kind].get(user, key)
+        value = state.mqtt_records[kind].get(user, key)
         change = self._pending.get((kind, user, key))
         if change is None or change.expected not in (b"", value) or change.account != account_of(state.auth, user):
             return value
@@ -67,7 +57,7 @@ class RecordStore:
 
     def items(self, kind: RecordKind) -> Iterator[tuple[str, bytes, bytes]]:
         """Yield the user, key and value of each record, without the pending changes."""
-        return (self._node.meta.state.mqtt_records if self.is_replicated else self._local)[kind].items()
+        return self._node.meta.state.mqtt_records[kind].items()
 
     def put(self, kind: RecordKind, user: str, key: bytes, value: bytes, *, expected: bytes = b"") -> None:
         """Set a record, or remove it if the value is empty. With `expected`, do so only if it still has that value."""
@@ -76,26 +66,9 @@ class RecordStore:
         if account is None:
             return
         change = RecordChange(kind, user, key, value, account, expected)
-        if not self.is_replicated:
-            self._local.apply([change], auth)
-            return
-        self._local[kind].put(user, key, b"")
         if len(self._pending) < PENDING_MAX or kind is RecordKind.SESSION or self.is_pending(kind, user, key):
             self._pending[kind, user, key] = change
             self._has_pending.set()
-
-    def forget_user(self, user: str) -> None:
-        """Remove the records of a dropped user that only this node has."""
-        self._local.remove_user(user)
-
-    async def replicate_local(self) -> None:
-        """Propose the records from before an upgrade, unless another node has done so for the same key."""
-        if not self.is_replicated:
-            return
-        async for change in paced(self._local.as_changes()):
-            self._local[change.kind].put(change.user, change.key, b"")
-            if not self.get(change.kind, change.user, change.key):
-                self.put(change.kind, change.user, change.key, change.value)
 
     async def commit(self) -> None:
         """Wait until the changes so far are committed. Raises CallerError if they may not be."""

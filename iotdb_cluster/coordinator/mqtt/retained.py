@@ -63,7 +63,7 @@ class RetainedMessages:
     async def sweep(self) -> None:
         """Remove the records of dropped tables."""
         meta = self._node.meta
-        if self._store.is_replicated and not (meta.leads and meta.state.mqtt_records[_RETAINED]):
+        if not (meta.leads and meta.state.mqtt_records[_RETAINED]):
             return
         if (decided := meta.state.decided) == self._swept_at:
             return

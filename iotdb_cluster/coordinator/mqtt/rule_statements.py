@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from msgspec import UNSET, structs
+from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, ResponseT, messages
@@ -16,7 +16,6 @@ from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.results import columns_result, rows_result
 from iotdb_cluster.meta import commands
-from iotdb_cluster.meta.mqtt_rules import require_supported
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session
 from iotdb_cluster.rpc.published_messages import TOPICS_MAX, PublishedMessages, RejectedTopic, RuleCounts
 from iotdb_cluster.rpc.zones import canonical_zone, zone_info
@@ -80,7 +79,6 @@ class MqttStatements:
 
     def _resolve(self, session: Session, rule: MqttRule) -> MqttRule:
         """Check a rule against the catalog, and return it with its zone and its time of creation."""
-        require_supported(rule, self._node.meta.state.features)
         catalog = self._node.meta.state.tables
         catalog.check_restorable(rule.database, (), is_renamed=True)  # the database exists or can be created
         table = catalog.get(rule.database, rule.table)
@@ -130,8 +128,8 @@ class MqttStatements:
             by_node = by_rule.get((rule.name, rule.created_ms), [])
             stored = sum(counts.stored for counts in by_node)
             rejected = sum(counts.rejected for counts in by_node)
-            ignored = sum(counts.ignored or 0 for counts in by_node)
-            replaced = sum(counts.replaced or 0 for counts in by_node)
+            ignored = sum(counts.ignored for counts in by_node)
+            replaced = sum(counts.replaced for counts in by_node)
             error_ms, error = max(((counts.last_error_ms, counts.last_error) for counts in by_node), default=(0, ""))
             definition = rule.name, rule.topic, rule.database, rule.table, options_text(rule)
             last_error = error_ms * self._per_ms or None, error or None
@@ -153,10 +151,7 @@ class MqttStatements:
         return rows_result(_REJECTION_TITLES, rows)
 
     async def _serve_counts(self, _: None, __: Deadline) -> list[RuleCounts]:
-        by_rule = self._published().rule_counts()
-        if self._node.meta.state.features.mqtt_rule_extensions:
-            return by_rule
-        return [structs.replace(counts, ignored=UNSET, replaced=UNSET) for counts in by_rule]
+        return self._published().rule_counts()
 
     async def _serve_rejections(self, _: None, __: Deadline) -> list[RejectedTopic]:
         return self._published().rejected_topics()

@@ -206,8 +206,6 @@ class TableQueries:
             context,
             call.session.database,
             settings.table_query_pushdown,
-            fragments_convert_times=self._node.meta.state.features.zone_fragments,
-            fragments_have_patterns=self._node.meta.state.features.text_patterns,
             **specific,
         )
 

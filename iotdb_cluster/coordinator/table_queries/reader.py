@@ -55,7 +55,7 @@ class ClusterTableReader:
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
         visible_from = max(INT64_MIN, self._node.valid_from(self._now_ms, table.ttl_ms))
         if table.view is None:
-            return table_devices(table, wanted, visible_from, may_search=self._node.meta.state.features.device_searches)
+            return table_devices(table, wanted, visible_from)
         return view_devices(table, table.view, wanted.tags, visible_from)
 
     def scan(self, request: TableScan) -> BatchCursor:

@@ -44,7 +44,7 @@ class AnnouncedWidenings:
                 f"the type was not changed, because node {min(silent)} did not respond: try again when all nodes are "
                 "running, or remove that node",
             )
-        return starts if node.meta.state.features.fenced_widenings else []
+        return starts
 
     async def _expect(self, widening: Widening, deadline: Deadline) -> None:
         await self.catch_up()  # forgets the announcements that have ended

@@ -16,7 +16,6 @@ from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.meta.saved_queries import require_saved_queries
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.rpc.zones import canonical_zone, zone_info
 from iotdb_cluster.runtime.world import Pool
@@ -54,7 +53,6 @@ class SavedQueryStatements:
         access.require(TablePrivilege.CREATE, statement.table)
         if statement.replace:
             access.require(TablePrivilege.DROP, statement.table)
-        require_saved_queries(node.meta.state.features)
         if len(statement.query) > QUERY_CHARS_MAX:
             raise semantic_error(f"the query of a view may have at most {QUERY_CHARS_MAX} characters")
         old = node.meta.state.tables.get(*statement.table)

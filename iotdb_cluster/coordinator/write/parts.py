@@ -77,14 +77,12 @@ def cut_parts(
     span: tuple[int, int],
     interval: int,
     failures: list[WriteFailure],
-    *,
-    sparse: bool,
 ) -> list[WritePart]:
     """Cut the rows of one database, whose times are within `span`, into parts that each fit in an entry.
 
-    Rows that are too large for an entry are added to `failures`. `sparse` allows sparse columns. May run on a worker.
+    Rows that are too large for an entry are added to `failures`. May run on a worker.
     """
-    batch = [in_entry_form(piece, sparse=sparse) for piece in batch]
+    batch = [in_entry_form(piece) for piece in batch]
     first, last = span[0] // interval, span[1] // interval
     if first == last and len(batch) <= ENTRY_BLOCKS_MAX and (size := _bytes_of(batch)) <= ENTRY_POINTS_BYTES_MAX:
         return [WritePart(database, first, epoch, batch, size)]

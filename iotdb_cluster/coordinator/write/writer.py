@@ -287,12 +287,11 @@ class BlockWriter:
                 if (kept := without_rows(routed, expired, failures) if expired else routed) is not None:
                     by_database.setdefault(database.id, []).append((database, kept, resolved.epoch, low, high))
         parts: list[WritePart] = []
-        sparse = self._node.meta.state.features.sparse_columns
         cost = max(total / CUT_INLINE_ROWS, len(batch) / CUT_INLINE_BLOCKS)
         for members in by_database.values():
             databases, pieces, epochs, lows, highs = zip(*members, strict=True)
             span, interval = (min(lows), max(highs)), self._node.partition_interval
-            cut = partial(cut_parts, databases[0], min(epochs), list(pieces), span, interval, failures, sparse=sparse)
+            cut = partial(cut_parts, databases[0], min(epochs), list(pieces), span, interval, failures)
             parts += await run_by_cost(self._node.world.workers, cost, cut)
         return parts, failures
 

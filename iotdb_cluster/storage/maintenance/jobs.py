@@ -34,7 +34,6 @@ class JobStore(Protocol):
     options: StoreOptions
     cache: FileCache
     shared: SharedFiles
-    writes_page_filters: bool
 
     def flush_finished(self, shard: Shard, upto: SealedMemtable) -> None: ...
     def compaction_finished(self, shard: Shard, old: Sequence[ShardFile], new: ShardFile | None) -> None: ...
@@ -66,7 +65,7 @@ def write_file(
     This generator yields the size so far whenever `fill` yields. Closing it early discards the file. Without
     `sync_name`, the caller must sync the directory before a manifest lists the file.
     """
-    writer = ChunkWriter(store.files, path, level, page_rows, page_filters=store.writes_page_filters)
+    writer = ChunkWriter(store.files, path, level, page_rows, page_filters=True)
     try:
         for _ in fill(writer):
             yield writer.size

@@ -213,7 +213,6 @@ class Workspace:
     transaction_start_ms: Late[int | None] = None
     is_describing: bool = False  # the parameters have no values yet
     uses_session: bool = False
-    fragments_have_patterns: bool = True  # see `Features.text_patterns`
     rules: TypeRules = field(init=False)
     functions: Sequence[TableSqlFunction] = field(init=False)  # those that the statement may call
     has_diff: bool = field(init=False)  # one of them reads the previous row

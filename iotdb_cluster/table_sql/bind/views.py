@@ -21,7 +21,7 @@ from iotdb_cluster.tables.catalog import Category, QuerySource, SavedQuery, Tabl
 @contextmanager
 def view_workspace(outer: Workspace, view: Table, query: SavedQuery, zone: tzinfo) -> Iterator[Workspace]:
     """Provide the workspace for a view's query. It shares the scans, column names and clock of the outer one."""
-    calendar = Calendar(zone, outer.calendar.precision, is_portable=outer.calendar.is_portable)
+    calendar = Calendar(zone, outer.calendar.precision)
     try:
         inner = replace(outer, dialect=TABLE_DIALECT, statement=TABLE_DIALECT.split(query.text), calendar=calendar)
         yield inner

@@ -35,16 +35,12 @@ class TableQueryOptions:
     rules: tuple[Rule, ...] = RULES
     extension: PlanExtension | None = None
     is_describing: bool = False  # the parameters have no values
-    fragments_convert_times: bool = True  # see `Features.zone_fragments`
-    fragments_have_patterns: bool = True  # see `Features.text_patterns`
 
     @property
     def calendar(self) -> Calendar:
         date_style = "MDY" if self.session is None else self.session.settings.get("datestyle", "MDY")
         conventions = self.dialect.rules.conventions
-        return Calendar(
-            self.times.zone, self.times.precision, conventions, date_style[-3:], self.fragments_convert_times
-        )
+        return Calendar(self.times.zone, self.times.precision, conventions, date_style[-3:])
 
     @property
     def clock(self) -> tuple[int, int | None]:
@@ -69,5 +65,4 @@ class TableQueryOptions:
             parameters=self.parameters,
             is_describing=self.is_describing,
             transaction_start_ms=transaction_start_ms,
-            fragments_have_patterns=self.fragments_have_patterns,
         )

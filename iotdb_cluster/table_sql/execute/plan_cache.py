@@ -92,7 +92,7 @@ class _Request:
         self._shape = (
             *(statement.shape, statement.explain, statement.analyze, statement.pushdown, kinds, dates),
             *(options.dialect, options.database, options.calendar, options.pushdown, options.rules, fallbacks),
-            *(options.is_describing, statement.parameter_bytes, options.extension, options.fragments_have_patterns),
+            *(options.is_describing, statement.parameter_bytes, options.extension),
             *[(oid, value is None) for oid, value in options.parameters],
         )
 

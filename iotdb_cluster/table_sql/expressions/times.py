@@ -42,7 +42,6 @@ class Calendar:
     precision: str
     conventions: Conventions = TABLE_CONVENTIONS
     date_order: str = "MDY"  # from DateStyle, for input such as 1/2/2025
-    is_portable: bool = True  # whether all nodes can convert times for a fragment
 
     @property
     def per_second(self) -> int:
@@ -111,7 +110,7 @@ class Calendar:
     def converted(self, conversion: Conversion, micros: SqlText) -> Sql:
         """Return SQL that converts a time in microseconds. Only a zone with clock changes has a `LAST_CHANGE`."""
         if (offset := fixed_offset(self.zone)) is None:
-            return in_region(conversion, str(self.zone), micros, is_portable=self.is_portable)
+            return in_region(conversion, str(self.zone), micros)
         sign = "+" if conversion in (Conversion.WALL_CLOCK, Conversion.PEAK_CLOCK) else "-"
         return Sql("({} {} {})", micros, sign, bigint(offset))
 

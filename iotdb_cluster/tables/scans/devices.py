@@ -72,11 +72,8 @@ def _prefixes(
     return prefixes, depth
 
 
-def table_devices(table: Table, wanted: DeviceFilter, visible_from: int, *, may_search: bool) -> Steps[DeviceList]:
-    """List the devices of a table for a scan, and charge the list to the query until it ends.
-
-    `may_search` says that the schema slot can search for the values of any tag.
-    """
+def table_devices(table: Table, wanted: DeviceFilter, visible_from: int) -> Steps[DeviceList]:
+    """List the devices of a table for a scan, and charge the list to the query until it ends."""
     paths, depth = _prefixes(table.storage_path, table, wanted.tags, tag_node, PREFIXES_MAX)
     prefixes = tuple(paths)
     is_narrowed = len(wanted.tags) > depth  # searching the list for the other tags costs less than finding live devices
@@ -85,7 +82,7 @@ def table_devices(table: Table, wanted: DeviceFilter, visible_from: int, *, may_
         table.storage_path, prefixes, counted_from=SEARCHED_DEVICES_MIN, prefers_cached=is_narrowed
     )
     is_long = page.next_request.is_long if page.next_request else page.unlisted_count > grown(UNPACKED_DEVICES_MAX)
-    if may_search and is_long:
+    if is_long:
         page = (yield from _search(table, prefixes, table.tags[depth:], wanted)) or page
     pages.add(page)
     request = page.next_request

@@ -440,7 +440,7 @@ def test_messages_of_a_wiped_node_and_of_other_replicas_are_dropped() -> None:
 
         def delivered(node: int, incarnation: int, message: Message, generation: int = group.generation) -> int:
             batches: list[bytes] = []
-            outbox = PeerOutbox(node, incarnation, lambda *parts: bool(batches.append(parts[2])))
+            outbox = PeerOutbox(node, incarnation, lambda *parts: bool(batches.append(parts[2])), lambda: (0, 0))
             outbox.post(1, replace(group, generation=generation), message, False)
             outbox.flush()
             before = len(listener.taken)

@@ -265,7 +265,7 @@ def test_outbox_flush_reports_members_whose_appends_were_not_sent() -> None:
         read_batch(batch)
         return node == 2
 
-    outbox = PeerOutbox(1, 5, send)
+    outbox = PeerOutbox(1, 5, send, lambda: (0, 0))
     group = RaftGroup(7, 1, 701, None, None, None, {})  # type: ignore[arg-type]
     append = Message(MessageType.APP, 702, 701, 3, 3, 4, 4, entries=Entries(5, [3], [0], [b"x"]))
     for node, member in ((2, 702), (3, 703)):

@@ -495,7 +495,8 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
     ("mqtt rejections", '[["a/b",2,17,"ann","why","MS41"]]', [RejectedTopic("a/b", 2, 17, "ann", "why", b"1.5")]),
     (
         "mqtt rule counts",
-        '[{"name":"r","created_ms":1,"stored":2,"rejected":3,"last_error_ms":4,"last_error":"why"}]',
+        '[{"name":"r","created_ms":1,"stored":2,"rejected":3,"last_error_ms":4,"last_error":"why",'
+        '"ignored":0,"replaced":0}]',
         [RuleCounts("r", 1, 2, 3, 4, "why")],
     ),
     ("log end", "[2,4,50,0]", m.LogEnd(2, 4, 50)),

@@ -13,8 +13,6 @@ from iotdb_cluster.coordinator.corrections import receipt_expiry
 from iotdb_cluster.coordinator.corrections.reads import CorrectionReads
 from iotdb_cluster.coordinator.corrections.resends import RECONNECT_MS_MAX
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
-from iotdb_cluster.meta import MetaState
-from iotdb_cluster.meta.levels import ALL_FEATURES
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
 from iotdb_cluster.simulation.tables.clients import small_steps
@@ -253,15 +251,6 @@ def test_repetition_is_applied_if_the_coordinator_dies_after_its_response(trial:
     trial.until_serving()
     assert send(trial, connect(trial, 2)) == APPLIED
     assert values(sql) == {2}
-
-
-def test_no_receipts_are_logged_while_older_nodes_run(
-    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(MetaState, "features", ALL_FEATURES._replace(receipts=False))
-    assert send(trial, connect(trial, 1)) == APPLIED
-    assert values(sql) == {1}
-    assert not any(receipt_counts(trial))
 
 
 def test_receipts_are_limited_and_lost_results_are_kept_longest(

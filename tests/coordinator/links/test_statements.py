@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from unittest.mock import patch
 
 import pytest
 
@@ -15,8 +14,6 @@ from iotdb_cluster.common.link_addresses import check_address
 from iotdb_cluster.common.link_passwords import without_link_passwords
 from iotdb_cluster.common.link_records import LinkOptions
 from iotdb_cluster.meta import commands
-from iotdb_cluster.meta.levels import features_at
-from iotdb_cluster.meta.state import MetaState
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
@@ -161,12 +158,6 @@ def test_plain_http_stays_on_the_machine_unless_it_is_allowed(url: str, proxy: s
     else:
         with pytest.raises(ValueError, match="only over TLS"):
             check_address(url, proxy, allows_plain=False)
-
-
-@pytest.mark.parametrize("statement", [CREATE_SITE, CREATE_LINK], ids=["site", "link"])
-def test_links_and_sites_wait_for_the_end_of_an_upgrade(sql: SqlSession, statement: str) -> None:
-    with patch.object(MetaState, "features", features_at(7)):
-        assert "finish the upgrade" in refusal(sql, statement)
 
 
 def test_new_address_or_proxy_needs_the_password_which_is_never_shown(

@@ -11,7 +11,6 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.mqtt import clients, sessions
-from iotdb_cluster.meta.levels import LEVEL, PREVIOUS_LEVEL
 from iotdb_cluster.meta.mqtt_records import RecordKind
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.mqtt_clients import MqttClientStore, Resumption, RetainedMessage
@@ -161,9 +160,7 @@ def test_the_sessions_of_a_lost_node_expire_and_connected_ones_are_renewed(
     assert [Port(trial, 3).connect(name) for name in ("lost", "connected")] == [NONE, ELSEWHERE]
 
 
-@pytest.mark.parametrize("level", [PREVIOUS_LEVEL, LEVEL])
-def test_records_belong_to_an_account(monkeypatch: pytest.MonkeyPatch, level: int) -> None:
-    monkeypatch.setattr("iotdb_cluster.cluster.membership.registration.LEVEL", level)
+def test_records_belong_to_an_account() -> None:
     with Trial(1, 1, replication=1) as trial:
         execute(trial, *RULE, "CREATE USER anna 'secret12'")
         anna, root = Port(trial, 1, "anna"), Port(trial, 1)
@@ -174,25 +171,6 @@ def test_records_belong_to_an_account(monkeypatch: pytest.MonkeyPatch, level: in
         trial.simulation.run_until(SWEEP_MS)
         assert counts(trial) == [0, 0]
         assert (anna.connect("pump"), anna.repeats(FLOW)) == (NONE, [False])
-
-
-def test_records_stay_on_their_node_until_the_upgrade_is_complete(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL)
-    with Trial(1, 3) as trial:
-        execute(trial, *RULE)
-        monkeypatch.undo()
-        for number in 1, 2:
-            trial.crash_and_restart(number, 100)
-            trial.until_serving()
-        applied = trial.state().applied
-        Port(trial, 1).connect("pump")
-        Port(trial, 1).remember(FLOW)
-        trial.simulation.run_until(SWEEP_MS)
-        assert (counts(trial), trial.state().applied) == ([0, 0], applied)
-        trial.crash_and_restart(3, 100)
-        trial.until_serving()
-        trial.simulation.run_until(SWEEP_MS)
-        assert (Port(trial, 2).connect("pump"), Port(trial, 2).repeats(FLOW)) == (ELSEWHERE, [True])
 
 
 def test_retained_messages_are_known_after_a_failover_until_their_table_is_dropped(trial: Trial) -> None:

@@ -2,15 +2,12 @@
 
 import re
 from itertools import pairwise
-from unittest.mock import patch
 
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.meta.levels import features_at
 from iotdb_cluster.meta.saved_queries import VIEW_DEPTH_MAX
-from iotdb_cluster.meta.state import MetaState
 from tests.coordinator.views.support import CREATE_HOURLY, DAY, HOUR, WEEK, create_user, insert, refuses, stored
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, SqlSession
@@ -244,11 +241,6 @@ def test_names_and_the_time_zone_are_those_of_the_definition(high: SqlSession) -
     high.session.zone = "Z"
     high("USE other")
     assert high("WITH meters AS (SELECT 1 AS time) SELECT * FROM copy, plant.west") == [(-2 * HOUR, 5 * HOUR - DAY)]
-
-
-def test_views_wait_for_the_end_of_an_upgrade(sql: SqlSession) -> None:
-    with patch.object(MetaState, "features", features_at(7)):
-        refuses(sql, f"CREATE VIEW high AS {HIGH}", "finish the upgrade")
 
 
 def shards_read(sql: SqlSession, query: str) -> int:

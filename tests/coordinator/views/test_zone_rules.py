@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.common.zone_rules import load_all_rules, region, rules_of
-from iotdb_cluster.meta.levels import LEVEL, PREVIOUS_LEVEL
 from iotdb_cluster.table_sql.execute.engine import EngineConnection
 from tests.coordinator.views.support import DAY, HOUR, create_meters, insert, metric, refreshed
 from tests.support.doctor import findings
@@ -65,9 +64,7 @@ def test_fragments_use_the_rules_of_their_coordinator(sql: SqlSession, monkeypat
     assert sql(f"SELECT sum(kw) AS in_tokyo FROM meters WHERE {LOCAL_HOUR} = 12") == [(3,)]
 
 
-@pytest.mark.parametrize("level", [PREVIOUS_LEVEL, LEVEL])
-def test_fragments_convert_times_once_all_nodes_can(monkeypatch: pytest.MonkeyPatch, level: int) -> None:
-    monkeypatch.setattr("iotdb_cluster.cluster.membership.registration.LEVEL", level)
+def test_fragments_convert_times(monkeypatch: pytest.MonkeyPatch) -> None:
     fragments: list[str] = []
     start = EngineConnection.start
 
@@ -93,7 +90,7 @@ def test_fragments_convert_times_once_all_nodes_can(monkeypatch: pytest.MonkeyPa
         sql(f"UPDATE meters SET kw = extract(hour FROM time) WHERE {LOCAL_HOUR} = 3")
         sql(f"DELETE FROM meters WHERE {LOCAL_HOUR} <> 3")
         assert sql("SELECT kw FROM meters") == [(3,)] * 3
-    assert any("convert_time" in text for text in fragments) == (level == LEVEL)
+    assert any("convert_time" in text for text in fragments)
 
 
 def test_doctor_names_the_nodes_whose_rules_differ() -> None:

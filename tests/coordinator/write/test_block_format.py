@@ -163,8 +163,7 @@ def test_block_decoder_rejects_every_truncation_of_sparse_columns() -> None:
             decode_blocks(SPARSE[:length], 0, strict=False)
 
 
-@pytest.mark.parametrize("sparse", [False, True])
-def test_entries_of_a_mostly_null_tablet_fit_and_have_the_last_value_of_each_cell(sparse: bool) -> None:
+def test_entries_of_a_mostly_null_tablet_fit_and_have_the_last_value_of_each_cell() -> None:
     rng = np.random.default_rng(1)
     kinds = (DataType.INT64, DataType.TEXT) * 10
     times = rng.integers(300, size=400)
@@ -175,7 +174,7 @@ def test_entries_of_a_mostly_null_tablet_fit_and_have_the_last_value_of_each_cel
         cells[number][row] = expected[number, time] = b"%d" % row if number % 2 else row
     shape = shape_of(tuple(f"s{number}" for number in range(len(kinds))), kinds)
     (piece,) = batch_of([Tablet("d", shape, times, list(map(Column.of, kinds, cells)))])
-    piece = in_entry_form(in_entry_form(piece, sparse=True), sparse=sparse)
+    piece = in_entry_form(piece)
     written = []
     for entry in split_into_entries([piece], 3_000):
         parts: list[Any] = []
@@ -184,7 +183,7 @@ def test_entries_of_a_mostly_null_tablet_fit_and_have_the_last_value_of_each_cel
         assert len(payload) <= 3_000
         for tablet in decode_blocks(payload, 0, strict=True):
             for number, column in enumerate(tablet.columns):
-                assert isinstance(column, SparseColumn) is sparse
+                assert isinstance(column, SparseColumn)
                 pairs = zip(tablet.times.tolist(), column.tolist(), strict=True)
                 written += [((number, time), value) for time, value in pairs if value is not None]
     assert sorted(written) == sorted(expected.items())

@@ -19,7 +19,6 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.mqtt_rules import MqttRule, TopicTree
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.dialects.write_outcomes import outcome_of
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.server.mqtt.ingest import Ingest
 from iotdb_cluster.server.mqtt.packets import Publish
 from iotdb_cluster.tables.mqtt.times import ARRIVALS_KEPT_MIN, ArrivalTimes, read_time_ns
@@ -283,17 +282,6 @@ def test_rule_ignores_topics_but_takes_none_from_another_rule(trial: Trial) -> N
     assert site.publish("bridge", b"\xff", user="sender") == [""]
     assert site.rows() == [{"value": 0}, {"value": 3}]
     assert [site.status()[key] for key in ("options", "stored", "ignored")] == [options, 1, 3]
-
-
-def test_new_clauses_wait_for_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL)
-    with Trial(1, nodes=1, replication=1) as old:
-        sql = SqlSession(old)
-        for clauses in "'{a#}' INTO t", "'a' INTO t WITH (list='b')", "'a' INTO t WITH (ignore='b')":
-            with pytest.raises(CallerError, match="finish the upgrade"):
-                sql(f"CREATE MQTT RULE new TOPIC {clauses}")
-        site = Site(old, levels="/#")
-        assert (site.publish("a/b", 1, None), site.rows()) == (["", ""], [{"value": 1}])
 
 
 def test_devices_on_two_nodes_create_their_columns_at_once(trial: Trial) -> None:

@@ -36,9 +36,9 @@ class ZoneFunction(EngineFunction):
         return region_names() if self.region_name is None else frozenset([self.region_name])
 
 
-def in_region(conversion: Conversion, name: str, micros: SqlArgument, *, is_portable: bool) -> Sql:
+def in_region(conversion: Conversion, name: str, micros: SqlArgument) -> Sql:
     """Return SQL that converts a time in microseconds in a region."""
-    function = ZoneFunction(name, 0 if is_portable else COORDINATOR)
+    function = ZoneFunction(name, 0)
     return Sql("({}({}, {}, {}))", function, conversion.value, Literal(name), micros)
 
 
