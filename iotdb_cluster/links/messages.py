@@ -18,7 +18,9 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.links.slices import GROUPS_MAX, STEPS_MAX, Count, Extent, Grid, Int64, Slice
 from iotdb_cluster.tables.catalog import Category
 
-VERSION: Final = 1  # the highest that this release speaks; `Hello` and its response always have version 1
+VERSION_1: Final = 1  # of release 0.6.0; `Hello` and its response always have it
+VERSION_2: Final = 2  # of release 0.7.0
+VERSION: Final = VERSION_2  # the highest that this release speaks
 BATCHES_MAX: Final = 256
 DECLARATIONS_MAX: Final = 256
 COLUMNS_MAX: Final = 65_535
@@ -223,13 +225,20 @@ _REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Req
 _RESPONSES: Final[msgspec.msgpack.Decoder[Response]] = msgspec.msgpack.Decoder(Response)
 
 
-def encode(message: Request | Response) -> bytes:
-    return bytes([VERSION]) + msgspec.msgpack.encode(message)
+def encode(message: Request | Response, version: int = VERSION) -> bytes:
+    """Encode a message. A reader ignores the fields that were appended after its version."""
+    return bytes([version]) + msgspec.msgpack.encode(message)
+
+
+def version_of(body: bytes) -> int:
+    """Return the version of an encoded message. Raises MalformedMessage."""
+    if not body or not VERSION_1 <= body[0] <= VERSION:
+        raise MalformedMessage(f"it does not begin with a version up to {VERSION}")
+    return body[0]
 
 
 def _payload(body: bytes) -> memoryview:
-    if not body or not 1 <= body[0] <= VERSION:
-        raise MalformedMessage(f"it does not begin with a version up to {VERSION}")
+    version_of(body)
     return memoryview(body)[1:]
 
 

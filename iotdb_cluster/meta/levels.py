@@ -46,6 +46,7 @@ class Features(NamedTuple):
     links: bool  # the meta group stores links and sites, and data groups track the changes that links have to send
     saved_queries: bool  # the catalog has views that are defined by a query
     device_searches: bool  # a request for a table's devices can name values of a tag that does not lead their paths
+    link_messages_2: bool  # links and sites can use version 2 of their messages
 
 
 FEATURE_LEVELS: Final = {
@@ -66,6 +67,7 @@ FEATURE_LEVELS: Final = {
     "links": 8,
     "saved_queries": 8,
     "device_searches": 8,
+    "link_messages_2": 9,
 }
 
 

@@ -149,7 +149,8 @@ class Comparer:
         counts_surplus = mode.counts_surplus and complete_from <= piece.high
         if not (len(rows) or counts_surplus):
             return Compared(piece, 0, Repaired(), 0)
-        grid, checksums = await node.world.workers.run(_checksums, mapping, piece, rows, pool=Pool.LONG)
+        version = self._connection.version
+        grid, checksums = await node.world.workers.run(_checksums, mapping, piece, rows, version, pool=Pool.LONG)
         total = checksums.sum(keepdims=True).tobytes()
         question = Compare(self._connection.token, table.key, piece, grid, total)
         response, size = await self._connection.request(question, Checksums)
@@ -204,10 +205,10 @@ def _smaller_slices(piece: Slice, extent: Extent) -> list[Slice]:
     return smaller
 
 
-def _checksums(mapping: TableMapping, piece: Slice, rows: LinkRows) -> tuple[Grid, Array]:
+def _checksums(mapping: TableMapping, piece: Slice, rows: LinkRows, version: int) -> tuple[Grid, Array]:
     first, last = (int(rows.times.min()), int(rows.times.max())) if len(rows) else (piece.low, piece.low)
     grid = grid_for(len(rows), rows.device_count, first, last)
-    return grid, cell_checksums(mapping, rows, grid).astype("<u8")
+    return grid, cell_checksums(mapping, rows, grid, version).astype("<u8")
 
 
 def _rows_in_cells(mapping: TableMapping, rows: LinkRows, grid: Grid, is_sent: BoolArray) -> LinkRows:

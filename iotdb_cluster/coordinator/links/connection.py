@@ -9,6 +9,7 @@ from iotdb_cluster.cluster.transport import Pacer
 from iotdb_cluster.common.link_records import Connection, Link
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.links.progress import LinkProgress
+from iotdb_cluster.coordinator.links.versions import highest_version
 from iotdb_cluster.links import messages
 from iotdb_cluster.links.messages import MalformedMessage, Oversized, Reason, Refusal, Request, Response, Welcome
 from iotdb_cluster.links.slices import Extent
@@ -54,6 +55,7 @@ class CenterConnection:
         self._connection: Connection | None = None
         self.precision = node.settings.timestamp_precision
         self.time_factor = 1
+        self.version = messages.VERSION_1  # of the messages; it does not change after the first `open`
         self.opened_ms = self._clock.monotonic_ms()
 
     @property
@@ -87,7 +89,7 @@ class CenterConnection:
         if not (link := self._record()).offered:
             raise LinkSuperseded
         precision = node.settings.timestamp_precision
-        hello = messages.Hello(messages.VERSION, link.identity, link.accepted, link.offered, precision)
+        hello = messages.Hello(highest_version(node), link.identity, link.accepted, link.offered, precision)
         try:
             welcome, _ = await self.request(hello, Welcome)
         except TableRefused as refused:
@@ -96,10 +98,15 @@ class CenterConnection:
             raise LinkSuperseded from None
         if welcome.connection.token != link.offered or PER_MS[welcome.precision] < PER_MS[precision]:
             raise ChannelError("the center has accepted another connection than the offered one", is_lasting=True)
+        if not messages.VERSION_1 <= welcome.version <= hello.version:
+            raise ChannelError("the center has chosen a version of messages that was not offered", is_lasting=True)
         # Of two leaders that offered the same token, only one may use it.
         if not await node.meta.propose(commands.ConfirmConnection(link.id, welcome.connection), node.write_deadline()):
             raise LinkSuperseded
+        if self._connection is not None and (welcome.version, welcome.precision) != (self.version, self.precision):
+            raise LinkSuperseded  # the declarations and the work in progress depend on both
         self._connection = welcome.connection
+        self.version = welcome.version
         self.precision = welcome.precision
         self.time_factor = PER_MS[welcome.precision] // PER_MS[precision]
         self.opened_ms = self._clock.monotonic_ms()
@@ -107,10 +114,10 @@ class CenterConnection:
 
     async def request(self, request: Request, expected: type[T]) -> tuple[T, int]:
         """Return the response to a request, and the request's size. Raises ChannelError or TableRefused."""
-        body = messages.encode(request)
+        is_hello = isinstance(request, messages.Hello)
+        body = messages.encode(request, messages.VERSION_1 if is_hello else self.version)
         if (rate := self._progress.link.options.max_rate) is not None:
             await self._pacer.wait(len(body) + REQUEST_OVERHEAD_BYTES, rate)
-        is_hello = isinstance(request, messages.Hello)
         timeout_ms = HELLO_TIMEOUT_MS if is_hello else RESPONSE_TIMEOUT_MS
         try:
             response = messages.decode_response(await self._channel.post(body, timeout_ms))

@@ -15,6 +15,7 @@ from iotdb_cluster.common.link_records import Site, SiteReport
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.links.services import LinkServices
 from iotdb_cluster.coordinator.links.settling import SiteWrites
+from iotdb_cluster.coordinator.links.versions import highest_version
 from iotdb_cluster.links import messages
 from iotdb_cluster.links.messages import Hello, MalformedMessage, Reason, Refusal, Request, Response, Welcome
 from iotdb_cluster.meta import commands
@@ -70,30 +71,33 @@ class SiteReceiver:
         try:
             await self._node.meta.barrier(self._node.write_deadline())
         except CallerError as error:
-            return messages.encode(Refusal(Reason.UNAVAILABLE, error.message))
+            return _encoded_refusal(Reason.UNAVAILABLE, error.message)
         site = self.site_of(session)
         try:
             cost = len(body) / INLINE_REQUEST_BYTES_MAX
             request = await run_by_cost(self._node.world.workers, cost, messages.decode_request, body)
-            return messages.encode(await self._respond(site, request, len(body)))
+            version = messages.version_of(body)
+            return messages.encode(await self._respond(site, request, version, len(body)), version)
         except MalformedMessage as error:
             text = f"the center cannot read the request, because {error}: upgrade the center before its edges"
-            return messages.encode(Refusal(Reason.INCOMPATIBLE, text))
+            return _encoded_refusal(Reason.INCOMPATIBLE, text)
         except CallerError as error:
             logger.info("a request of site %s failed: %s", site.name, error.message)
-            return messages.encode(Refusal(Reason.UNAVAILABLE, error.message))
+            return _encoded_refusal(Reason.UNAVAILABLE, error.message)
 
-    async def _respond(self, site: Site, request: Request, size: int) -> Response:
+    async def _respond(self, site: Site, request: Request, version: int, size: int) -> Response:
         state = self._node.meta.state
         if state.restoring or state.read_only:
             return Refusal(Reason.UNAVAILABLE, "the center is read-only or being restored")
         if isinstance(request, Hello):
             return await self._accept(site, request)
+        if version > highest_version(self._node):
+            return Refusal(Reason.UNAVAILABLE, f"some nodes of the center cannot read messages of version {version}")
         if self._tables is None:
             module = await self._services.load("site_tables")
             self._tables = self._tables or module.SiteTables(self._services, self._writes, self._count_rows)
         current = self._connected(site.name, request.token)
-        response = await self._tables.respond(current, request)
+        response = await self._tables.respond(current, request, version)
         # An edge releases what is acknowledged, so a connection that was replaced meanwhile must get no such response.
         site = current()
         await self._record_contact(site, request, size)
@@ -125,7 +129,7 @@ class SiteReceiver:
         if connection is None:
             return Refusal(Reason.UNAVAILABLE, "the center has closed this connection")
         settle_ms = await self._writes.delay_ms(site.name, connection.number) if connection.number > 1 else 0
-        return Welcome(min(hello.version, messages.VERSION), connection, precision, settle_ms)
+        return Welcome(min(hello.version, highest_version(node)), connection, precision, settle_ms)
 
     def _traffic_of(self, site: Site) -> _Traffic:
         traffic = self._traffic.get(site.name)
@@ -162,3 +166,8 @@ class SiteReceiver:
 
     async def _serve_contacts(self, _request: None, _deadline: Deadline) -> list[SiteContact]:
         return self.contacts()
+
+
+def _encoded_refusal(reason: Reason, message: str) -> bytes:
+    """Return a refusal that an edge of any release can read."""
+    return messages.encode(Refusal(reason, message), messages.VERSION_1)

@@ -77,8 +77,10 @@ class SiteTables:
         self._declared = Cache[tuple[str, str], _DeclaredTable]("site_tables", bytes_max=DECLARED_BYTES_MAX, grows=True)
         self._comparisons = asyncio.Semaphore(COMPARISONS_RUNNING_MAX)
 
-    async def respond(self, current: CurrentSite, request: Declare | Append | messages.TableRequest) -> Response:
-        """Return the response to a request. Raises CallerError if its outcome is unknown."""
+    async def respond(
+        self, current: CurrentSite, request: Declare | Append | messages.TableRequest, version: int
+    ) -> Response:
+        """Return the response to a request of a message version. Raises CallerError if its outcome is unknown."""
         if isinstance(request, Append):
             return await self._append(current, request)
         if isinstance(request, Declare):
@@ -87,7 +89,7 @@ class SiteTables:
             declared = self._declared_table(current(), request.table)
             if isinstance(request, Announce):
                 return await self._decide(current, request)
-            return await self._compare(current, declared, request)
+            return await self._compare(current, declared, request, version)
         except (_Refused, CallerError) as error:
             return _refusal(error)
 
@@ -182,7 +184,9 @@ class SiteTables:
 
     # --- comparisons --------------------------------------------------------------------------------------------------
 
-    async def _compare(self, current: CurrentSite, declared: _DeclaredTable, request: Compare | Repair) -> Response:
+    async def _compare(
+        self, current: CurrentSite, declared: _DeclaredTable, request: Compare | Repair, version: int
+    ) -> Response:
         wanted = None
         if isinstance(request, Repair) and request.rows is not None:  # even if busy: it extends the list of devices
             wanted = await self._decode(current(), declared, request.rows, request.piece.of_attributes)
@@ -194,7 +198,7 @@ class SiteTables:
             if isinstance(stored, Extent):
                 return messages.Oversized(stored)
             if isinstance(request, Compare):
-                return await self._workers.run(_checksums, mapping, stored, request, pool=Pool.LONG)
+                return await self._workers.run(_checksums, mapping, stored, request, version, pool=Pool.LONG)
             horizon = _record_of(current(), request.table.name).horizon
             differences = await self._workers.run(
                 _differences, mapping, wanted, stored, request, horizon, pool=Pool.LONG
@@ -262,8 +266,8 @@ def _record_of(site: Site, table: str) -> SiteTable:
     return record
 
 
-def _checksums(mapping: TableMapping, stored: LinkRows, request: Compare) -> Response:
-    cells = cell_checksums(mapping, stored, request.grid).astype("<u8")
+def _checksums(mapping: TableMapping, stored: LinkRows, request: Compare, version: int) -> Response:
+    cells = cell_checksums(mapping, stored, request.grid, version).astype("<u8")
     if cells.sum(keepdims=True).tobytes() == request.checksum:
         return messages.Checksums(None)
     return messages.Checksums(cells.tobytes() if len(stored) else b"")
