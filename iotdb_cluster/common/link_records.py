@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals
@@ -109,6 +110,17 @@ class SiteTable(msgspec.Struct, frozen=True):
     held_until: int = INT64_MIN
 
 
+class ColumnBindings(msgspec.Struct, frozen=True):
+    """The columns of a center's table that one site keeps using when they are renamed. Since level 9."""
+
+    table_id: int
+    edge_table: str = ""  # as in the site's last accepted declaration
+    site_tag: int | None = None  # the id of the column with the site's name; None until a declaration is accepted
+    tags: tuple[tuple[str, int], ...] = ()  # each sent name with its column id, in the edge's order
+    contested: tuple[tuple[str, int], ...] = ()  # the same for columns whose name a site needs for another type
+    renames: int = 0  # of the table's columns; after each one, the site compares all rows
+
+
 class SiteReport(msgspec.Struct, frozen=True, array_like=True):
     """What an edge last said about its link. The center had all changes before `complete_until_ms` of its clock."""
 
@@ -138,6 +150,10 @@ class Site(msgspec.Struct, frozen=True):
     contact_ms: int | None = None
     report: SiteReport = SiteReport()
     tables: tuple[SiteTable, ...] = ()
+    bindings: dict[str, ColumnBindings] | UnsetType = UNSET  # by table name, also for refused tables
+
+    def bindings_of(self, table: str) -> ColumnBindings | None:
+        return (self.bindings or {}).get(table)
 
     def table(self, name: str) -> SiteTable | None:
         return next((table for table in self.tables if table.name == name), None)

@@ -60,6 +60,7 @@ class Declaration(_Message, frozen=True):
     table: TableKey
     origin: Token
     columns: Annotated[tuple[DeclaredColumn, ...], msgspec.Meta(max_length=COLUMNS_MAX)]
+    edge_table: Annotated[str, msgspec.Meta(max_length=128)] = ""  # the same for all links of one cluster's table
 
 
 class Batch(_Message, frozen=True):

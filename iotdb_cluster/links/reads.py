@@ -120,6 +120,34 @@ def has_devices(mapping: TableMapping) -> Steps[bool]:
     return False
 
 
+def used_tags(mapping: TableMapping) -> Steps[set[str]]:
+    """Return the tags of the center's table in which any device of the site has a value."""
+    tags = {tag.name for tag in mapping.table.tags}
+    used: set[str] = set()
+    request: ListTableDevices | None = _first_request(mapping)
+    while request is not None and used != tags:
+        devices, request = yield from _device_page(mapping, request, tags)
+        devices = _of_site(mapping, devices)
+        used |= {name for name in tags - used if _label(devices, name).mask().any()}
+    return used
+
+
+def former_site_tag(mapping: TableMapping, site_tag: str, site: str) -> Steps[str | None]:
+    """Return a tag that has a site's name in a device without a value in `site_tag`, or None if there is none."""
+    path = mapping.table.storage_path
+    tags = [tag.name for tag in mapping.table.tags]
+    prefix = f"{path}.{tag_node(None)}" if tags[:1] == [site_tag] else path
+    request: ListTableDevices | None = ListTableDevices(path, (prefix,))
+    while request is not None:
+        devices, request = yield from _device_page(mapping, request, tags)
+        if site_tag in tags:
+            devices = devices.take(np.flatnonzero(~_label(devices, site_tag).mask()))
+        for name in tags:
+            if len(_of_site(replace(mapping, site_tag=(name, site)), devices)):
+                return name
+    return None
+
+
 def first_row_time(mapping: TableMapping, low: int, high: int) -> Steps[int | None]:
     """Return the time of the first row in [low, high], or None. All three are in the center's precision."""
     first, last = local_range(mapping, low, high)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from msgspec import structs
 
-from iotdb_cluster.common.link_records import LinkedTable, Site
+from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.link_records import Link, LinkedTable, Site
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.links.messages import DeclaredColumn
 from iotdb_cluster.tables import changes
@@ -33,6 +34,22 @@ def table_names(tables: Sequence[Table], records: Sequence[LinkedTable]) -> dict
         if not displaced:
             return names
         names |= {table.id: table.name for table in displaced}
+
+
+def misdirected_tables(tables: Sequence[Table], link: Link) -> dict[int, Finding]:
+    """Return a warning for each linked table that was renamed to a name under which another was sent, by id."""
+    names = table_names(tables, link.tables)
+    sent_names = {record.name for record in link.tables if record.center_version}
+    return {
+        table.id: Finding(
+            False,
+            f"the link '{link.name}' sends '{table.name}' under its first name, '{names[table.id]}', "
+            f"so its rows do not reach the center's '{table.name}'",
+            "to send all tables under their present names, drop the link and create it again",
+        )
+        for table in tables
+        if names[table.id] != table.name and table.name in sent_names
+    }
 
 
 def updated_record(record: LinkedTable, table: Table, databases: Collection[int]) -> LinkedTable:
@@ -65,35 +82,34 @@ def columns_by_sent_name(record: LinkedTable, table: Table) -> dict[str, TableCo
 # --- at the center ----------------------------------------------------------------------------------------------------
 
 
-def needed_change(
-    site: Site, name: str, table: Table | None, declared: Sequence[DeclaredColumn]
-) -> changes.AnyChange | None:
-    """Return the next change after which the center's table can store these columns, or None if it can already.
-
-    Raises CallerError if no change would help.
-    """
-    _check_declaration(site, name, declared)
+def table_creation(site: Site, name: str, declared: Sequence[DeclaredColumn]) -> changes.CreateTable:
+    """Return the change that creates the center's table for these columns."""
     columns = [TableColumn(column.name, column.type, column.category) for column in declared]
     times = [column for column in columns if column.category is Category.TIME]
     others = [column for column in columns if column.category is not Category.TIME]
-    if table is None:
-        site_tag = TableColumn(site.tag, ClientType.STRING, Category.TAG)
-        return changes.CreateTable(site.database, name, (*times, site_tag, *others), if_not_exists=True)
-    if not table.is_base_table:
-        raise semantic_error(f"'{table.full_name}' is a view at the center: rename or drop it there")
-    if all(tag.name != site.tag for tag in table.tags):
-        text = f"the table '{table.full_name}' at the center has no tag '{site.tag}'"
-        raise semantic_error(f"{text}: add that tag, or rename the table there")
-    needed = {column.name: _needed_type(table, column) for column in others if column.name in table.by_name}
-    if missing := [column for column in others if column.name not in needed]:
-        return changes.AddColumns(site.database, table=name, columns=tuple(missing), if_column_not_exists=True)
-    for column_name, kind in needed.items():
-        if kind is not table.by_name[column_name].type:
-            return changes.SetColumnType(site.database, table=name, column=column_name, new_type=kind)
+    site_tag = TableColumn(site.tag, ClientType.STRING, Category.TAG)
+    return changes.CreateTable(site.database, name, (*times, site_tag, *others), if_not_exists=True)
+
+
+def needed_change(
+    table: Table, declared: Sequence[DeclaredColumn], stored: Mapping[str, TableColumn]
+) -> changes.AnyChange | None:
+    """Return the next change after which the center's table can store these columns, or None if it can already.
+
+    `stored` has the existing columns by their declared names. Raises CallerError if no change would help.
+    """
+    sent = [column for column in declared if column.category is not Category.TIME]
+    needed = {column.name: _needed_type(column, stored[column.name]) for column in sent if column.name in stored}
+    if missing := tuple(TableColumn(item.name, item.type, item.category) for item in sent if item.name not in stored):
+        return changes.AddColumns(table.database, table=table.name, columns=missing, if_column_not_exists=True)
+    for name, kind in needed.items():
+        if kind is not stored[name].type:
+            return changes.SetColumnType(table.database, table=table.name, column=stored[name].name, new_type=kind)
     return None
 
 
-def _check_declaration(site: Site, name: str, declared: Sequence[DeclaredColumn]) -> None:
+def check_declaration(site: Site, name: str, declared: Sequence[DeclaredColumn]) -> None:
+    """Raise CallerError if no table of the center could have these names."""
     names = [column.name for column in declared]
     if site.tag in names:
         text = f"the center stores the site's name in the column '{site.tag}', which this table also has"
@@ -105,19 +121,24 @@ def _check_declaration(site: Site, name: str, declared: Sequence[DeclaredColumn]
         raise semantic_error("the names of a table and its columns must be distinct and in lower case")
 
 
-def _needed_type(table: Table, sent: TableColumn) -> ClientType:
-    """Return the narrowest type that holds the center's and the edge's column. Raises CallerError if there is none."""
-    stored = table.by_name[sent.name]
+def common_type(sent: DeclaredColumn, stored: TableColumn) -> ClientType | None:
+    """Return the narrowest type that holds the edge's and the center's column, or None if they conflict."""
+    if stored.category is not sent.category:
+        return None
     holding = _STRINGS if sent.type in _STRINGS else (sent.type, *WIDER_TYPES.get(sent.type, ()))
-    common = [kind for kind in (stored.type, *WIDER_TYPES.get(stored.type, ())) if kind in holding]
-    if stored.category is not sent.category or not common:
+    return next((kind for kind in (stored.type, *WIDER_TYPES.get(stored.type, ())) if kind in holding), None)
+
+
+def _needed_type(sent: DeclaredColumn, stored: TableColumn) -> ClientType:
+    if (kind := common_type(sent, stored)) is None:
         kinds = [f"{column.type.name} {column.category.name}" for column in (sent, stored)]
         text = f"the column '{sent.name}' is {kinds[0]} at the edge, but {kinds[1]} at the center"
         raise semantic_error(f"{text}: rename it at the center, or at the edge if it has never been sent")
-    return common[0]
+    return kind
 
 
 def copy_version(site: Site, table: Table) -> str:
     """Return a text that changes whenever the center's table may have lost rows or values that a site has sent."""
     dropped_columns = table.next_column_id - len(table.columns)
-    return f"{site.history[:32]}/{table.id}/{dropped_columns}/{table.ttl_ms}"
+    renames = bindings.renames if (bindings := site.bindings_of(table.name)) else 0
+    return f"{site.history[:32]}/{table.id}/{dropped_columns + renames}/{table.ttl_ms}"

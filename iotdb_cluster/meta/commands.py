@@ -13,7 +13,15 @@ import msgspec
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
-from iotdb_cluster.common.link_records import Connection, Link, LinkedTable, LinkOptions, Site, SiteReport
+from iotdb_cluster.common.link_records import (
+    ColumnBindings,
+    Connection,
+    Link,
+    LinkedTable,
+    LinkOptions,
+    Site,
+    SiteReport,
+)
 from iotdb_cluster.common.mqtt_rules import MqttRule
 from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.meta.backups import CompletedBackup
@@ -532,6 +540,15 @@ class RecordSiteSource(_Command, tag="record_site_source"):
     now: int
 
 
+class BindSiteColumns(_Command, tag="bind_site_columns"):
+    """Record a site's columns of a table, unless it was replaced or has had another rename. Since level 9."""
+
+    site: str
+    token: str
+    table: str
+    bindings: ColumnBindings
+
+
 class ChargeDeletes(_Command, tag="charge_deletes"):
     """Count `rows` that a site is about to remove, or hold all `announced` ones. Result: whether it may proceed."""
 
@@ -738,10 +755,17 @@ LinkCommand: TypeAlias = (
     | AcceptLinkGaps
 )
 SiteCommand: TypeAlias = (
-    CreateSite | DropSite | DecideDeletes | AcceptConnection | RecordSiteSource | ChargeDeletes | RecordSiteContact
+    CreateSite
+    | DropSite
+    | DecideDeletes
+    | AcceptConnection
+    | RecordSiteSource
+    | BindSiteColumns
+    | ChargeDeletes
+    | RecordSiteContact
 )
 SenderCommand: TypeAlias = OfferConnection | ConfirmConnection | RecordLinkedTable | RecordLinkProgress
-ReceiverCommand: TypeAlias = AcceptConnection | RecordSiteSource | ChargeDeletes | RecordSiteContact
+ReceiverCommand: TypeAlias = AcceptConnection | RecordSiteSource | BindSiteColumns | ChargeDeletes | RecordSiteContact
 ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand  # frequent, and in no cache
 FullRestoreCommand: TypeAlias = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore
 PartialRestoreCommand: TypeAlias = BeginPartialRestore | StageTable | PublishTables | PublishTree | AbortPartialRestore

@@ -47,6 +47,7 @@ class Features(NamedTuple):
     saved_queries: bool  # the catalog has views that are defined by a query
     device_searches: bool  # a request for a table's devices can name values of a tag that does not lead their paths
     link_messages_2: bool  # links and sites can use version 2 of their messages
+    column_bindings: bool  # a center records the columns of each site, and counts their renames
 
 
 FEATURE_LEVELS: Final = {
@@ -68,6 +69,7 @@ FEATURE_LEVELS: Final = {
     "saved_queries": 8,
     "device_searches": 8,
     "link_messages_2": 9,
+    "column_bindings": 9,
 }
 
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.link_records import Connection, Site, SiteTable
+from iotdb_cluster.common.link_records import ColumnBindings, Connection, Site, SiteTable
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.named_records import NamedRecords
 from iotdb_cluster.meta.table_catalog import TableCatalog
@@ -20,6 +20,7 @@ from iotdb_cluster.tables.errors import semantic_error
 SITES_MAX = 1_000
 SITE_TABLES_MAX = 1_000
 FORMER_IDENTITIES_MAX = 8
+_TOO_MANY_TABLES = f"a site can send at most {SITE_TABLES_MAX} tables: link fewer of them"
 
 
 class Sites(NamedRecords[Site]):
@@ -59,7 +60,17 @@ class Sites(NamedRecords[Site]):
         """Remove the records of tables that no longer exist. If one returns with rows, that is a break."""
         for site in self.all():
             tables = tuple(table for table in site.tables if catalog.get(site.database, table.name) is not None)
-            self._store(replace(site, tables=tables))
+            bindings = {name: item for name, item in (site.bindings or {}).items() if catalog.get(site.database, name)}
+            self._store(replace(site, tables=tables, bindings=bindings or msgspec.UNSET))
+
+    def count_rename(self, catalog: TableCatalog, database: str, name: str) -> None:
+        """Make the sites of a table compare all of its rows, because one of its columns has been renamed."""
+        if (table := catalog.get(database, name)) is None:
+            return
+        for site in self.all():
+            if site.database == database and (site.bindings_of(name) or site.table(name)):
+                bindings = site.bindings_of(name) or ColumnBindings(table.id)
+                self._store_bindings(site, name, replace(bindings, renames=bindings.renames + 1))
 
     def apply(self, command: commands.SiteCommand, auth: AuthState, catalog: TableCatalog) -> int | None:
         match command:
@@ -77,6 +88,8 @@ class Sites(NamedRecords[Site]):
                     return False
                 if isinstance(command, commands.ChargeDeletes):
                     return self._charge(site, command)
+                if isinstance(command, commands.BindSiteColumns):
+                    return self._bind(site, command, catalog)
                 if isinstance(command, commands.RecordSiteSource):
                     self._record_source(site, command)
                 else:
@@ -87,6 +100,20 @@ class Sites(NamedRecords[Site]):
     def _store_table(self, site: Site, table: SiteTable) -> None:
         tables = {**{other.name: other for other in site.tables}, table.name: table}
         self._store(replace(site, tables=tuple(tables[name] for name in sorted(tables))))
+
+    def _store_bindings(self, site: Site, table: str, bindings: ColumnBindings) -> None:
+        self._store(replace(site, bindings=dict(sorted({**(site.bindings or {}), table: bindings}.items()))))
+
+    def _bind(self, site: Site, command: commands.BindSiteColumns, catalog: TableCatalog) -> bool:
+        table = catalog.get(site.database, command.table)
+        earlier = site.bindings_of(command.table)
+        bindings = command.bindings
+        if table is None or table.id != bindings.table_id or (earlier and earlier.renames != bindings.renames):
+            return False
+        if earlier is None and site.table(command.table) is None and len(site.bindings or ()) >= SITE_TABLES_MAX:
+            raise semantic_error(_TOO_MANY_TABLES)
+        self._store_bindings(site, command.table, bindings)
+        return True
 
     def _create(self, command: commands.CreateSite, auth: AuthState, catalog: TableCatalog) -> None:
         site = command.site
@@ -137,7 +164,7 @@ class Sites(NamedRecords[Site]):
         table = site.table(command.table)
         if table is None:
             if len(site.tables) >= SITE_TABLES_MAX:
-                raise semantic_error(f"a site can send at most {SITE_TABLES_MAX} tables: link fewer of them")
+                raise semantic_error(_TOO_MANY_TABLES)
             horizon = command.now if command.has_rows else INT64_MIN
             self._store_table(site, SiteTable(command.table, command.origin, horizon))
         elif table.source != command.origin:

@@ -523,6 +523,9 @@ class MetaState:
                 )
                 if command.change.get("type") in _CHANGES_THAT_FREE_NAMES:
                     self.sites.forget_dropped_tables(self.tables)
+                is_rename = command.change.get("type") == "RenameColumn" and "refused" not in value
+                if is_rename and self.features.column_bindings:
+                    self.sites.count_rename(self.tables, command.change["database"], command.change["table"])
                 return value
             case commands.CreateContinuousQuery():
                 self.continuous.create(index, command)

@@ -19,6 +19,8 @@ from iotdb_cluster.coordinator.links.reports import (
     lag_ms,
     tolerated_lag_ms,
 )
+from iotdb_cluster.links.schemas import misdirected_tables
+from iotdb_cluster.meta.links import linked_tables
 
 TABLES_SHOWN_MAX = 5
 
@@ -95,6 +97,8 @@ async def check_links(node: NodeContext) -> nodetool.LinkCheckup:
         *(finding for item in links for finding in (*_connection_findings(now_ms, item), *_table_findings(item))),
         *(finding for status in sites for finding in _site_findings(now_ms, status)),
     ]
+    for link in node.meta.state.links.all():
+        findings += misdirected_tables(linked_tables(node.meta.state.tables, link), link).values()
 
     def row(name: str, state: str, complete_until_ms: int | None, held_rows: int) -> nodetool.LinkEnd:
         return nodetool.LinkEnd(name, state, lag_ms(now_ms, complete_until_ms), complete_until_ms, held_rows)

@@ -10,7 +10,15 @@ import pytest
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
-from iotdb_cluster.common.link_records import Connection, Link, LinkedTable, LinkOptions, Site, SiteReport
+from iotdb_cluster.common.link_records import (
+    ColumnBindings,
+    Connection,
+    Link,
+    LinkedTable,
+    LinkOptions,
+    Site,
+    SiteReport,
+)
 from iotdb_cluster.common.mqtt_rules import MqttRule
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.table_paths import is_table_path
@@ -39,7 +47,9 @@ RESTORED = {
     "LinkOptions": "interval_ms max_rate since ca_file proxy",
     "LinkedTable": "id name columns breaks center_version databases",
     "Sites": "_by_name",
-    "Site": "name user database tag deletes_per_day created_ms identity former_identities contact_ms report tables",
+    "Site": "name user database tag deletes_per_day created_ms identity former_identities contact_ms report tables "
+    "bindings",
+    "ColumnBindings": "table_id edge_table site_tag tags contested renames",
     "SiteReport": "interval_ms complete_until_ms problems",
     "SiteTable": "name source horizon day removed approved held held_until",
     "MqttRules": "_by_name",
@@ -101,6 +111,7 @@ SITE_COMMANDS = (
     commands.AcceptConnection("north", "first edge", None, "a"),
     commands.AcceptConnection("north", "second edge", None, "b"),
     commands.RecordSiteSource("north", "b", "pumps", "origin", True, 50),
+    commands.BindSiteColumns("north", "b", "pumps", ColumnBindings(1, "edge/1", 1, (("a", 2),), (("b", 3),), 1)),
     commands.ChargeDeletes("north", "b", "pumps", 10, 10, 60, 50, 9),
     commands.ChargeDeletes("north", "b", "pumps", 10, 200_000, 60, 50, 9),
     commands.DecideDeletes("north", True, 70),

@@ -69,6 +69,23 @@ def test_healthy_link_is_complete_at_both_ends(pair: LinkedClusters) -> None:
     assert [row[:3] for row in pair.edge("VERIFY LINK center")] == [("meters", "EQUAL", 2)]
 
 
+def test_a_table_that_takes_the_name_of_a_sent_one_gets_a_warning(pair: LinkedClusters) -> None:
+    pair.edge("CREATE TABLE meters_new (meter TAG, kw DOUBLE)")
+    pair.flush()
+    pair.edge("ALTER TABLE meters RENAME TO meters_old")
+    assert (pair.edge.message, problems(pair, pair.edge)) == ("", [])
+    pair.edge("ALTER TABLE meters_new RENAME TO meters")
+    ((_, warning),) = problems(pair, pair.edge)
+    assert "sends 'meters' under its first name, 'meters_new'" in warning
+    assert warning in pair.edge.message
+    pair.edge("DROP LINK center")
+    pair.link()
+    pair.edge("INSERT INTO meters VALUES (now(), 'c', 4)")
+    pair.flush()
+    assert pair.center("SELECT sum(kw) FROM meters") == [(7.0,)]
+    assert problems(pair, pair.edge) == []
+
+
 def test_outage_shows_the_lag_and_the_delay_of_expiry(pair: LinkedClusters) -> None:
     pair.wan.is_cut = True
     pair.edge("INSERT INTO meters VALUES (now(), 'a', 3)")

@@ -103,7 +103,9 @@ class DeclaredTable:
         columns = columns_by_sent_name(self._record, table)
         declared = tuple(DeclaredColumn(name, column.type, column.category) for name, column in columns.items())
         self.key = TableKey(self.name, node.world.random.getrandbits(KEY_BITS))
-        return Declaration(self.key, f"{link.identity}/{table.id}/{self._record.breaks}", declared)
+        edge_table = f"{node.meta.state.nodes[0].incarnation:x}/{table.id}"
+        origin = f"{link.identity}/{table.id}/{self._record.breaks}"
+        return Declaration(self.key, origin, declared, edge_table=edge_table)
 
     async def accept(self, response: Declared | Refusal) -> TableMapping:
         """Apply the center's response to the last declaration. Raises CallerError or TableRefused."""

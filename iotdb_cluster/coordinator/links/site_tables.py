@@ -120,16 +120,17 @@ class SiteTables:
             raise _Refused(Reason.UNDECLARED)
         if declared.version != copy_version(site, table):
             raise _Refused(Reason.UNDECLARED)
+        if self._node.meta.state.features.column_bindings and site.bindings_of(name) is None:
+            raise _Refused(Reason.UNDECLARED)  # it was declared during the upgrade
         if table is not declared.mapping.table:
-            earlier = declared.mapping.table.by_name
-            names = list(declared.mapping.columns)
+            earlier = declared.mapping.columns
             if any(
-                (column := table.by_name.get(item)) is None
-                or (column.id, column.type) != (earlier[item].id, earlier[item].type)
-                for item in (*names, site.tag)
+                (column := table.by_name.get(item.name)) is None or (column.id, column.type) != (item.id, item.type)
+                for item in (*earlier.values(), declared.mapping.table.by_name[site.tag])
             ):
                 raise _Refused(Reason.UNDECLARED)
-            declared.mapping = mapping_of(site, table, names)
+            columns = {sent: table.by_name[item.name] for sent, item in earlier.items()}
+            declared.mapping = mapping_of(site, table, columns)
         return declared
 
     async def _decode(self, site: Site, declared: _DeclaredTable, data: bytes, of_attributes: bool = False) -> LinkRows:

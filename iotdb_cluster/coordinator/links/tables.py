@@ -73,6 +73,14 @@ class TableRowStore:
         """Return whether the site has any device in the center's table."""
         return await self._query(mapping, lambda: reads.has_devices(mapping))
 
+    async def used_tags(self, mapping: TableMapping) -> set[str]:
+        """Return the tags of the center's table in which any device of the site has a value."""
+        return await self._query(mapping, lambda: reads.used_tags(mapping))
+
+    async def former_site_tag(self, mapping: TableMapping, site_tag: str, site: str) -> str | None:
+        """Return a tag that has a site's name in a device without a value in `site_tag`, or None."""
+        return await self._query(mapping, lambda: reads.former_site_tag(mapping, site_tag, site))
+
     async def settle(self, mapping: TableMapping) -> None:
         """Wait until the deletes and statements that are now changing the table's rows have ended."""
         deadline = self._node.write_deadline()

@@ -20,8 +20,10 @@ from iotdb_cluster.coordinator.schema.ttl_notice import PendingTtlNotice
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
 from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
+from iotdb_cluster.links.schemas import misdirected_tables
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.column_types import with_column_type
+from iotdb_cluster.meta.links import linked_tables
 from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.sql.ast import statements as tree
 from iotdb_cluster.tables import changes
@@ -88,6 +90,8 @@ class DefinitionStatements:
             await self._dropped_columns.purge(before, deadline)
         if before is not None and isinstance(change, _AFFECTS_READERS):
             warning = f"{warning} {await self._review_readers(before)}".strip()
+        if before is not None and isinstance(change, changes.RenameTable):
+            warning = " ".join([warning, *_link_warnings(node, before)]).strip()
         return notice.completion(warning)
 
     async def _columns(
@@ -161,6 +165,12 @@ async def change_catalog(
         and (view := node.meta.state.tables.get(change.database, change.table))
     ):
         await freeze_erased_windows(node, view, deadline)
+
+
+def _link_warnings(node: NodeContext, renamed: Table) -> list[str]:
+    state = node.meta.state
+    by_link = (misdirected_tables(linked_tables(state.tables, link), link) for link in state.links.all())
+    return [f"Warning: {item.sentence}." for findings in by_link if (item := findings.get(renamed.id))]
 
 
 def _binds_source(node: NodeContext, change: changes.AnyChange) -> bool:
