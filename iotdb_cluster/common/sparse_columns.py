@@ -24,14 +24,17 @@ from iotdb_cluster.common.columns import (
     offsets_of,
     spread,
 )
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 
-ROWS_PER_VALUE_MIN = 8  # a fuller column is handled faster with a cell for every row
-SPARSE_ROWS_MIN = 32  # a shorter one is, too
+ROWS_PER_VALUE_MIN = tunable(8, sparse=1.25)  # a fuller column is handled faster with a cell for every row
+SPARSE_ROWS_MIN = tunable(32, tests=(4,), sparse=2)  # a shorter one is, too
 SPARSE_VALUE_CELLS = 2  # the memory of a value with its row number, in cells of eight bytes
-STACK_VALUES_MAX = 1 << 15  # a larger stack would save no more calls, and not fit in the CPU's cache
-SLICED_VALUES_MIN = 256  # passing over fewer values costs less than cutting a column to the wanted rows
-SEARCHED_SHARE_MAX = 1 / 32  # fewer rows of a column are looked up by binary search
+# A larger stack would save no more calls, and not fit in the CPU's cache.
+STACK_VALUES_MAX = tunable(1 << 15, sparse=16)
+# Passing over fewer values costs less than cutting a column to the wanted rows.
+SLICED_VALUES_MIN = tunable(256, sparse=2)
+SEARCHED_SHARE_MAX = tunable(1 / 32, tests=(0, 1))  # fewer rows of a column are looked up by binary search
 
 
 def is_sparse(values: int, rows: int) -> bool:

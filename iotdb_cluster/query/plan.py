@@ -12,6 +12,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, RowBatch, concat_rows
 from iotdb_cluster.common.limits import QUERY_SERIES_MAX, RESPONSE_BYTES_MAX, RESULT_COLUMNS_MAX
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
@@ -19,7 +20,7 @@ from iotdb_cluster.query.operators.basic import Memory, Operator
 from iotdb_cluster.query.operators.states import StateReader
 from iotdb_cluster.query.requests import Request, Steps
 
-PARTS_JOINED_MAX = 64  # a fetch concatenates this many batches at a time
+PARTS_JOINED_MAX = tunable(64, tests=(2,))  # a fetch concatenates this many batches at a time
 
 T = TypeVar("T")
 

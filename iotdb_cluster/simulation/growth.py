@@ -162,7 +162,7 @@ class GrowthScenario:
         warm_up_parsers()
         with (
             cheap_passwords(),
-            small_groups(),
+            small_groups(self.seed),
             small_steps(),
             Simulation(self.seed, debug=debug, skew_ms=200.0, drift=0.01) as simulation,
         ):

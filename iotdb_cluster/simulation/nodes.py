@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from typing import Any
-from unittest.mock import patch
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.common.errors import CallerError
@@ -20,10 +19,9 @@ from iotdb_cluster.dialects import DIALECTS
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.client import UNKNOWN_OUTCOME_CODES, InsertRow, SimulatedClient, send_admin_request
+from iotdb_cluster.simulation.thresholds import draw_thresholds, preset, use_thresholds
 from iotdb_cluster.simulation.world import NodeMain
 from iotdb_cluster.sql import warm_up
-from iotdb_cluster.storage.chunk import layout, multi_device_statistics
-from iotdb_cluster.storage.maintenance import rewrite
 
 META_PORT, DATA_PORT, CLIENT_PORT, NODETOOL_PORT = 9003, 40010, 55560, 31999
 PARTITION_MS = 1_000
@@ -84,17 +82,13 @@ def scrub_settings(seed: int) -> dict[str, Any]:
     return {"scrub_interval_ms": 4_000} if seed % 3 else {}
 
 
-@contextmanager
-def small_groups() -> Iterator[None]:
-    """Lower the storage thresholds, so that tiny fleets get row groups as well as table groups of several pages."""
-    with (
-        patch.object(rewrite, "SHORT_ROWS", 4),
-        patch.object(layout, "MULTI_DEVICE_PAGE_ROWS", 8),
-        patch.multiple(
-            multi_device_statistics, TOTALS_DEVICE_ROWS_MIN=1, TOTALS_GROUP_ROWS_MIN=16, TOTALS_SHARE_MAX=100
-        ),
-    ):
-        yield
+def small_groups(seed: int | None = None) -> AbstractContextManager[None]:
+    """Lower the storage thresholds, so that tiny fleets get row groups as well as table groups of several pages.
+
+    A seed also draws test values for the other thresholds.
+    """
+    drawn = {} if seed is None else draw_thresholds(seed)
+    return use_thresholds(drawn | preset("small_groups"))
 
 
 def warm_up_parsers() -> None:

@@ -247,7 +247,7 @@ class Swarm:
         drift = CLOCK_DRIFT_MAX / 2 if self.shape.leader_lease else 0.01
         with (
             cheap_passwords(),
-            small_groups(),
+            small_groups(self.seed),
             small_steps(),
             Simulation(self.seed, debug=debug, skew_ms=self.shape.skew_ms, drift=drift) as simulation,
         ):

@@ -24,12 +24,14 @@ from operator import methodcaller
 from pathlib import Path
 from typing import Any, TypeVar
 
+from iotdb_cluster.simulation.thresholds import draw_thresholds
 from tests.query.fleet_scripts import FleetScript, Records
 from tests.query.model import Query, Refused, Row, float32
 from tests.query.scripts import Change, Script
 from tests.query.tree_scripts import TreeScript
 from tests.support.processes import Processes
 from tests.support.replay import Case, TranscriptSession, same
+from tests.support.tuned_nodes import tuned
 
 T = TypeVar("T")
 HOST = "127.0.0.1"
@@ -301,8 +303,14 @@ def main() -> int:
     with (
         tempfile.TemporaryDirectory() as scratch,
         Processes(Path(scratch) / "one", 1, 1, timestamp_precision=options.precision) as single,
-        Processes(Path(scratch) / "three", 3, 3, timestamp_precision=options.precision, **SHARDS) as three,
-        Processes(Path(scratch) / "four", 4, 1, timestamp_precision=options.precision, shard_min_devices=1) as four,
+        tuned(
+            Processes(Path(scratch) / "three", 3, 3, timestamp_precision=options.precision, **SHARDS),
+            draw_thresholds(options.seed, share=0.6),
+        ) as three,
+        tuned(
+            Processes(Path(scratch) / "four", 4, 1, timestamp_precision=options.precision, shard_min_devices=1),
+            draw_thresholds(f"four/{options.seed}"),
+        ) as four,
     ):
         ports = [single.ports, three.ports, four.ports]
         fleet_every = 1 if options.fleets else FLEET_EVERY

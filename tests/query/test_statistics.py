@@ -19,6 +19,7 @@ from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.rpc.handler import InsertKind
+from iotdb_cluster.simulation.thresholds import preset, use_thresholds
 from iotdb_cluster.storage import statistics_disabled
 from tests.query.naive_points import rounded
 from tests.support.simulated_cluster import Trial
@@ -32,13 +33,6 @@ TYPES = {
     "f": DataType.FLOAT,
     "r": DataType.DOUBLE,  # encoded with RLE in the tree
     "n": DataType.INT64,
-}
-SMALL_LIMITS = {
-    "chunk.layout.MULTI_DEVICE_PAGE_ROWS": 24,
-    "maintenance.rewrite.SHORT_ROWS": 30,
-    "chunk.multi_device_statistics.TOTALS_DEVICE_ROWS_MIN": 1,
-    "chunk.multi_device_statistics.TOTALS_GROUP_ROWS_MIN": 1,
-    "chunk.multi_device_statistics.TOTALS_SHARE_MAX": 100,
 }
 
 
@@ -193,12 +187,11 @@ def check_equivalence(history: History) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("STATISTICS_SEEDS", "1"))))
-def test_statistics_and_redundant_conditions_change_no_result(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, limit in SMALL_LIMITS.items():
-        monkeypatch.setattr(f"iotdb_cluster.storage.{name}", limit)
-    monkeypatch.setattr("iotdb_cluster.query.aggregation.device_states.BISECTED_ROWS_MIN", 4)
-    monkeypatch.setattr("iotdb_cluster.query.aggregation.device_states.SORTED_ROWS_MIN", 1)
-    with Trial(seed, nodes=1, replication=1, partition_interval_ms=SHARD_TICKS * TICK) as trial:
+def test_statistics_and_redundant_conditions_change_no_result(seed: int) -> None:
+    with (
+        use_thresholds(preset("statistics")),
+        Trial(seed, nodes=1, replication=1, partition_interval_ms=SHARD_TICKS * TICK) as trial,
+    ):
         history = History(trial, seed)
         for change in (history.load, history.disturb, history.compact_and_expire):
             change()

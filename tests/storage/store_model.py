@@ -6,7 +6,7 @@ import random
 import re
 import struct
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from hashlib import blake2b
 from typing import Any
@@ -18,6 +18,7 @@ from iotdb_cluster.common.blocks import Block, Devices, RowBlock, Tablet, shape_
 from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.sparse_columns import compact as compact_column
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.simulation.thresholds import preset, use_thresholds
 from iotdb_cluster.storage import ReadInterface, ShardId, ShardReader, Store, digest_of, scan_devices
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.latest.search import SCALAR_DEVICES_MAX
@@ -30,63 +31,6 @@ MIN, MAX = -(1 << 63), (1 << 63) - 1
 KINDS = list(DataType)
 FLOATS = [0.0, -0.0, 1.5, -2.25, 0.1, float("nan"), float("inf"), float("-inf"), 1e300, 5e-324, 1e-3, 123456.789]
 DEVICES = ["root.sg.d0", "root.sg.d1", "root.sg.d10", "root.sg.d1.x"]
-TINY_LIMITS = {
-    "chunk.layout.MULTI_DEVICE_PAGE_ROWS": 5,
-    "chunk.multi_device_writer.PAGE_BYTES_MAX": 200,
-    "chunk.multi_device_statistics.TOTALS_DEVICE_ROWS_MIN": 2,
-    "chunk.multi_device_statistics.TOTALS_GROUP_ROWS_MIN": 16,
-    "chunk.multi_device_statistics.TOTALS_SHARE_MAX": 100,
-    "chunk.multi_device_reader.ROWS_PER_STEP": 7,
-    "codecs.numbers.LINE_CELLS_MIN": 2,
-    "read.overlap.COMPARED_ROWS_PER_STEP": 10,
-    "read.shard_scan.SMALL_PIECE_CELLS": 20,
-    "read.shard_scan.PAGE_CACHE_BYTES": 600,
-    "chunk.writer.MULTI_DEVICE_ROWS_MAX": 20,
-    "maintenance.rewrite.SHORT_ROWS": 12,
-    "maintenance.rewrite.FEW_DEVICES": 2,
-    "maintenance.rewrite.LONG_ROWS": 30,
-    "read.inventory.GROUP_SLICE_CELLS": 90,
-    "rows.grouping.SMALL_GROUP_DEVICES": 2,
-    "latest.multi_device.SLICE_CELLS": 20,
-    "read.digest.DEVICES_PER_STEP": 3,
-    "rows.device_names.NAMES_PER_STEP": 2,
-    "rows.device_names.SAMPLES_PER_STEP": 2,
-    "memory.buffers.PACKED_BYTES_MAX": 100,
-    "chunk.index.INLINE_DEVICES_MAX": 3,
-    "rows.device_set.SORTED_RUNS_MAX": 2,
-    "memory.memtable.OWN_BUFFER_ROWS_MIN": 10,
-    "memory.memtable.OWN_BUFFERS_MAX": 3,
-    "memory.buffers.MERGED_ROWS_MAX": 50,
-    "memory.buffers.EXTRACTION_COST_ROWS": 2,
-    "memory.buffers.SMALL_RUN_ROWS": 2,
-    "rows.device_names.SEARCHED_DEVICES_MAX": 1,
-    "rows.time_index.SAMPLE_ROWS": 3,
-    "read.sources.INDEXED_ROWS_MIN": 0,
-    "read.rare_values.GROUP_ROWS_MIN": 12,
-    "read.rare_values.RARE_ROWS_ALLOWED": 8,
-    "read.text_matching.STEP_BYTES": 7,
-    "chunk.page_filters.PAGE_VALUES_MIN": 2,
-    "chunk.page_filters.FILTERS_SHARE_MAX": 0.5,
-    "codecs.strings.DICTIONARY_CELLS_MIN": 2,
-}
-# With these, a column with a few nulls is sparse, and a device with three such columns is wide.
-SPARSE_LIMITS = {
-    "common.sparse_columns.ROWS_PER_VALUE_MIN": 1.25,
-    "common.sparse_columns.SPARSE_ROWS_MIN": 2,
-    "common.sparse_columns.SLICED_VALUES_MIN": 2,
-    "common.sparse_columns.STACK_VALUES_MAX": 16,
-    "storage.rows.grouping.SPARSE_FACTOR": 1.2,
-    "storage.rows.grouping.NARROW_SERIES_MAX": 2,
-    "storage.rows.grouping.ROW_VALUES_MIN": 1.1,
-    "storage.read.inventory.POOLING_GAIN_MIN": 1.2,
-    "storage.read.inventory.SPARSE_SLICE_VALUES": 2,
-    "storage.chunk.multi_device_writer.SPARSE_PAGE_VALUES": 3,
-    "storage.chunk.multi_device_writer.SPARSE_PAGE_BYTES_MAX": 600,
-    "storage.memory.memtable.MIXED_BUFFERS_MIN": 1,
-    "storage.memory.deferred_columns.PARTS_MAX": 4,
-    "storage.memory.deferred_columns.SORTED_SHARE_MAX": 0.7,
-    "storage.memory.deferred_columns.COLUMNS_PER_STEP": 2,
-}
 Series = tuple[str, str, DataType]
 
 
@@ -423,19 +367,15 @@ def tiny_pages() -> Iterator[None]:
         stack.enter_context(patch(f"{base}maintenance.jobs.COMPACTED_PAGE_ROWS", 12))
         stack.enter_context(patch(f"{base}chunk.writer.STATISTICS_ROWS", 2))
         stack.enter_context(patch(f"{base}chunk.writer.GROUP_ROWS_MAX", 24))
-        stack.enter_context(patch(f"{base}statistics.blocks.PACKED_BLOCKS_MIN", 5))
-        for name, value in TINY_LIMITS.items():
-            stack.enter_context(patch(base + name, value))
+        stack.enter_context(patch(f"{base}read.shard_scan.PAGE_CACHE_BYTES", 600))
+        stack.enter_context(patch(f"{base}latest.multi_device.SLICE_CELLS", 20))
+        stack.enter_context(use_thresholds(preset("tiny_pages")))
         yield
 
 
-@contextmanager
-def sparse_limits() -> Iterator[None]:
-    """Make stores treat the model's few columns and nulls as wide and sparse data."""
-    with ExitStack() as stack:
-        for name, value in SPARSE_LIMITS.items():
-            stack.enter_context(patch(f"iotdb_cluster.{name}", value))
-        yield
+def sparse_limits() -> AbstractContextManager[None]:
+    """Make stores treat a column with a few nulls as sparse, and a device with three such columns as wide."""
+    return use_thresholds(preset("sparse"))
 
 
 @contextmanager

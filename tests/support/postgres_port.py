@@ -2,7 +2,7 @@
 
 import os
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +12,7 @@ import psycopg
 
 from bench.harness.thrift import Session
 from tests.support.processes import Processes
+from tests.support.tuned_nodes import tuned
 from tests.support.write_interfaces import reserved_port
 
 
@@ -45,11 +46,15 @@ class PostgresNode:
 
 
 @contextmanager
-def postgres_node(directory: Path, **keys: Any) -> Iterator[PostgresNode]:
-    """Run a single node with these configuration keys."""
+def postgres_node(
+    directory: Path, thresholds: Mapping[str, float] | None = None, **keys: Any
+) -> Iterator[PostgresNode]:
+    """Run a single node with these test values of thresholds, and configuration keys."""
     with (
         reserved_port() as port,
-        Processes(directory, nodes=1, enable_postgres_port="true", postgres_port=port, **keys) as cluster,
+        tuned(
+            Processes(directory, nodes=1, enable_postgres_port="true", postgres_port=port, **keys), thresholds or {}
+        ) as cluster,
     ):
         node = PostgresNode(cluster, port)
         node.execute()

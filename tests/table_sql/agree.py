@@ -2,7 +2,8 @@
 
     python -m tests.table_sql.agree [--queries N] [--seed S]
 
-The reference is the same query without pushdown over the rows in memory. The last line of output is a JSON object.
+The reference is the same query without pushdown over the rows in memory. One node has the default thresholds, and the
+seed draws those of the others. The last line of output is a JSON object.
 """
 
 from __future__ import annotations
@@ -24,9 +25,11 @@ import numpy as np
 
 from iotdb_cluster.cli.client.connection import RequestRefused, ServerConnection
 from iotdb_cluster.rpc.codec.idl import client
+from iotdb_cluster.simulation.thresholds import draw_thresholds
 from tests.support.memory_tables import MemoryTables
 from tests.support.processes import Processes
 from tests.support.tsblocks import TsBlockReader
+from tests.support.tuned_nodes import tuned
 from tests.table_sql.combined_queries import CombinedQueries
 from tests.table_sql.random_queries import COLUMNS, HOUR, Queries, random_rows, same_rows
 from tests.table_sql.view_queries import with_views
@@ -171,9 +174,10 @@ def main() -> int:
     with (
         tempfile.TemporaryDirectory() as scratch,
         Processes(Path(scratch) / "one", 1, 1) as single,
-        Processes(Path(scratch) / "four", 4, 2) as four,
+        tuned(Processes(Path(scratch) / "tuned", 1, 1), draw_thresholds(options.seed, share=0.6)) as tuned_single,
+        tuned(Processes(Path(scratch) / "four", 4, 2), draw_thresholds(f"four/{options.seed}")) as four,
     ):
-        difference = run([single.ports, four.ports], options.queries, options.seed)
+        difference = run([single.ports, tuned_single.ports, four.ports], options.queries, options.seed)
     if difference:
         print(difference)
     figures = {"target": "agree-tables", "ok": not difference, "queries": options.queries, "seed": options.seed}

@@ -1,7 +1,7 @@
 """Random queries with joins, subqueries and windows must agree with all rules, with none, and on an earlier release.
 
-Each round has its own data, on four shards, and 200 queries. Odd rounds run with the low limits of `small_limits`,
-and every fifth of those on two nodes. A third of the queries run once more with parts of them as views.
+Each round has its own data, on four shards, and 200 queries. Odd rounds run with thresholds that they draw, and
+every fifth of those on two nodes. A third of the queries run once more with parts of them as views.
 The last line of output is a JSON object.
 """
 
@@ -16,16 +16,16 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from functools import cache
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
 
 from bench.harness.resources import cpu_ms
 from iotdb_cluster.cli.client.connection import RequestRefused
-from iotdb_cluster.cli.local_cluster import loopback
+from iotdb_cluster.simulation.thresholds import draw_thresholds
 from tests.support.processes import Processes
+from tests.support.tuned_nodes import tuned
 from tests.table_sql.agree import QUERIES_PER_DATABASE, TableClient, table_script
 from tests.table_sql.bounded_queries import BoundedQueries
 from tests.table_sql.combined_queries import CombinedQueries
@@ -115,17 +115,16 @@ class Comparison:
 
     def _start(self, kind: str) -> Processes:
         checkout = self._release if kind == "release" else None
-        nodes = 2 if kind == "two nodes" else 1
-        cluster = Processes(self._scratch / kind, nodes, 1, checkout=checkout, partition_interval=PARTITION_S)
-        spawn = loopback.spawn
-
-        def spawn_limited(command: Sequence[str], *arguments: Any) -> Any:
-            program = str(Path(__file__).with_name("small_limits.py"))
-            return spawn([sys.executable, "-P", program, *command[command.index("node") :]], *arguments)
-
-        with patch.object(loopback, "spawn", spawn_limited if kind in ("small limits", "two nodes") else spawn):
-            self.pids[kind] = self._stack.enter_context(cluster).pids
+        cluster = Processes(self._scratch / kind, 1, 1, checkout=checkout, partition_interval=PARTITION_S)
+        self.pids[kind] = self._stack.enter_context(cluster).pids
         return cluster
+
+    def _cluster_of_round(self, seed: int, number: int) -> AbstractContextManager[Processes]:
+        if number % 2 == 0:
+            return nullcontext(self._cluster("default"))
+        nodes = 2 if number % 10 == 3 else 1
+        cluster = Processes(self._scratch / f"round{number}", nodes, 1, partition_interval=PARTITION_S)
+        return tuned(cluster, draw_thresholds(f"{seed}/{number}", share=0.6))
 
     def released_outcomes(self, script: Sequence[str], queries: Sequence[str]) -> dict[str, Outcome]:
         """Return the release's outcome of each query. Run only those that are not stored yet."""
@@ -141,10 +140,9 @@ class Comparison:
             file.write_text(json.dumps(outcomes))
         return outcomes
 
-    def compare(self, number: int, script: Sequence[str], queries: Sequence[str]) -> None:
+    def compare(self, seed: int, number: int, script: Sequence[str], queries: Sequence[str]) -> None:
         released = self.released_outcomes(script, queries)
-        kind = "two nodes" if number % 10 == 3 else "small limits" if number % 2 else "default"
-        with loaded(self._cluster(kind), script) as client:
+        with self._cluster_of_round(seed, number) as cluster, loaded(cluster, script) as client:
             for text in queries:
                 actual = outcome_of(client, text)
                 others = {"no rules": outcome_of(client, f"{text} /*+ NO_PUSHDOWN */")}
@@ -180,7 +178,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             if options.release_only:
                 comparison.released_outcomes(script, queries)
             else:
-                comparison.compare(number, script, queries)
+                comparison.compare(options.seed, number, script, queries)
         cpu_s = {kind: round(cpu_ms(*pids) / 1_000, 1) for kind, pids in comparison.pids.items()}
     counts = comparison.counts
     ok = not counts["differences"] and counts["refused"] <= options.queries // 20

@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.transport import Deadline, PeerMethod, ResponseT, enc
 from iotdb_cluster.common.errors import CallerError, StaleSchema, Status
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
@@ -24,8 +25,8 @@ from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import INTERNAL_SERIES, field_series
 
-DEVICES_PER_LOOKUP = 1_000
-ENCODED_INLINE_MAX = 20_000  # devices of a request that is encoded on the event loop
+DEVICES_PER_LOOKUP = tunable(1_000, tests=(3,))
+ENCODED_INLINE_MAX = tunable(20_000, tests=(2,))  # devices of a request that is encoded on the event loop
 
 T = TypeVar("T")
 

@@ -15,6 +15,7 @@ from msgspec import structs
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.limits import INLINE_CELLS_MAX, INLINE_PIECES_MAX
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.read.dependencies import DependencyRecorder, SchemaVersion, ShardVersion
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.coordinator.read.shard_routes import ShardDirectory, ShardRoute
@@ -33,7 +34,7 @@ from iotdb_cluster.storage import ScanCounters, ShardReader
 T = TypeVar("T")
 LocalShards: TypeAlias = list[tuple[int, int, SlotLocation]]  # (database id, shard key, location), in time order
 
-CURSOR_SHARDS = 4  # number of shards that a cursor opens at a time
+CURSOR_SHARDS = tunable(4, tests=(1,))  # number of shards that a cursor opens at a time
 FILTERED_DEVICES_PER_PIECE = 10
 PAGE_BYTES_MAX = 8 * INLINE_CELLS_MAX
 

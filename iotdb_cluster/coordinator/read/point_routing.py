@@ -12,6 +12,7 @@ from msgspec import structs
 
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.read.routing import RoutingContext, UnreadShards
 from iotdb_cluster.coordinator.read.shard_routes import ShardDirectory, ShardRoute
 from iotdb_cluster.query.aggregation.device_states import StatesByKind, merge_responses
@@ -36,11 +37,12 @@ from iotdb_cluster.runtime.world import Pool
 Routes: TypeAlias = list[tuple[int, ShardRoute, DeviceSubset]]  # each with its database id and devices
 Division: TypeAlias = list[tuple[Any, DeviceSubset]]  # each target of the transport, with the devices that it may hold
 
-ROUTED_INLINE_MAX = 10_000  # up to this many devices are routed on the event loop
+ROUTED_INLINE_MAX = tunable(10_000, tests=(2,))  # up to this many devices are routed on the event loop
 PART_WEIGHT = 50  # the cost of routing a part, in devices
-REPEATED_DEVICES_MIN = 1_000  # a latest request repeats a part of this size unchanged ...
+REPEATED_DEVICES_MIN = tunable(1_000, tests=(2,))  # a latest request repeats a part of this size unchanged ...
 REPEATED_SHARE_MIN = 3 / 4  # ... if this share of its devices lack a point, so that its lookups are reused
-ROUND_GROWTH = 8  # each round of a latest request reads this many times more partitions than the one before
+# Each round of a latest request reads this many times more partitions than the one before.
+ROUND_GROWTH = tunable(8, tests=(2,))
 
 
 def _directories(routing: RoutingContext, request: PointRequest) -> dict[int, ShardDirectory]:

@@ -13,6 +13,7 @@ from msgspec import Raw
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema, SchemaResponse, messages
 from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.coordinator.read.dependencies import DependencyRecorder
 from iotdb_cluster.coordinator.read.group_reader import GroupReader, OwnedShards
@@ -32,7 +33,7 @@ from iotdb_cluster.runtime.world import Pool
 
 T = TypeVar("T")
 
-PARTS_INLINE_MAX = 50  # responses with more parts are decoded on a worker
+PARTS_INLINE_MAX = tunable(50, tests=(1,))  # responses with more parts are decoded on a worker
 
 
 class _Database(NamedTuple):

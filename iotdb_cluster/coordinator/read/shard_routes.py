@@ -11,6 +11,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import shard_key
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.partition.buckets import (
@@ -24,7 +25,7 @@ from iotdb_cluster.partition.buckets import (
 from iotdb_cluster.partition.slots import SlotMap
 from iotdb_cluster.query.requests import DevicePart
 
-CACHED_DEVICES_MIN = 1_000  # shorter lists of devices are hashed each time
+CACHED_DEVICES_MIN = tunable(1_000, tests=(2,))  # shorter lists of devices are hashed each time
 BUCKETS_CACHE_BYTES = 8 << 20
 _bucket_cache = Cache[tuple[str, FirstDevices, BucketLayout], int | Buckets](
     "device_buckets", bytes_max=BUCKETS_CACHE_BYTES

@@ -12,6 +12,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.buffered_result import BufferedResult
 from iotdb_cluster.coordinator.read.local_queries import LocalQueries, LocalStatement
 from iotdb_cluster.coordinator.read.local_transport import FastPathUnavailable
@@ -35,9 +36,10 @@ ExecutionFactory: TypeAlias = Callable[[EngineConnection, int, Read | None], Exe
 
 PLANNING_THREADS = 2
 PLANNING_WAITERS_MAX = 32  # further statements are planned after they have passed the query queue
-SCANS_MAX = 8
-COLUMNS_MAX = 100
-INPUT_BYTES_MAX = 256 * KIB  # rows that are processed on the event loop, or kept while the query waits for an engine
+SCANS_MAX = tunable(8, tests=(1,))
+COLUMNS_MAX = tunable(100, tests=(3,))
+# Rows that are processed on the event loop, or kept while the query waits for an engine.
+INPUT_BYTES_MAX = tunable(256 * KIB, tests=(2_000,))
 KEPT_SQL_CHARS_MAX = 64 * KIB  # a longer translation is not kept while the query waits
 
 

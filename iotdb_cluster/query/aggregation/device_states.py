@@ -8,17 +8,20 @@ from typing import NamedTuple, TypeAlias
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray, Int64Array, offsets_of
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.query.aggregation import partials
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.statistics.states import StateKind, States, concat_states, merge_states
 
-BISECTED_ROWS_MIN = 16  # from this many rows per device and window, window edges are found by binary search
-DIVIDED_TIMES_MIN = 128  # the windows of fewer times are found by binary search
-SORTED_ROWS_MIN = 4_096  # smaller slices are not sorted by group and window
-SORTED_SEGMENT_ROWS_MAX = 14  # with more rows per device and window, merging their states is cheaper than sorting rows
+# From this many rows per device and window, window edges are found by binary search.
+BISECTED_ROWS_MIN = tunable(16, tests=(1,), statistics=4)
+DIVIDED_TIMES_MIN = tunable(128, tests=(1,))  # the windows of fewer times are found by binary search
+SORTED_ROWS_MIN = tunable(4_096, statistics=1)  # smaller slices are not sorted by group and window
+# With more rows per device and window, merging their states is cheaper than sorting rows.
+SORTED_SEGMENT_ROWS_MAX = tunable(14, tests=(1, 1_000))
 SORTED_KEYS_MAX = 1 << 16  # numpy sorts 16-bit integers in linear time
-UNREDUCED_BYTES = 4 << 20  # states are collected up to this size before they are first reduced
+UNREDUCED_BYTES = tunable(4 << 20, tests=(2_000,))  # states are collected up to this size before they are first reduced
 PIECE_BYTES = 1_000  # the Python objects of one piece
 
 StatesByKind: TypeAlias = dict[StateKind, States]

@@ -8,11 +8,12 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.common.columns import Column, Int64Array
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 
 PIECE_BYTES = 1_000  # the Python objects of one piece
-PIECES_UNCOMPACTED = 32  # small pieces that are collected before they are reduced
+PIECES_UNCOMPACTED = tunable(32, tests=(2,))  # small pieces that are collected before they are reduced
 
 
 class Accumulator:

@@ -9,6 +9,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Array, Column, Int64Array, RowBatch, TextColumn, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.partials import order_keys
 from iotdb_cluster.query.budget import Reservation, batch_bytes
@@ -17,7 +18,8 @@ from iotdb_cluster.query.operators.basic import Operator, SingleSourceOperator, 
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 
-CANDIDATES_FACTOR = 4  # with this many times more rows than the limit, candidates are selected before sorting
+# With this many times more rows than the limit, candidates are selected before sorting.
+CANDIDATES_FACTOR = tunable(4, tests=(2,))
 ROW_BYTES, KEY_BYTES = 24, 10  # working memory to sort one row, and more for each key
 
 

@@ -11,6 +11,7 @@ import numpy as np
 from iotdb_cluster.common.columns import BoolArray, RowBatch, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, intersect
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.expressions.values import CompiledValue, ExpressionSource, InputFrame, Leaf
 from iotdb_cluster.query.functions.series import SeriesCall
@@ -28,7 +29,8 @@ from iotdb_cluster.query.operators.basic import (
 )
 from iotdb_cluster.query.requests import SeriesInfo, Steps
 
-SCANS_MAX = 8  # intervals that are scanned one by one; more are scanned as one, and the rows between them dropped
+# Intervals that are scanned one by one; more are scanned as one, and the rows between them dropped.
+SCANS_MAX = tunable(8, tests=(1,))
 ROW_WORK_BYTES = 100  # working memory of a function for one row
 
 

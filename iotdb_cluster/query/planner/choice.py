@@ -14,6 +14,7 @@ from itertools import pairwise, takewhile
 from typing import TypeAlias
 
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.query.functions.registry import LEGACY_FUNCTIONS, aggregate_of
 from iotdb_cluster.query.plan import QueryContext
@@ -31,8 +32,9 @@ from iotdb_cluster.schema import split_path
 from iotdb_cluster.sql.ast.expressions import Between, Call, Expression, IsNull, Match, Path, children_of, paths_of
 from iotdb_cluster.sql.ast.queries import Query
 
-PREFIXES_MIN = 4  # a statement that names fewer devices one by one is faster series by series
-WIDE_SERIES_MIN = 250  # a statement with a path that matches this many series is planned by set if possible
+PREFIXES_MIN = tunable(4, tests=(2,))  # a statement that names fewer devices one by one is faster series by series
+# A statement with a path that matches this many series is planned by set if possible.
+WIDE_SERIES_MIN = tunable(250, tests=(4,))
 
 SchemaMatch: TypeAlias = DeviceMatch | SeriesByPattern
 

@@ -20,6 +20,7 @@ from iotdb_cluster.common.columns import (
 )
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.query.aggregation.device_states import StatesByKind, merge_responses
@@ -42,11 +43,11 @@ from iotdb_cluster.storage.statistics.states import run_starts
 
 CHUNK_SERIES_MAX = 50_000  # series per request
 LISTED_SERIES_MAX = 1_000  # series per request if they are listed one by one
-CHUNK_SERIES_FIRST = 100  # series in the first request under a small LIMIT
-TEXT_SERIES_FIRST = 1_000  # strings of the first request, whose length is not known yet
+CHUNK_SERIES_FIRST = tunable(100, tests=(2,))  # series in the first request under a small LIMIT
+TEXT_SERIES_FIRST = tunable(1_000, tests=(2,))  # strings of the first request, whose length is not known yet
 CHUNK_TEXT_BYTES = 4 << 20  # target size of the strings of later requests
 GROWTH = 4
-FORMATTED_TOGETHER_MIN = 16  # fewer values are formatted faster one by one
+FORMATTED_TOGETHER_MIN = tunable(16, tests=(1,))  # fewer values are formatted faster one by one
 HELD_SERIES_MAX = 500_000  # up to this many series, all select items are read in one pass
 
 

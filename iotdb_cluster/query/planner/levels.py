@@ -15,6 +15,7 @@ from msgspec import structs
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.time_ranges import ALL_TIME
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.functions.registry import AGGREGATES
@@ -34,7 +35,7 @@ from iotdb_cluster.sql.ast.statements import GroupByTime
 from iotdb_cluster.sql.intervals import time_intervals_of
 from iotdb_cluster.storage.statistics.states import Partials, dense, state_kind, take
 
-NAMES_AT_ONCE = 16_384  # devices that one call of a C function processes
+NAMES_AT_ONCE = tunable(16_384, tests=(3,))  # devices that one call of a C function processes
 
 
 def aggregate_calls(query: Query) -> list[Call]:

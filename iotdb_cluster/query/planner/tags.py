@@ -8,6 +8,7 @@ from typing import TypeAlias
 import numpy as np
 from msgspec import structs
 
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.query.devices.sets import selection_of_series
 from iotdb_cluster.query.expressions.values import TEXT, invalid_query
 from iotdb_cluster.query.operators.basic import Limit
@@ -41,7 +42,7 @@ from iotdb_cluster.sql.ast.queries import Query, SelectItem
 from iotdb_cluster.sql.names import display_node
 
 TAGGED_SERIES_MAX = 200_000  # tags belong to single series, so the planner holds an object for each
-MERGED_SERIES_MIN = 8  # fewer series are aggregated faster one by one
+MERGED_SERIES_MIN = tunable(8, tests=(2,))  # fewer series are aggregated faster one by one
 MISSING = "NULL"  # shown for a tag that a series does not have
 
 TagGroups: TypeAlias = dict[tuple[str, ...], dict[str, list[SeriesInfo]]]

@@ -13,6 +13,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Int64Array, RowBatch
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StatesByKind, states_bytes
 from iotdb_cluster.query.budget import scale_to_budget
@@ -27,7 +28,7 @@ from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import AggregateOutput, DevicePart, Latest, Needs, Steps
 
 GROWTH = 8  # factor by which the time range grows from one read to the next
-TEXT_DEVICES_FIRST = 8  # devices in the first read of strings, whose length is still unknown
+TEXT_DEVICES_FIRST = tunable(8, tests=(1,))  # devices in the first read of strings, whose length is still unknown
 
 SelectionReader: TypeAlias = Callable[[DeviceSelection, RowDemand], Operator]
 """A function that returns an operator for the demanded rows of a selection, device by device."""

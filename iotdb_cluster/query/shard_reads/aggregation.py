@@ -10,6 +10,7 @@ from msgspec import structs
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.common.sparse_columns import SparseColumn, stacks_of, take_rows_of
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, segments_of, sort_by_group
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
@@ -51,9 +52,11 @@ from iotdb_cluster.storage.statistics.states import (
 )
 from iotdb_cluster.storage.statistics.window_plan import SeriesWindowPlan
 
-SEPARATE_SERIES_MAX = 2  # up to this many series are read faster one by one than by a scan
-CACHED_TOTALS_MAX = 128  # series times shards whose cached totals are looked up one by one
-CACHED_DEVICES_MAX = 8  # with more, filling that cache would cost much more than one scan
+# Up to this many series are read faster one by one than by a scan.
+SEPARATE_SERIES_MAX = tunable(2, tests=(0, 1_000_000))
+CACHED_TOTALS_MAX = tunable(128, tests=(0,))  # series times shards whose cached totals are looked up one by one
+# With more, filling that cache would cost much more than one scan.
+CACHED_DEVICES_MAX = tunable(8, tests=(0, 1_000_000))
 BLOCK_STATES_MAX = 1 << 16  # series times windows that are computed from blocks at a time
 BLOCK_STATE_BYTES = 270  # working memory for each such state
 

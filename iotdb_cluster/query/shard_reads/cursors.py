@@ -15,6 +15,7 @@ import numpy as np
 from iotdb_cluster.common.columns import RowBatch, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, SCAN_BATCH_BYTES
 from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.operators.basic import BATCH_ROWS_MIN
@@ -25,7 +26,7 @@ from iotdb_cluster.runtime.cancellation import interruptible, is_inline
 from iotdb_cluster.storage import ReadInterface, ShardReader
 from iotdb_cluster.storage.statistics.sums import round_column
 
-DEVICE_ROWS_MIN = 256  # the minimum read-ahead per device, unless the batch size is smaller
+DEVICE_ROWS_MIN = tunable(256, tests=(4,))  # the minimum read-ahead per device, unless the batch size is smaller
 COALESCED_BYTES_MAX = 256 * KIB  # larger batches are worth a round trip of their own
 REFILL_BYTES_MAX = 4 * KIB  # a device with more rows left is not read ahead
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 
 from iotdb_cluster.common.limits import SCAN_BATCH_BYTES
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind
 from iotdb_cluster.query.requests import AggregateOutput, DevicePart, Latest
@@ -18,8 +19,8 @@ from iotdb_cluster.storage.rows.name_lists import name_range
 from iotdb_cluster.storage.statistics.states import Needs, Partials, States
 from iotdb_cluster.storage.statistics.sums import round_column
 
-TEXT_DEVICES_FIRST = 8  # devices in the first read of strings, whose length is still unknown
-TEXT_COLUMNS_MAX = 16  # string columns that are read at a time
+TEXT_DEVICES_FIRST = tunable(8, tests=(1,))  # devices in the first read of strings, whose length is still unknown
+TEXT_COLUMNS_MAX = tunable(16, tests=(1,))  # string columns that are read at a time
 
 
 def read_latest(shards: Sequence[ReadableShard], request: Latest) -> StatesByKind:

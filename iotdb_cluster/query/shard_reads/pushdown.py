@@ -10,6 +10,7 @@ from msgspec import structs
 
 from iotdb_cluster.common.columns import RowBatch, concat_rows
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS, SCAN_RESPONSE_BYTES_MAX
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.query.aggregation.device_states import rows_where
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.devices.pages import ScanPage, batch_of, concat_device_rows, first_devices
@@ -33,7 +34,7 @@ from iotdb_cluster.storage import (
     has_many_cells,
 )
 
-NARROW_COLUMNS_MAX = 32  # with more, a device with a few thousand rows is already long
+NARROW_COLUMNS_MAX = tunable(32, tests=(1,))  # with more, a device with a few thousand rows is already long
 
 
 def execute(

@@ -15,11 +15,12 @@ import numpy as np
 
 from iotdb_cluster.common.cache import grown
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import counter_lock
 from iotdb_cluster.storage.rows.device_names import NAMES_PER_STEP, DeviceNames, PackedDeviceNames
 from iotdb_cluster.storage.rows.packed_names import PackedNames
 
-UNPACKED_NAMES_MAX = 300_000  # distinct ones, per GiB of the node
+UNPACKED_NAMES_MAX = tunable(300_000, tests=(2,))  # distinct ones, per GiB of the node
 NAMES_PER_SAMPLE = 512
 
 # Files with the same list share it, and with it their lookups and tombstone matches.

@@ -14,6 +14,7 @@ from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Array, Int64Array, offsets_of
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.runtime.world import FileSystem, file_checksum
@@ -30,8 +31,8 @@ from iotdb_cluster.storage.rows.name_lists import NameList
 from iotdb_cluster.storage.rows.packed_names import PackedNames
 from iotdb_cluster.storage.types import FileInfo
 
-INLINE_DEVICES_MAX = 20_000  # a larger directory is not loaded on the event loop
-LOOKED_UP_DEVICES_MAX = 64  # for more devices, groups are found by the range of the names
+INLINE_DEVICES_MAX = tunable(20_000, tiny_pages=3)  # a larger directory is not loaded on the event loop
+LOOKED_UP_DEVICES_MAX = tunable(64, tests=(1,))  # for more devices, groups are found by the range of the names
 # A small file is verified as a whole, because an old or foreign one with its name can easily have its size too.
 VERIFIED_FILE_BYTES_MAX = 16 * 1024
 STARTS_BYTES = 8  # memory per device and group

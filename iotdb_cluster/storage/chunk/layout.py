@@ -7,11 +7,14 @@ from typing import NamedTuple
 
 import numpy as np
 
+from iotdb_cluster.common.tunables import tunable
+
 ROW_GROUPS_VERSION = 2  # no longer written
 MULTI_DEVICE_VERSION = 3  # adds multi-device groups
 STATISTICS_VERSION = 4  # adds statistics to multi-device groups, and the LINES codec
 VERSIONS = (ROW_GROUPS_VERSION, MULTI_DEVICE_VERSION, STATISTICS_VERSION)
-MULTI_DEVICE_PAGE_ROWS = 8_192  # at most; a reader of one device decodes a whole page
+# At most; a reader of one device decodes a whole page.
+MULTI_DEVICE_PAGE_ROWS = tunable(8_192, tiny_pages=5, small_groups=8, statistics=24)
 MAGIC = b"ITSCHUNK"
 END_MAGIC = b"KNUHCSTI"
 

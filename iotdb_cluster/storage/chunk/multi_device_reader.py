@@ -14,6 +14,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, concat_values, offsets_of
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation
 from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS, SparseColumn, concat_optional, is_sparse
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.chunk import layout
@@ -29,8 +30,10 @@ from iotdb_cluster.storage.statistics.blocks import unpack_blocks
 from iotdb_cluster.storage.tombstones import TimeRangeSet
 
 ENTRY_BYTES = 300  # memory of a cache entry besides its arrays
-ROWS_PER_STEP = 1 << 20  # rows whose times or bitmaps are held at once while a whole group is examined
-INDEXED_PAGES_SHARE_MIN = 1 / 4  # a read of this share of the pages may decode all times, to index them
+# Rows whose times or bitmaps are held at once while a whole group is examined.
+ROWS_PER_STEP = tunable(1 << 20, tiny_pages=7)
+# A read of this share of the pages may decode all times, to index them.
+INDEXED_PAGES_SHARE_MIN = tunable(1 / 4, tests=(0, 2))
 _TIMES = -1  # the column number of the timestamps
 
 _PagePart = tuple[int, int, RowIndex]  # a page, its number of rows, and those that are wanted

@@ -9,6 +9,7 @@ import numpy as np
 from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Array, Column, Int64Array, TextColumn, native, offsets_of
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.pages import FieldReader
@@ -18,9 +19,12 @@ from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet
 from iotdb_cluster.storage.statistics.blocks import BLOCK, block_statistics, pack_blocks, total_of_blocks
 
-TOTALS_DEVICE_ROWS_MIN = 64  # average rows per device that a group needs to get totals
-TOTALS_GROUP_ROWS_MIN = 32_768  # fewer rows are scanned about as fast as totals are decoded
-TOTALS_SHARE_MAX = 1 / 8  # largest size of the totals, relative to the pages
+# Average rows per device that a group needs to get totals.
+TOTALS_DEVICE_ROWS_MIN = tunable(64, tiny_pages=2, small_groups=1, statistics=1)
+# Fewer rows are scanned about as fast as totals are decoded.
+TOTALS_GROUP_ROWS_MIN = tunable(32_768, tiny_pages=16, small_groups=16, statistics=1)
+# Largest size of the totals, relative to the pages.
+TOTALS_SHARE_MAX = tunable(1 / 8, tiny_pages=100, small_groups=100, statistics=100)
 TOTALS_LEVEL = 4  # pcodec compression level
 
 

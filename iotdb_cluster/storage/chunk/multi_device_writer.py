@@ -10,6 +10,7 @@ from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Column, Int64Array, TextColumn, native
 from iotdb_cluster.common.sparse_columns import SparseColumn
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
@@ -21,11 +22,11 @@ from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits, encode_
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets
 
-PAGE_BYTES_MAX = 4 << 20  # a page of all columns ends early at this size in memory
+PAGE_BYTES_MAX = tunable(4 << 20, tiny_pages=200)  # a page of all columns ends early at this size in memory
 # The pages of a wide and sparse group have more rows, so that each column has enough values to compress.
-SPARSE_PAGE_VALUES = 1_024
+SPARSE_PAGE_VALUES = tunable(1_024, sparse=3)
 SPARSE_PAGE_ROWS_MAX = 1 << 17
-SPARSE_PAGE_BYTES_MAX = 32 << 20
+SPARSE_PAGE_BYTES_MAX = tunable(32 << 20, sparse=600)
 SMALL_BITMAP_SHARE = 0.1  # a bitmap below this share of its values' size is not worth a slower codec
 NO_PAGE: PageRecord = (0, 0, 0, 0, 0, CODEC_VERSION, 0)
 

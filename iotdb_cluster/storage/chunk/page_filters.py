@@ -11,6 +11,7 @@ import numpy as np
 from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Array, TextColumn
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, Encoded
 from iotdb_cluster.storage.codecs.string_hashes import string_hashes
 from iotdb_cluster.storage.codecs.strings import take_dictionary
@@ -19,8 +20,9 @@ WORD_BYTES = 4  # the unit of a filter's size in a PAGE record, and the size of 
 WORDS_MAX = 0xFFFF
 WORDS_MIN = 3
 PROBES = 4  # bits that a string sets
-PAGE_VALUES_MIN = 256  # a smaller page is searched about as fast as its filter is read
-FILTERS_SHARE_MAX = 1 / 10  # size of the filters of some rows, relative to their pages in all columns
+PAGE_VALUES_MIN = tunable(256, tiny_pages=2)  # a smaller page is searched about as fast as its filter is read
+# Size of the filters of some rows, relative to their pages in all columns.
+FILTERS_SHARE_MAX = tunable(1 / 10, tiny_pages=0.5)
 BITS_MAX = 8  # for each distinct string; one in 40 pages without a string is then read
 SHARED_BITS_MIN = 5  # a further column gets no filter if all would then have fewer
 BITS_MIN = 3

@@ -13,6 +13,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, concat_columns
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.runtime.world import FileSystem, file_checksum
@@ -31,7 +32,7 @@ from iotdb_cluster.storage.statistics.blocks import SeriesTotal, total_of_blocks
 from iotdb_cluster.storage.tombstones import TimeRangeSet
 from iotdb_cluster.storage.types import FileInfo, Position
 
-SMALL_FILE_BYTES = 64 * 1024  # a file up to this size loads the totals of all its series at once
+SMALL_FILE_BYTES = tunable(64 * 1024, tests=(0,))  # a file up to this size loads the totals of all its series at once
 RANGE_STATISTICS_BYTES = 500  # memory of the cached statistics of one time range, with their key
 INDEX_BYTES = 600  # approximate memory of a column's index, and of each page in it
 TOTALS_BYTES, TOTAL_BYTES = 300, 250  # approximate memory of a series' list of totals, and of each total

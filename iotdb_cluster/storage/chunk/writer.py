@@ -13,6 +13,7 @@ from crc32c import crc32c
 from iotdb_cluster.common.columns import Array, Column, Int64Array, TextColumn, native
 from iotdb_cluster.common.errors import SystemFault, check
 from iotdb_cluster.common.limits import PAGE_ROWS, STATISTICS_ROWS
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk import layout
@@ -33,7 +34,7 @@ STACK_CELLS_MAX = 1 << 16  # cells whose statistics are computed together; more 
 BLOCKS_LEVEL = 4  # pcodec level for statistics, which are too few to justify more codec trials
 GROUP_ROWS_MAX = 1 << 20  # rows of one row group; its description is read as a whole
 # a multi-device group ends with the device that reaches this; its head is read as a whole
-MULTI_DEVICE_ROWS_MAX = 1 << 22
+MULTI_DEVICE_ROWS_MAX = tunable(1 << 22, tiny_pages=20)
 PAGE_BYTES_MAX = 32 << 20  # a page of rows that takes more memory ends early, and its row group with it
 WIDE_COLUMNS = 64  # row groups of more columns have pages of PAGE_ROWS at most
 

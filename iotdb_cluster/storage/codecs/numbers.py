@@ -27,6 +27,7 @@ from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, Encoded, pack_nested, take_nested
 
@@ -43,7 +44,7 @@ EXPONENT_MAX = 10
 _POWERS = 10.0 ** np.arange(EXPONENT_MAX + 1)[:, None]
 DECIMAL_BITS_MAX = 2.0**50  # largest scaled number; beyond it decimals are as dense as doubles
 VALUES_PER_EXCEPTION = 32  # at most one in this many values may be an exception
-LINE_CELLS_MIN = 16  # the average length of the lines of a LINES page
+LINE_CELLS_MIN = tunable(16, tiny_pages=2)  # the average length of the lines of a LINES page
 SLOW_PLAN_FACTOR = 1.08  # a plan that decodes more slowly must save this much space
 BIT_PACKING_LEVEL = 0  # of pcodec: without entropy coding, pages encode five times and decode twice as fast
 BIT_PACKED_PAGES_MAX = 15  # consecutive pages; the next one measures again what entropy coding would save

@@ -13,6 +13,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array, TextColumn, coded_text, offsets_of
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL, decode_bytes, encode_bytes
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, Encoded, pack_nested, take_nested
 from iotdb_cluster.storage.codecs.numbers import NumberEncoder, decode_numbers
@@ -20,7 +21,7 @@ from iotdb_cluster.storage.codecs.numbers import NumberEncoder, decode_numbers
 INT32 = np.dtype(np.int32)
 PACKED_BYTES_MIN = 4096  # smaller pages compress lengths and bytes together
 TEXT_BYTES_MAX = 1 << 31  # decoded size of one page
-DICTIONARY_CELLS_MIN = 64
+DICTIONARY_CELLS_MIN = tunable(64, tiny_pages=2)
 DICTIONARY_BYTES_MAX = 8 << 20  # larger pages get no dictionary: building one takes 40 times their size
 DICTIONARY_SAMPLE = 256  # evenly spaced cells; no dictionary is built if more than half are distinct
 HASH_FACTOR = np.uint64(0x9E3779B97F4A7C15)

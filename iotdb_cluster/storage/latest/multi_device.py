@@ -13,6 +13,7 @@ import numpy as np
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, Values, concat_values, offsets_of
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.sparse_columns import is_sparse
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.latest.bounds import SearchBounds
@@ -27,7 +28,8 @@ from iotdb_cluster.storage.statistics.blocks import from_bits
 
 # the last strings of a multi-device group are cached if they are expected to be smaller
 CACHED_TEXT_BYTES_MAX = 4 * MIB
-CACHED_SHARE_MIN = 1 / 64  # a query for fewer of a multi-device group's devices does not fill the cache
+# A query for fewer of a multi-device group's devices does not fill the cache.
+CACHED_SHARE_MIN = tunable(1 / 64, tests=(0, 2))
 
 
 class PointCandidates:

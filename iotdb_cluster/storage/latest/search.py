@@ -17,6 +17,7 @@ from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColu
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.latest.bounds import SearchBounds
@@ -29,9 +30,10 @@ from iotdb_cluster.storage.read.sources import ScanSource, file_uses, scan_sourc
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.name_lists import NameList
 
-SCALAR_DEVICES_MAX = 8  # up to this many devices are looked up series by series
-NARROWED_SHARE_MAX = 1 / 4  # a shorter list of devices needs new lookups, so it replaces one only at this share of it
-RECENT_PARTITIONS = 2  # the nearest partitions change too often for their search to be cached
+SCALAR_DEVICES_MAX = tunable(8, tests=(0, 1_000_000))  # up to this many devices are looked up series by series
+# A shorter list of devices needs new lookups, so it replaces one only at this share of it.
+NARROWED_SHARE_MAX = tunable(1 / 4, tests=(0, 1))
+RECENT_PARTITIONS = tunable(2, tests=(0,))  # the nearest partitions change too often for their search to be cached
 CACHED_SERIES_MAX = 50_000  # per cached search
 CACHED_BYTES_MAX = 2 * MIB  # per cached search
 VERSION_BYTES = 100

@@ -10,6 +10,7 @@ import numpy as np
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.sparse_columns import SparseColumn
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.latest.bounds import SearchBounds
@@ -23,7 +24,8 @@ from iotdb_cluster.storage.statistics.blocks import BLOCK, from_bits
 from iotdb_cluster.storage.types import Point
 
 CACHED_STRING_BYTES_MAX = 1_024
-JOINT_SERIES_MIN = 8  # series are read together if there are this many for each group that a file has of their device
+# Series are read together if there are this many for each group that a file has of their device.
+JOINT_SERIES_MIN = tunable(8, tests=(1, 2))
 
 Points: TypeAlias = dict[SeriesKey, Point]
 

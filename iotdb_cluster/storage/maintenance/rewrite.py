@@ -8,6 +8,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.storage.chunk.multi_device_statistics import are_totals_worthwhile
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.read.inventory import Inventory, InventoryGroup
@@ -21,9 +22,9 @@ from iotdb_cluster.storage.types import Position
 # Row groups have statistics within a device's history, but each costs about a kilobyte to store and Python work to
 # read. A device needs SHORT_ROWS in the file to get them. If more than FEW_DEVICES have that many, the threshold rises
 # in proportion, up to LONG_ROWS.
-LONG_ROWS = 16_384
-SHORT_ROWS = 256
-FEW_DEVICES = 4
+LONG_ROWS = tunable(16_384, tiny_pages=30)
+SHORT_ROWS = tunable(256, tiny_pages=12, small_groups=4, statistics=30)
+FEW_DEVICES = tunable(4, tiny_pages=2)
 
 
 def rewrite(

@@ -12,21 +12,27 @@ import numpy as np
 from iotdb_cluster.common.blocks import RowBlock, Shape, Tablet
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INLINE_SORTED_MAX, MIB
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.storage.memory.runs import SortedRun, WrittenRows, is_wide_and_sparse
 from iotdb_cluster.storage.rows.device_names import GrowingNames
 
 MERGE_FACTOR = 2  # a run is merged into its predecessor if that has at most this many times its rows
-MERGED_ROWS_MAX = 1 << 18  # larger merged runs would take a reader too long to build
-SMALL_RUN_ROWS = 2_048  # merging with a smaller run costs less than reading one more run a few times
+MERGED_ROWS_MAX = tunable(1 << 18, tiny_pages=50)  # larger merged runs would take a reader too long to build
+# Merging with a smaller run costs less than reading one more run a few times.
+SMALL_RUN_ROWS = tunable(2_048, tiny_pages=2)
 TIDY_MERGE_FACTOR = 8  # the merge factor in the background, once reads have paid for it
 READ_COST_ROWS = 2_000  # merging this many rows costs as much as one more run adds to a read
 WIDENING_MAX = 2  # a buffer has at most this many times the columns of its narrowest shape
-PACKED_BYTES_MAX = 4 * MIB  # a larger array is not extended, because moving it would block the event loop
-EXTRACTION_COST_ROWS = 1_500  # sorting this many rows costs as much as extracting those of one device
-EXTRACTIONS_MAX = 64  # extractions between two sorts; each one searches all unsorted rows
-SEARCHED_BLOCKS_MAX = 64  # with more unsorted tablets or shapes, a reader of one device sorts instead of searching
-SEARCHED_COLUMNS_MAX = 2_048  # the same for the columns of those tablets, each of which costs as much as in a sort
+# A larger array is not extended, because moving it would block the event loop.
+PACKED_BYTES_MAX = tunable(4 * MIB, tiny_pages=100)
+# Sorting this many rows costs as much as extracting those of one device.
+EXTRACTION_COST_ROWS = tunable(1_500, tiny_pages=2)
+EXTRACTIONS_MAX = tunable(64, tests=(1,))  # extractions between two sorts; each one searches all unsorted rows
+# With more unsorted tablets or shapes, a reader of one device sorts instead of searching.
+SEARCHED_BLOCKS_MAX = tunable(64, tests=(1,))
+# The same for the columns of those tablets, each of which costs as much as in a sort.
+SEARCHED_COLUMNS_MAX = tunable(2_048, tests=(2,))
 
 
 class PackedRows:

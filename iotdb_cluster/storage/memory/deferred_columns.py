@@ -7,13 +7,16 @@ from typing import NamedTuple
 
 from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.sparse_columns import SparseColumn, is_sparse, join_columns, take_rows_of
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.rows import grouping
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 
-PARTS_MAX = 64  # a run of more parts sorts all its columns at once, because each part costs time for every column
-SORTED_SHARE_MAX = 1 / 8  # a sorted column is a copy, so beyond this share all are sorted and the parts released
-COLUMNS_PER_STEP = 256  # that are held twice while they are sorted
+# A run of more parts sorts all its columns at once, because each part costs time for every column.
+PARTS_MAX = tunable(64, sparse=4)
+# A sorted column is a copy, so beyond this share all are sorted and the parts released.
+SORTED_SHARE_MAX = tunable(1 / 8, sparse=0.7)
+COLUMNS_PER_STEP = tunable(256, sparse=2)  # that are held twice while they are sorted
 
 
 class CellPart(NamedTuple):

@@ -22,6 +22,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, PAGE_ROWS, SHARED_MEMTABLE_BYTES
 from iotdb_cluster.common.sparse_columns import SparseColumn
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import InlineAwareLock, interruption_point
 from iotdb_cluster.storage.memory.buffers import READ_COST_ROWS, SMALL_RUN_ROWS, WriteBuffer
 from iotdb_cluster.storage.memory.newest_times import NewestTimes
@@ -44,11 +45,13 @@ COLUMN_OVERHEAD_BYTES = 250
 SPARSE_COLUMN_OVERHEAD_BYTES = 300
 ROW_OVERHEAD_BYTES = 16  # its sequence number, and its device or its position in a run
 
-OWN_BUFFER_ROWS_MIN = 64  # a device that sends tablets of this size gets its own buffer, which rarely needs sorting
+# A device that sends tablets of this size gets its own buffer, which rarely needs sorting.
+OWN_BUFFER_ROWS_MIN = tunable(64, tiny_pages=10)
 OWN_BUFFER_SPAN_MAX = 1 / 4  # of the time partition; few tablets can follow a longer one, so a small one is shared
-OWN_BUFFERS_MAX = 256  # per-device buffers in one memtable
+OWN_BUFFERS_MAX = tunable(256, tiny_pages=3)  # per-device buffers in one memtable
 BUFFERS_TRIED_MAX = 32  # existing buffers that are tried for a new shape
-MIXED_BUFFERS_MIN = 2  # a shape whose every column is already in this many unsuitable buffers gets no further one
+# A shape whose every column is already in this many unsuitable buffers gets no further one.
+MIXED_BUFFERS_MIN = tunable(2, sparse=1)
 
 _RunRows: TypeAlias = tuple[SortedRun, RowIndex]
 

@@ -8,6 +8,7 @@ from itertools import pairwise
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, offsets_of
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
@@ -18,11 +19,11 @@ from iotdb_cluster.storage.rows.device_set import group_starts
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.statistics.blocks import BLOCK
 
-DEVICE_SHARE_MIN = 1 / 4  # a query for fewer of a group's devices reads their rows
-DEVICE_ROWS_MIN = 12  # with fewer rows per device, the totals are about as large as the values
-GROUP_ROWS_MIN = 4_096
+DEVICE_SHARE_MIN = tunable(1 / 4, tests=(0, 2))  # a query for fewer of a group's devices reads their rows
+DEVICE_ROWS_MIN = tunable(12, tests=(1,))  # with fewer rows per device, the totals are about as large as the values
+GROUP_ROWS_MIN = tunable(4_096, tests=(1,))
 TOTALS_MAX = 1 << 16  # devices times columns that one query caches for a group
-ROWS_PER_STEP = 1 << 16
+ROWS_PER_STEP = tunable(1 << 16, tests=(8,))
 
 _REQUESTED = np.zeros(0, BLOCK)  # the cache entry of a column that has been requested once
 

@@ -13,6 +13,7 @@ from hashlib import blake2b
 import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
 from iotdb_cluster.storage.read.selection import LocatedDevices
@@ -21,7 +22,8 @@ from iotdb_cluster.storage.rows.device_set import row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.tombstones import TimeRangeSet
 
-MASKED_SHARE_MIN = 1 / 4  # a scan of fewer of a group's devices applies the tombstones to its own rows instead
+# A scan of fewer of a group's devices applies the tombstones to its own rows instead.
+MASKED_SHARE_MIN = tunable(1 / 4, tests=(0, 2))
 MASKED_ROWS_MAX = 1 << 24  # a mask takes one bit per row in the cache, and one byte while it is built
 
 _RowDeletion = tuple[Int64Array, TimeRangeSet]  # indexes of a group's devices, and their deleted times

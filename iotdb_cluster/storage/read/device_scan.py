@@ -15,6 +15,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int32Array, Int64Array, TextColumn, offsets_of
 from iotdb_cluster.common.sparse_columns import SparseColumn, concat_optional, take_rows_of
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.chunk.counters import ScanCounters
@@ -37,16 +38,18 @@ from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets, merge_rows, output_column
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
-SLICE_CELLS = 1 << 19  # times and values that a scan holds at a time; 8 bytes of strings count as a value
-DIRECT_SHARDS_MAX = 2  # one device is read from this many shards without planning a scan
-COMBINED_CELLS_MAX = 1 << 16  # of its pages that are combined into a slice
-UNCACHED_ROWS_MIN = 1 << 16  # that a slice reads from one group
+# Times and values that a scan holds at a time; 8 bytes of strings count as a value.
+SLICE_CELLS = tunable(1 << 19, tests=(64, 512))
+DIRECT_SHARDS_MAX = tunable(2, tests=(0, 1_000_000))  # one device is read from this many shards without planning a scan
+COMBINED_CELLS_MAX = tunable(1 << 16, tests=(8,))  # of its pages that are combined into a slice
+UNCACHED_ROWS_MIN = tunable(1 << 16, tests=(1,))  # that a slice reads from one group
 PLACEHOLDER_CELLS_DIVISOR = 4  # a column without its values takes an eighth of its memory, or half if it is sparse
 _ONE_STREAMED = np.ones(1, np.bool_)
 _NO_ROWS = np.empty(0, np.int64)
 _NO_CELLS = {kind: Column.nulls(kind, 0).values for kind in DataType}
-LONG_HISTORY_ROWS = 8_192  # unflushed rows from which a device's cached statistics beat a scan
-SCANNED_WINDOW_ROWS_MAX = 8_192  # with fewer rows per window, the window edges touch every page anyway
+LONG_HISTORY_ROWS = tunable(8_192, tests=(2, 8))  # unflushed rows from which a device's cached statistics beat a scan
+# With fewer rows per window, the window edges touch every page anyway.
+SCANNED_WINDOW_ROWS_MAX = tunable(8_192, tests=(1,))
 
 
 @dataclass(slots=True)
@@ -89,8 +92,8 @@ class MultiDeviceScan(NamedTuple):
     wanted: Sequence[SeriesKey]
     low: int
     high: int
-    presence_only: Collection[SeriesKey] = ()
-    slice_cells: int = SLICE_CELLS
+    presence_only: Collection[SeriesKey]
+    slice_cells: int
     skipper: PageSkipper | None = None
     keeps_sparse: bool = False
 
@@ -146,7 +149,7 @@ def scan_devices(
     high: int,
     *,
     presence_only: Collection[int] = (),
-    slice_cells: int = SLICE_CELLS,
+    slice_cells: int | None = None,
     bounds: Sequence[ValueBounds] = (),
     counters: ScanCounters | None = None,
     keeps_sparse: bool = False,
@@ -159,7 +162,7 @@ def scan_devices(
     For `keeps_sparse`, see `MultiDeviceScan`.
     """
     skipper = PageSkipper.of(wanted, low, high, presence_only, bounds, counters)
-    return ordered_rows(readers, devices, skipper, slice_cells, keeps_sparse)
+    return ordered_rows(readers, devices, skipper, slice_cells or SLICE_CELLS, keeps_sparse)
 
 
 def ordered_rows(

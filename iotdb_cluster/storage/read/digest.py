@@ -12,6 +12,7 @@ from operator import itemgetter
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, Column, Int64Array, TextColumn, native, offsets_of
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.read.inventory import Inventory, InventoryGroup
@@ -20,7 +21,7 @@ from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 from iotdb_cluster.storage.statistics.blocks import to_bits
 
 Series = tuple[str, str, DataType]
-DEVICES_PER_STEP = 4_096  # devices whose hash states are held at a time
+DEVICES_PER_STEP = tunable(4_096, tiny_pages=3)  # devices whose hash states are held at a time
 DEVICES_PER_PAGE_STEP = 256  # devices by which a page of `device_records` may exceed its size
 
 

@@ -13,6 +13,7 @@ import numpy as np
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.reader import RowGroup
@@ -25,11 +26,12 @@ from iotdb_cluster.storage.rows.device_set import device_shape, group_starts, in
 from iotdb_cluster.storage.rows.grouping import SeriesKey, SharedTimes, cluster_series_sets, time_column_groups
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
-GROUP_SLICE_CELLS = 1 << 20
-SPARSE_SLICE_VALUES = 512  # for each column of a wide and sparse group, because each costs Python time in every slice
+GROUP_SLICE_CELLS = tunable(1 << 20, tiny_pages=90)
+# For each column of a wide and sparse group, because each costs Python time in every slice.
+SPARSE_SLICE_VALUES = tunable(512, sparse=2)
 KEPT_PAGE_CELLS_MAX = 8 << 20  # of the pages that a scan keeps from one slice to the next
 SMALL_GROUP_ROWS = 256  # groups with fewer values per series are pooled, ...
-POOLING_GAIN_MIN = 4  # ... if that divides their number of columns by this
+POOLING_GAIN_MIN = tunable(4, sparse=1.2)  # ... if that divides their number of columns by this
 
 
 @dataclass(slots=True)

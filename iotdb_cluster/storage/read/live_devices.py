@@ -8,6 +8,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
 from iotdb_cluster.storage.read.sources import FileUse, ScanSource, file_uses, reporting_corruption, scan_sources
@@ -17,7 +18,7 @@ from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.packed_names import names_at
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
-COLUMNS_PER_STEP = 16  # columns that are tested against deletions in one read
+COLUMNS_PER_STEP = tunable(16, tests=(1,))  # columns that are tested against deletions in one read
 COUNTED_REPEATS_MAX = 4  # counting devices gives up after this many times the wanted number of names
 
 

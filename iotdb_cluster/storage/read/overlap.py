@@ -14,6 +14,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
 from iotdb_cluster.storage.chunk.multi_device_statistics import are_totals_worthwhile
@@ -22,9 +23,10 @@ from iotdb_cluster.storage.read.sources import ScanSource, reporting_corruption
 from iotdb_cluster.storage.rows.device_set import group_starts, intersection, row_ranges
 from iotdb_cluster.storage.rows.packed_names import names_at
 
-COMPARED_SOURCES_MAX = 12  # up to this many overlapping sources are compared pair by pair
-COMPARED_SHARE_MIN = 1 / 32  # a query for fewer of a source's devices merges them instead of comparing all timestamps
-COMPARED_ROWS_PER_STEP = 1 << 18
+COMPARED_SOURCES_MAX = tunable(12, tests=(1,))  # up to this many overlapping sources are compared pair by pair
+# A query for fewer of a source's devices merges them instead of comparing all timestamps.
+COMPARED_SHARE_MIN = tunable(1 / 32, tests=(0, 2))
+COMPARED_ROWS_PER_STEP = tunable(1 << 18, tiny_pages=10)
 
 
 class OverlapGroup(NamedTuple):

@@ -15,6 +15,7 @@ import numpy as np
 from crc32c import crc32c
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, concat_columns
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
@@ -23,8 +24,8 @@ from iotdb_cluster.storage.read.value_bounds import ColumnFilter, RangeFilter, a
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows
 
 RARE_SHARE_MAX = 1 / 128  # of a source's rows ...
-RARE_ROWS_ALLOWED = 16  # ... plus this many
-GROUP_ROWS_MIN = 32_768  # smaller groups of files are not indexed
+RARE_ROWS_ALLOWED = tunable(16, tiny_pages=8)  # ... plus this many
+GROUP_ROWS_MIN = tunable(32_768, tests=(8,), tiny_pages=12)  # smaller groups of files are not indexed
 TEXT_INDEXES_MAX = 4  # of one column
 RARE_TEXT_BYTES_MAX = 256 << 10  # of the strings in one index
 

@@ -8,13 +8,15 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.read.sources import FileUse, ScanSource, reporting_corruption
 from iotdb_cluster.storage.rows.device_names import NO_DEVICES, DeviceNames, NameMatches
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows, intersection
 from iotdb_cluster.storage.rows.name_lists import NameList
 
-NAMES_PER_SEARCH_MIN = 8  # searching for fewer than one in this many names is faster than visiting all
+# Searching for fewer than one in this many names is faster than visiting all.
+NAMES_PER_SEARCH_MIN = tunable(8, tests=(1, 1_000_000))
 
 
 class LocatedDevices(NamedTuple):

@@ -11,6 +11,7 @@ import numpy as np
 from iotdb_cluster.common.cache import grown
 from iotdb_cluster.common.columns import BoolArray, Int64Array, offsets_of
 from iotdb_cluster.common.limits import PAGE_CACHE_BYTES
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
@@ -42,9 +43,10 @@ from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
-SMALL_PIECE_CELLS = 1 << 15  # copying fewer cells into a common slice costs less than handling a slice of their own
-COMBINED_PIECES_MAX = 64
-CHUNKED_DEVICES_MIN = 16_384  # a scan of this many devices is usually one chunk of a query for all
+# Copying fewer cells into a common slice costs less than handling a slice of their own.
+SMALL_PIECE_CELLS = tunable(1 << 15, tiny_pages=20)
+COMBINED_PIECES_MAX = tunable(64, tests=(2,))
+CHUNKED_DEVICES_MIN = tunable(16_384, tests=(2,))  # a scan of this many devices is usually one chunk of a query for all
 
 
 def scan_shards(
@@ -55,7 +57,7 @@ def scan_shards(
     high: int,
     *,
     presence_only: Collection[int] = (),
-    slice_cells: int = SLICE_CELLS,
+    slice_cells: int | None = None,
     bounds: Sequence[ValueBounds] = (),
     counters: ScanCounters | None = None,
     with_times: bool = True,
@@ -78,7 +80,7 @@ def summarize_shards(
     *,
     counts_only: bool = False,
     presence_only: Collection[int] = (),
-    slice_cells: int = SLICE_CELLS,
+    slice_cells: int | None = None,
     counters: ScanCounters | None = None,
     with_times: bool = True,
 ) -> Iterator[DeviceTotals | DeviceRows]:
@@ -155,9 +157,12 @@ def _in_row_ranges(source: ScanSource, index: int, count: int) -> Iterator[ScanS
 
 
 class _ShardScan:
-    def __init__(self, skipper: PageSkipper, summarizer: Summarizer | None, slice_cells: int, with_times: bool) -> None:
+    def __init__(
+        self, skipper: PageSkipper, summarizer: Summarizer | None, slice_cells: int | None, with_times: bool
+    ) -> None:
         self._skipper, self._summarizer = skipper, summarizer
-        self._slice_cells, self._with_times = slice_cells, with_times
+        self._slice_cells = slice_cells or SLICE_CELLS
+        self._with_times = with_times
         self._keeps_sparse = summarizer is not None and skipper.is_wide
         self._reads_sparse = self._keeps_sparse or (skipper.is_wide and bool(skipper.filters))  # until rows pass them
         self._small: list[ScanPiece] = []

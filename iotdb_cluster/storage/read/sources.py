@@ -13,6 +13,7 @@ from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, o
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.sparse_columns import SparseColumn, compact, is_sparse, take_rows_of
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.reader import ChunkFile
@@ -28,11 +29,14 @@ from iotdb_cluster.storage.shared.parts import ShardFile, whole_file
 from iotdb_cluster.storage.tombstones import TimeRangeSet, Tombstone
 
 FIRST_FILE_RANK = -(1 << 32)  # rows of files rank below all sequence numbers of memtables
-SELECTIVE_SHARE = 0.2  # rows are filtered by value only if at most this share remains; otherwise copying costs more
-SELECTIVE_TEXT_SHARE = 0.5  # the same for strings, which cost more to pass on and to test
-DENSE_SHARE = 0.7  # if this share of the rows remains, decoding all and masking them is faster than listing them
+# Rows are filtered by value only if at most this share remains; otherwise copying costs more.
+SELECTIVE_SHARE = tunable(0.2, tests=(0, 1))
+SELECTIVE_TEXT_SHARE = tunable(0.5, tests=(0, 1))  # the same for strings, which cost more to pass on and to test
+# If this share of the rows remains, decoding all and masking them is faster than listing them.
+DENSE_SHARE = tunable(0.7, tests=(0.1, 0.99))
 
-INDEXED_ROWS_MIN = 48  # rows per device outside a time range from which the time index saves work
+# Rows per device outside a time range from which the time index saves work.
+INDEXED_ROWS_MIN = tunable(48, tiny_pages=0)
 _ZERO_TIMES = np.frombuffer(bytes(8 << 19), np.int64)  # read-only, so it occupies no physical memory
 
 

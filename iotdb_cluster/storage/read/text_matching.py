@@ -9,13 +9,14 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray, DictionaryText, Int64Array, TextColumn
 from iotdb_cluster.common.text_patterns import TextPatterns
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.codecs.string_hashes import string_hashes
 
 COMPARED_BYTES_MAX = 32  # of a piece
-COMPARED_VALUES_MAX = 4  # more whole strings are looked up by their hashes
+COMPARED_VALUES_MAX = tunable(4, tests=(1,))  # more whole strings are looked up by their hashes
 SEARCHED_PIECES_MAX = 3  # of the pieces in the middle of a pattern, the longest
-STEP_BYTES = 1 << 19  # searched at a time, which bounds the memory of the candidates
+STEP_BYTES = tunable(1 << 19, tiny_pages=7)  # searched at a time, which bounds the memory of the candidates
 SAMPLE_BYTES = 2_048  # from which a search learns which bytes are rare
 SAMPLED_CELLS_MIN = 10_000  # of a longer column, ...
 SAMPLE_CELLS = 64  # ... about this many are tested first, ...

@@ -13,16 +13,17 @@ import numpy as np
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Array, BoolArray, Int64Array
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.rows.name_lists import NAMES_PER_STEP as NAMES_PER_STEP
 from iotdb_cluster.storage.rows.name_lists import NameIndex, NameList
 from iotdb_cluster.storage.rows.packed_names import BLOCK_NAMES, PackedNames, names_at
 from iotdb_cluster.storage.tombstones import Tombstone
 
-SAMPLES_PER_STEP = 32
+SAMPLES_PER_STEP = tunable(32, tiny_pages=2)
 MATCHES_BYTES_MAX = 8 * MIB  # size of the cache of tombstone matches, which is cleared when full
 MATCHES_OVERHEAD_BYTES = 300
-SEARCHED_DEVICES_MAX = 16  # up to this many names are found one by one, by binary search
+SEARCHED_DEVICES_MAX = tunable(16, tiny_pages=1)  # up to this many names are found one by one, by binary search
 NAMES_PER_LOOKUP_MAX = 64  # a list is indexed only when at least one in this many of its names is looked up
 ADDED_SHARE_MAX = 1 / 4  # a memtable's new names are looked up in a request's list if they are at most this share of it
 LOOKUPS_BYTES_MAX = 24 * MIB
@@ -286,7 +287,7 @@ def sorted_union(lists: Iterable[Sequence[str]]) -> list[str]:
             runs.append(sorted(filterfalse(seen.__contains__, names[begin : begin + NAMES_PER_STEP])))
             seen.update(runs[-1])
     # The runs are merged range by range; evenly spaced samples of all runs give ranges of about one step.
-    samples = sorted(name for run in runs for name in run[:: NAMES_PER_STEP // SAMPLES_PER_STEP])
+    samples = sorted(name for run in runs for name in run[:: max(1, NAMES_PER_STEP // SAMPLES_PER_STEP)])
     merged: list[str] = []
     done = [0] * len(runs)
     for bound in [*samples[SAMPLES_PER_STEP::SAMPLES_PER_STEP], None]:

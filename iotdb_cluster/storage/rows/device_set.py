@@ -8,12 +8,13 @@ from typing import Any, NamedTuple, Protocol, TypeAlias
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.time_index import TimeIndex
 
 RowIndex: TypeAlias = slice | Int64Array  # a slice has a start and a stop; an array is not empty and has no row twice
-SORTED_RUNS_MAX = 64  # up to this many, merging sorted runs is faster than sorting afresh
+SORTED_RUNS_MAX = tunable(64, tiny_pages=2)  # up to this many, merging sorted runs is faster than sorting afresh
 
 
 class ValuedRows(NamedTuple):

@@ -5,14 +5,17 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 
 SeriesKey = tuple[str, DataType]  # (measurement, type)
 
-SPARSE_FACTOR = 3  # series are dense if at least one in this many of their cells has a value
-NARROW_SERIES_MAX = 32  # up to this many sparse series are read and written faster with a time column each
-ROW_VALUES_MIN = 1.5  # a shared time column saves nothing if each row has one value
-SMALL_GROUP_DEVICES = 64  # fewer devices cost less as nulls in another group than as a group of their own
+SPARSE_FACTOR = tunable(3, sparse=1.2)  # series are dense if at least one in this many of their cells has a value
+# Up to this many sparse series are read and written faster with a time column each.
+NARROW_SERIES_MAX = tunable(32, tests=(3,), sparse=2)
+ROW_VALUES_MIN = tunable(1.5, sparse=1.1)  # a shared time column saves nothing if each row has one value
+# Fewer devices cost less as nulls in another group than as a group of their own.
+SMALL_GROUP_DEVICES = tunable(64, tiny_pages=2)
 CLUSTERS_TRIED_MAX = 32
 
 

@@ -18,10 +18,11 @@ from crc32c import crc32c
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruption_point
 
-NAMES_PER_STEP = 2_048  # names handled by one call that holds the interpreter lock
-SHARED_TEXT_BYTES_MIN = 8 * KIB  # a shorter list is decoded for each request
+NAMES_PER_STEP = tunable(2_048, tiny_pages=2)  # names handled by one call that holds the interpreter lock
+SHARED_TEXT_BYTES_MIN = tunable(8 * KIB, tests=(16,))  # a shorter list is decoded for each request
 SHARED_BYTES_MAX = 72 * MIB  # enough for about 400,000 devices
 SHARED_NAME_BYTES = 90  # a string, its reference and its index entry, without the characters
 

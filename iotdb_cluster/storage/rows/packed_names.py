@@ -12,9 +12,10 @@ import msgspec
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, Int64Array
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
 
-BLOCK_NAMES = 512
+BLOCK_NAMES = tunable(512, tests=(4,))
 BLOCK_OVERHEAD_BYTES = 250
 _DECODER = msgspec.json.Decoder(list[str])
 

@@ -7,8 +7,9 @@ from collections.abc import Iterable
 import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.tunables import tunable
 
-SAMPLE_ROWS = 16  # one row in this many is indexed
+SAMPLE_ROWS = tunable(16, tiny_pages=3)  # one row in this many is indexed
 _TIME_BITS = 31  # of a key; the higher bits are the device's index
 
 

@@ -10,6 +10,7 @@ import numpy.typing as npt
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.codecs.ids import pack_nested, take_nested
 from iotdb_cluster.storage.codecs.pages import decode_values, encode_values
@@ -18,7 +19,7 @@ from iotdb_cluster.storage.statistics.states import Needs, Partials, States, mer
 from iotdb_cluster.storage.statistics.sums import exact_sums, round_values, segment_sums
 
 EXACT_INTEGER_MAX = 1 << 53  # a double holds every integer up to this magnitude
-PACKED_BLOCKS_MIN = 24  # fewer statistics blocks are stored unencoded
+PACKED_BLOCKS_MIN = tunable(24, tiny_pages=5)  # fewer statistics blocks are stored unencoded
 
 # The header of a column's statistics: the format of the blocks, and whether they store their own times.
 DESCRIPTION = struct.Struct("<BBxx")

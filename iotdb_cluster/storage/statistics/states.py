@@ -26,6 +26,7 @@ from iotdb_cluster.common.columns import (
 )
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.sparse_columns import ColumnStack
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.statistics.extremes import segment_bounds, segment_maximums, segment_minimums
 from iotdb_cluster.storage.statistics.sums import exact_sums, merged_sums
@@ -72,7 +73,7 @@ class Partials:
         return len(self.count)
 
 
-RARE_REPEAT_STATES = 64  # with at most one repeated key in this many states, only those are merged
+RARE_REPEAT_STATES = tunable(64, tests=(2,))  # with at most one repeated key in this many states, only those are merged
 _arrays = attrgetter("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")
 
 

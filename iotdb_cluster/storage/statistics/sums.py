@@ -15,12 +15,14 @@ import numpy as np
 import numpy.typing as npt
 
 from iotdb_cluster.common.columns import Array, Column, Float64Array, Int64Array
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 
 HUGE = 2.0**900  # above it the splitting constants could overflow
 SCALE = 2.0**200
-SPLIT_VALUES = 32_768  # values split at a time, so that the temporary array stays in the CPU cache
-SCALAR_PAIRS_MAX = 128  # up to this many pairs are merged in Python, which is faster than using arrays
+SPLIT_VALUES = tunable(32_768, tests=(4,))  # values split at a time, so that the temporary array stays in the CPU cache
+# Up to this many pairs are merged in Python, which is faster than using arrays.
+SCALAR_PAIRS_MAX = tunable(128, tests=(1,))
 
 
 def _two_sum(a: Float64Array, b: Float64Array) -> tuple[Float64Array, Float64Array]:

@@ -14,15 +14,17 @@ from typing import Protocol
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, Values, concat_values, native
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.rows.merge import PagedSource, merge_sources
 from iotdb_cluster.storage.rows.row_set import RowSet
 from iotdb_cluster.storage.statistics.blocks import BLOCK, block_statistics, inexact_blocks
 from iotdb_cluster.storage.statistics.window_plan import SeriesWindowPlan, WindowStateCollector
 
-REDUCED_ROWS = 65_536  # buffered points are aggregated once there are this many
-CACHED_RANGES_MAX = 512  # partial blocks cached per series and query; a query with more reads their points
-GATHER_ROWS = 131_072  # points of window-edge blocks that are processed together
+REDUCED_ROWS = tunable(65_536, tests=(4,))  # buffered points are aggregated once there are this many
+# Partial blocks cached per series and query; a query with more reads their points.
+CACHED_RANGES_MAX = tunable(512, tests=(1,))
+GATHER_ROWS = tunable(131_072, tests=(8,))  # points of window-edge blocks that are processed together
 
 
 class StatisticsBlockReader(PagedSource, Protocol):

@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe, WindowGrid
 from iotdb_cluster.table_sql.plan.scans import LimitedRows, ScanPlan, TimeLimit, WindowStates
@@ -18,17 +19,17 @@ from iotdb_cluster.tables.arrays import to_int64
 from iotdb_cluster.tables.scans.fragments import DEVICE, FragmentConditions, FragmentDeclinedError
 from iotdb_cluster.tables.scans.interface import AggregateScan, BatchCursor, RowScan, TableReader
 
-FIRST_ROWS = 2_048  # minimum target of the first range; so few rows cost less than another request
+FIRST_ROWS = tunable(2_048, tests=(4,))  # minimum target of the first range; so few rows cost less than another request
 GROWTH_MIN, GROWTH_MAX = 2, 16
 LONG_GROWTH_MAX = 4  # growth of a range of more than a day, whose cost is dominated by its rows
 LEAP_SECONDS = 7 * 86_400  # least width of a range whose cost is bounded otherwise
 LEAP_GROWTH_MAX = 8
-FEW_DEVICES = 8  # the end rows of so few devices cost about as much as finding their times
+FEW_DEVICES = tunable(8, tests=(1,))  # the end rows of so few devices cost about as much as finding their times
 RANGE_WINDOWS_MAX = 100_000
 SMALL_INPUT = FragmentConditions(cost_max=1 << 17, shards_max=16)  # is read faster at once than in several ranges
 END_SPAN_S = 86_400  # of the first range in which the rows of each device are counted
 END_SPAN_GROWTH = 8
-COUNTED_DEVICES_MIN = 17  # fewer are read at once, which saves the requests that count their rows
+COUNTED_DEVICES_MIN = tunable(17, tests=(2,))  # fewer are read at once, which saves the requests that count their rows
 
 
 class LimitedCursor:

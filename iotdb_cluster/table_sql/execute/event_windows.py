@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.time_ranges import subtract, unite
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.table_sql.execute.device_batches import RenumberedCursor
 from iotdb_cluster.table_sql.execute.early_stops import open_nearby_end_rows
@@ -25,8 +26,9 @@ from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
 from iotdb_cluster.table_sql.plan.scans import EventWindows
 from iotdb_cluster.tables.scans.interface import BatchCursor, FragmentScan, RowScan, TableReader
 
-UNCOUNTED_WINDOWS_MAX = 3  # and one for each further time partition; more windows first have their rows counted
-ROWS_PER_REQUEST = 10_000  # that cost about as much as one more request
+# And one for each further time partition; more windows first have their rows counted.
+UNCOUNTED_WINDOWS_MAX = tunable(3, tests=(0,))
+ROWS_PER_REQUEST = tunable(10_000, tests=(2,))  # that cost about as much as one more request
 
 
 class _Window(NamedTuple):

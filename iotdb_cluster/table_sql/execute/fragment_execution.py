@@ -14,6 +14,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.codec import encode_response
@@ -35,10 +36,10 @@ from iotdb_cluster.tables.scans.fragment_input import FragmentInput, InputRegion
 from iotdb_cluster.tables.scans.fragments import INPUT, TIME, FragmentRequest, FragmentResponse, serialize_batches
 from iotdb_cluster.tables.scans.value_tests import RowFilter, filter_batch
 
-RUN_ROWS_FIRST = 1 << 22  # a larger input makes way for new requests after this many rows
+RUN_ROWS_FIRST = tunable(1 << 22, tests=(32,))  # a larger input makes way for new requests after this many rows
 RUN_ROWS_MAX = 1 << 23  # starting a run costs as much as 200,000 rows
-PAGED_GROUPS_FIRST = 1 << 15  # rows of a run that may return a group for each of them
-SAMPLE_ROWS = 1 << 17  # rows of the first run of a fragment that must reduce its input
+PAGED_GROUPS_FIRST = tunable(1 << 15, tests=(16,))  # rows of a run that may return a group for each of them
+SAMPLE_ROWS = tunable(1 << 17, tests=(16,))  # rows of the first run of a fragment that must reduce its input
 ROWS_PER_GROUP_MIN = 2  # with fewer, grouping twice costs more than sending the rows
 GROWTH = 16
 RESPONSE_BYTES_MIN = 256 * KIB

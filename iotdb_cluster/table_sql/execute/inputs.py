@@ -12,6 +12,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.requests import Steps
@@ -74,12 +75,14 @@ Reads: TypeAlias = Generator[ClusterRead, Any, T]
 Read: TypeAlias = Callable[[ClusterRead], Any]
 """Blocks the calling thread until the event loop has carried out a read."""
 
-READ_AHEAD_BYTES = MIB  # per scan, before DuckDB starts; a smaller input never makes its thread wait
+# Per scan, before DuckDB starts; a smaller input never makes its thread wait.
+READ_AHEAD_BYTES = tunable(MIB, tests=(2_000,))
 READ_AHEAD_COLUMNS = 512  # and as much again for each such number of result columns, which DuckDB is slow to plan
 WINDOWS_MAX = 1_000_000  # windows in a pushed aggregation
-UNCHECKED_CELLS_MAX = 500_000  # groups times windows; with more, the extent of the data is looked up first
+# Groups times windows; with more, the extent of the data is looked up first.
+UNCHECKED_CELLS_MAX = tunable(500_000, tests=(10,))
 UNCHECKED_DAYS_MAX = 4_000  # likewise for calendar windows, whose clock changes must be searched
-INLINE_WINDOWS_MAX = 10_000  # groups times windows of a query on the event loop
+INLINE_WINDOWS_MAX = tunable(10_000, tests=(5,))  # groups times windows of a query on the event loop
 INLINE_DAYS_MAX = 400  # likewise the length of its calendar windows
 CELLS_PER_ROW_MAX = 2  # with sparser data, a fragment is cheaper than listing the windows
 LIMITED_WINDOW_SECONDS_MIN = 60  # under a LIMIT, where rows are not counted, narrower windows are taken to be sparse

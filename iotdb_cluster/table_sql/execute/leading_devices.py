@@ -11,12 +11,13 @@ import pyarrow.compute as pc
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.table_sql.plan.scans import LabelOrder
 from iotdb_cluster.tables.arrays import column_of, to_int64
 from iotdb_cluster.tables.scans.interface import BatchCursor, RowScan
 
-FIRST_SERIES = 256  # the first request has as many devices as have this many columns together
+FIRST_SERIES = tunable(256, tests=(4,))  # the first request has as many devices as have this many columns together
 GROWTH = 8
 
 

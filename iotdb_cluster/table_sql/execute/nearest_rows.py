@@ -15,6 +15,7 @@ import pyarrow.compute as pc
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import Needs, Steps
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
@@ -31,8 +32,8 @@ from iotdb_cluster.tables.scans.interface import (
     label_groups,
 )
 
-LOOKUPS_MAX = 1_000_000  # devices times windows; with more, all rows of the range are read
-GROUPS_MAX = 128  # each costs one or two requests
+LOOKUPS_MAX = tunable(1_000_000, tests=(4,))  # devices times windows; with more, all rows of the range are read
+GROUPS_MAX = tunable(128, tests=(2,))  # each costs one or two requests
 CELLS_PER_LOOKUP_MAX = 1.5  # in a group, unless that would make the groups too many
 
 

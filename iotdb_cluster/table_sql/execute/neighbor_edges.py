@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.query.budget import scale_to_budget
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.storage.statistics.states import run_starts
@@ -23,7 +24,7 @@ from iotdb_cluster.tables.scans.fragments import DEVICE, INPUT, PENDING, UNCONDI
 from iotdb_cluster.tables.scans.interface import BatchCursor, EdgeRows, FragmentScan, TableReader
 from iotdb_cluster.tables.scans.neighbors import reach, with_neighbors
 
-EDGE_BYTES_MAX = 24 * MIB  # estimated size of the edges of one batch of devices
+EDGE_BYTES_MAX = tunable(24 * MIB, tests=(8_000,))  # estimated size of the edges of one batch of devices
 EDGE_COPIES = 3
 STRING_BYTES = 256  # assumed for each string of an edge
 RUN_ROWS = 2_048  # a low estimate of the rows after which storage ends a run within a shard

@@ -10,6 +10,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import Int64Array, offsets_of
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineInput
@@ -18,7 +19,7 @@ from iotdb_cluster.tables.scans.fragments import INPUT, ROW, Fragment, Neighbors
 from iotdb_cluster.tables.scans.neighbors import find_edges, with_neighbors
 
 COMBINED_BYTES = MIB  # smaller batches are joined first, because each has a fixed cost
-BATCH_CELLS_MAX = 1 << 20  # rows times added columns that are computed at once
+BATCH_CELLS_MAX = tunable(1 << 20, tests=(256,))  # rows times added columns that are computed at once
 BATCH_COPIES = 3
 
 

@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 
 from iotdb_cluster.common.columns import Array, BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.runtime.cancellation import interruptible, is_inline
 from iotdb_cluster.table_sql.execute.engine import EngineNeededError
@@ -36,10 +37,12 @@ from iotdb_cluster.table_sql.plan.scans import StateColumns
 from iotdb_cluster.tables.arrays import array_of, column_of, integer_array, to_int64
 from iotdb_cluster.tables.scans.value_tests import passing_rows
 
-CELLS_MAX = 1 << 19  # rows times columns of a small input
-SMALL_ROWS = 256  # so few are a small input with any number of columns, each of which is costly for the engine to plan
-INLINE_SORTED_MAX = 16_384  # rows times keys that are sorted on the event loop
-BATCH_TAKEN_COLUMNS_MIN = 8  # from this many, taking the rows of one batch is faster than those of each array
+CELLS_MAX = tunable(1 << 19, tests=(64,))  # rows times columns of a small input
+# So few are a small input with any number of columns, each of which is costly for the engine to plan.
+SMALL_ROWS = tunable(256, tests=(4,))
+INLINE_SORTED_MAX = tunable(16_384, tests=(8,))  # rows times keys that are sorted on the event loop
+# From this many, taking the rows of one batch is faster than those of each array.
+BATCH_TAKEN_COLUMNS_MIN = tunable(8, tests=(1,))
 MAGNITUDE_MAX = 1 << 61  # with larger times or widths a window's start may overflow, which the engine reports
 
 

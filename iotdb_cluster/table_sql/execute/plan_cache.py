@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, TypeAlias
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_CACHE_CHARS_MAX
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.table_sql.execute.options import TableQueryOptions
 from iotdb_cluster.table_sql.expressions.tree import assume_same_equalities
@@ -21,8 +22,9 @@ from iotdb_cluster.tables.catalog import Table
 
 PLAN_CACHE_BYTES = 8 * MIB
 SHAPE_CACHE_BYTES = MIB
-VARIANTS_MAX = 8  # plans with one key that make different assumptions; also the sets of pinned inputs of one shape
-INLINE_STEPS_MAX = 500  # of the plans that are bound on the event loop
+# Plans with one key that make different assumptions; also the sets of pinned inputs of one shape.
+VARIANTS_MAX = tunable(8, tests=(1,))
+INLINE_STEPS_MAX = tunable(500, tests=(2,))  # of the plans that are bound on the event loop
 INLINE_LEXED_CHARS_MAX = 1_000
 # A query that is long because it lists many columns is likely to recur, unlike one that lists many values.
 LONG_CHARS_MAX = 64 * KIB

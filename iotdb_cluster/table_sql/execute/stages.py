@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import Int64Array, offsets_of
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import scale_to_budget
 from iotdb_cluster.table_sql.execute.device_batches import batch_devices
@@ -22,7 +23,7 @@ from iotdb_cluster.table_sql.plan.query import Division
 from iotdb_cluster.table_sql.plan.scans import AllRows, ScanPlan
 from iotdb_cluster.tables.scans.interface import label_groups
 
-BATCH_BYTES = 24 * MIB  # smaller batches sort faster, but decode more pages twice
+BATCH_BYTES = tunable(24 * MIB, tests=(4_000,))  # smaller batches sort faster, but decode more pages twice
 SORT_COPIES = 6  # of a batch in DuckDB's memory
 LIST_COPIES = 3  # likewise, if its groups are collected in lists
 

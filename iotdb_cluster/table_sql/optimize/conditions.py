@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from operator import contains, itemgetter
 
 from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.table_sql.expressions.operators import narrow_bounds, narrow_patterns
 from iotdb_cluster.table_sql.expressions.range_tests import carried, satisfying_times
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef
@@ -33,7 +34,7 @@ from iotdb_cluster.table_sql.plan.scans import FRAGMENT_CHARS_MAX, ScanPlan
 from iotdb_cluster.table_sql.plan.table_rows import table_rows
 from iotdb_cluster.tables.catalog import Category
 
-BOUNDED_FIELDS_MAX = 16  # fields with pushed value bounds, and with text patterns, per scan
+BOUNDED_FIELDS_MAX = tunable(16, tests=(1,))  # fields with pushed value bounds, and with text patterns, per scan
 
 # By whether they keep the unmatched rows of the left and the right side.
 _JOIN_KINDS = {(kind.keeps_left, kind.keeps_right): kind for kind in JoinKind if kind is not JoinKind.CROSS}

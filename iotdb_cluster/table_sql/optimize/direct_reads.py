@@ -9,6 +9,7 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.table_sql.expressions.calls import Ranks
 from iotdb_cluster.table_sql.expressions.nodes import (
@@ -72,12 +73,12 @@ from iotdb_cluster.table_sql.plan.scans import (
 )
 from iotdb_cluster.tables.scans.value_tests import ALL_ROWS, IS_NOT_NULL, IS_NULL, RowFilter, ValueTest
 
-NODES_MAX = 12
-SORT_KEYS_MAX = 8
+NODES_MAX = tunable(12, tests=(2,))
+SORT_KEYS_MAX = tunable(8, tests=(1,))
 _SECONDS = DecimalType(0)  # the only decimals that the operators produce are windows in seconds, as integers
 _CONSTANT_TYPES = (BOOLEAN, INT32, INT64, DOUBLE, STRING, TEXT)
-ALTERNATIVES_MAX = 8
-CONDITION_SIZE_MAX = 1_000  # the engine is faster for many tests
+ALTERNATIVES_MAX = tunable(8, tests=(2,))
+CONDITION_SIZE_MAX = tunable(1_000, tests=(10,))  # the engine is faster for many tests
 EXACT_FLOAT_MAX = 1 << 24  # integers up to this are the same in every numeric type
 
 _WIDENED_TYPES = ("BIGINT", "FLOAT", "DOUBLE")

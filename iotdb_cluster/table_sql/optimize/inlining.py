@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.neighbor_rows import NeighborForm, NeighborRows, ReadingStep
@@ -37,7 +38,8 @@ from iotdb_cluster.table_sql.plan.subqueries import Subquery
 from iotdb_cluster.table_sql.plan.table_rows import table_rows
 from iotdb_cluster.tables.scans.fragments import NeighborFunction
 
-INLINED_CHARS_MAX = 500  # length of an expression that the enclosing query may repeat instead of its column
+# Length of an expression that the enclosing query may repeat instead of its column.
+INLINED_CHARS_MAX = tunable(500, tests=(20,))
 EXPANDED_CHARS_MAX = 4_000  # likewise with every repetition of the columns that were inlined into it
 
 

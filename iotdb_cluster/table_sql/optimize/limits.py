@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, order_by
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.optimize.states import read_end_row
@@ -26,7 +27,7 @@ from iotdb_cluster.table_sql.plan.scans import (
 from iotdb_cluster.table_sql.plan.table_rows import TableRows, first_varying_key, table_rows
 from iotdb_cluster.tables.scans.fragments import TIME
 
-TOP_ROWS_MAX = 10_000  # a larger LIMIT is not applied by fragments, which cannot spill
+TOP_ROWS_MAX = tunable(10_000, tests=(3,))  # a larger LIMIT is not applied by fragments, which cannot spill
 
 
 def push_limits(plan: QueryPlan) -> None:

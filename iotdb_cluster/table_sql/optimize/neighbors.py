@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TypeAlias
 
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate
 from iotdb_cluster.table_sql.expressions.neighbor_rows import NeedsSortError, ReadingStep
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm
@@ -34,8 +35,8 @@ from iotdb_cluster.tables.scans.fragments import NeighborColumn, NeighborFunctio
 
 CHAIN_NODES_MAX = 16
 _RowNode: TypeAlias = Compute | Filter | Select | Window
-REACH_MAX = 128  # rows on either side; with more, most rows of a shard would be edges
-NEIGHBOR_COLUMNS_MAX = 64
+REACH_MAX = tunable(128, tests=(1,))  # rows on either side; with more, most rows of a shard would be edges
+NEIGHBOR_COLUMNS_MAX = tunable(64, tests=(1,))
 
 
 def push_neighbors(plan: QueryPlan) -> None:

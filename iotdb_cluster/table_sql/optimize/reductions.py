@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlCall
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.picks import Ranking, RowPick
@@ -29,7 +30,7 @@ from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.table_sql.plan.scans import FRAGMENT_CHARS_MAX, Reduction
 from iotdb_cluster.table_sql.plan.table_rows import TableRows, joined_parts, table_rows
 
-PARTIAL_COLUMNS_MAX = 256
+PARTIAL_COLUMNS_MAX = tunable(256, tests=(2,))
 ORDINARY_MICROS_MAX = 6 * 10**16  # about 1,900 years before or after 1970
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from itertools import islice, product
 from typing import NamedTuple
 
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.table_sql.expressions.nodes import Exists
 from iotdb_cluster.table_sql.expressions.operators import MIRRORED
 from iotdb_cluster.table_sql.expressions.types import INSTANTS, STRING_TYPES, TIMESTAMP
@@ -20,7 +21,8 @@ from iotdb_cluster.table_sql.plan.scans import AllRows, LatestValues, Reduction,
 from iotdb_cluster.table_sql.plan.subqueries import Subquery, subqueries_in
 from iotdb_cluster.tables.catalog import Category
 
-PROBES_MAX = 32  # comparisons that are considered in one query; each takes a walk over the plan, and may add probes
+# Comparisons that are considered in one query; each takes a walk over the plan, and may add probes.
+PROBES_MAX = tunable(32, tests=(1,))
 
 
 class _Comparison(NamedTuple):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.optimize.probe_sources import scans_of
@@ -31,7 +32,7 @@ from iotdb_cluster.table_sql.plan.scans import AllRows, LatestValues, Reduction,
 from iotdb_cluster.table_sql.plan.table_rows import table_rows
 
 KEYS_MAX = 64  # that are tracked for one node; joins multiply them
-STAGES_MAX = 4  # in one query; each may hold a batch of rows
+STAGES_MAX = tunable(4, tests=(1,))  # in one query; each may hold a batch of rows
 
 
 class _Key(NamedTuple):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.table_sql.expressions.types import TIMESTAMP
 from iotdb_cluster.table_sql.expressions.values import SqlValue
 from iotdb_cluster.table_sql.optimize.conditions import push_together
@@ -14,7 +15,7 @@ from iotdb_cluster.table_sql.plan.passages import passages, source_column
 from iotdb_cluster.table_sql.plan.query import PROBED, Probe, QueryPlan
 from iotdb_cluster.table_sql.plan.subqueries import subqueries_in
 
-EXACT_BOUNDS_MAX = 8  # in one query; each runs a small query
+EXACT_BOUNDS_MAX = tunable(8, tests=(1,))  # in one query; each runs a small query
 
 
 def resolve_time_bounds(plan: QueryPlan) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.table_sql.expressions.temporal.keys import TimeKeys
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.types import Type
@@ -18,7 +19,7 @@ from iotdb_cluster.table_sql.plan.subqueries import Subqueries
 
 PROBED = "probed"  # the column of a probe's values
 PROBED_END = "probed_end"  # and of the ends of its windows
-PROBED_VALUES_MAX = 10_000  # more strings do not narrow a scan, and more times only by their range
+PROBED_VALUES_MAX = tunable(10_000, tests=(3,))  # more strings do not narrow a scan, and more times only by their range
 
 Division: TypeAlias = Mapping[str, Sequence[str]]
 """The labels by which some scans are divided, by the name of the scan. The labels in the same position are equal."""

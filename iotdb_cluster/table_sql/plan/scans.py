@@ -11,6 +11,7 @@ import pyarrow as pa
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.text_patterns import TextPatterns
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm
@@ -25,7 +26,7 @@ from iotdb_cluster.tables.scans.fragments import Fragment, NeighborColumn
 from iotdb_cluster.tables.scans.value_tests import RowFilter
 
 FRAGMENT_CHARS_MAX = 65_536  # limits conditions and aggregates separately; DuckDB parses them for each run
-ROWS_EACH_MAX = 100_000  # a larger limit is not applied to each device
+ROWS_EACH_MAX = tunable(100_000, tests=(2,))  # a larger limit is not applied to each device
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from msgspec import structs
 
 from iotdb_cluster.common.cache import Cache, grown
 from iotdb_cluster.common.limits import INT64_MIN, MIB
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.devices.sets import DEVICE_BYTES, DeviceSelection, MatchedMeasurementSet, shared_zeros
@@ -37,14 +38,16 @@ from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList
 from iotdb_cluster.tables.scans.schema_reads import DEVICES_INLINE_MAX
 from iotdb_cluster.tables.views import device_patterns, node_value, source_types
 
-PREFIXES_MAX = 1_000  # combinations of leading tag values that may narrow a table's device listing
+PREFIXES_MAX = tunable(1_000, tests=(2,))  # combinations of leading tag values that may narrow a table's device listing
 VIEW_PREFIXES_MAX = 32  # the same for a view
-SEARCHED_DEVICES_MIN = 10_000  # from this many devices on, a query requests only those that have rows
-IDLE_DEVICES_MAX = 75_000  # devices without rows that a query accepts in order to use the cached list
-SEARCHED_VALUES_MAX = 16  # of a tag, for which the schema slot searches the paths of a long list
+# From this many devices on, a query requests only those that have rows.
+SEARCHED_DEVICES_MIN = tunable(10_000, tests=(2,))
+# Devices without rows that a query accepts in order to use the cached list.
+IDLE_DEVICES_MAX = tunable(75_000, tests=(0,))
+SEARCHED_VALUES_MAX = tunable(16, tests=(1,))  # of a tag, for which the schema slot searches the paths of a long list
 INLINE_LISTED_MAX = 120_000  # cached devices that a query on the event loop searches
-UNPACKED_DEVICES_MAX = 300_000  # per GiB of the node; the names of a longer list are packed
-NAMED_DEVICES_MAX = 5_000  # devices whose attributes are requested at once
+UNPACKED_DEVICES_MAX = tunable(300_000, tests=(2,))  # per GiB of the node; the names of a longer list are packed
+NAMED_DEVICES_MAX = tunable(5_000, tests=(3,))  # devices whose attributes are requested at once
 UNSHARED_DEVICE_BYTES = 32  # query memory for a device whose name is in the node's cache
 MEASUREMENTS_BYTES_MAX = 8 * MIB
 _MEASUREMENT_BYTES = 400

@@ -11,6 +11,7 @@ from msgspec import structs
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import DevicePart
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
@@ -23,7 +24,8 @@ from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.scans.fragments import DEVICE, FragmentRequest, Spans, deserialize_table
 from iotdb_cluster.tables.scans.row_scans import column_array, key_of, source_keys
 
-SPANNING_DEVICES_MAX = 16  # more devices are read shard by shard, so that each page is decoded once, ...
+# More devices are read shard by shard, so that each page is decoded once, ...
+SPANNING_DEVICES_MAX = tunable(16, tests=(1,))
 SPANNED_BYTES_MAX = MIB  # ... unless the shards share their pages, or their files are this small together
 MEMTABLE_COMPRESSION = 16  # the usual size of a memtable, relative to its file
 

@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import Array, Column, Int64Array, RowBatch
 from iotdb_cluster.common.limits import SCAN_BATCH_BYTES, SCAN_RESPONSE_BYTES_MAX
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import scale_to_budget
 from iotdb_cluster.query.devices.pages import ScanPage, batch_of, device_of_rows
@@ -25,8 +26,8 @@ from iotdb_cluster.tables.layout import ROW_MARKER, field_series, measurement_na
 from iotdb_cluster.tables.scans.interface import DeviceList, RowScan
 from iotdb_cluster.tables.views import source_types
 
-FIRST_DEVICES = 4_096  # devices in the first request; later requests adapt to the response size
-FIRST_DEVICES_LIMITED = 8  # the same if the scan needs only a few rows, ...
+FIRST_DEVICES = tunable(4_096, tests=(2,))  # devices in the first request; later requests adapt to the response size
+FIRST_DEVICES_LIMITED = tunable(8, tests=(1,))  # the same if the scan needs only a few rows, ...
 FIRST_SERIES_LIMITED = 256  # ... but only as many as have this many series
 GROWTH = 4
 BOUNDED_REQUEST_BYTES = 4 * SCAN_RESPONSE_BYTES_MAX  # the data groups share it evenly, but one may have most rows

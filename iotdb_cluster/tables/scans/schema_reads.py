@@ -10,6 +10,7 @@ from itertools import accumulate
 from typing import Any, TypeAlias
 
 from iotdb_cluster.common.cache import Memo
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.query.metadata.schema_reads import SchemaRead
 from iotdb_cluster.query.metadata.table_listing import join_lines
 from iotdb_cluster.schema import SchemaView
@@ -17,7 +18,8 @@ from iotdb_cluster.schema.measurement_sets import LabelSet
 from iotdb_cluster.schema.series_declaration import Pairs
 from iotdb_cluster.tables.layout import ROW_MARKER
 
-DEVICES_INLINE_MAX = 5_000  # devices below the requested paths that may be listed on the event loop
+# Devices below the requested paths that may be listed on the event loop.
+DEVICES_INLINE_MAX = tunable(5_000, tests=(2,))
 PATHS_INLINE_MAX = 50
 COMPARED_INLINE_MAX = 500  # attribute values
 

@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, Values, spread
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.aggregation.device_states import StatesByKind, merge_responses
 from iotdb_cluster.query.budget import scale_to_budget
@@ -43,7 +44,7 @@ from iotdb_cluster.tables.scans.row_scans import (
 )
 from iotdb_cluster.tables.views import source_types
 
-STACKED_ROWS_MAX = 1_024  # with more rows in a batch, its fields are converted one by one
+STACKED_ROWS_MAX = tunable(1_024, tests=(1,))  # with more rows in a batch, its fields are converted one by one
 # A request for latest values costs a data group time for each field, so it has this many devices, ...
 LATEST_DEVICES_MIN = 64
 LATEST_STATES_FACTOR = 3  # ... if its values are numbers and at most this many times the usual limit
