@@ -18,7 +18,8 @@ from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, subtract, unite
 from iotdb_cluster.data.bodies import EntryBody, EntryKind
 from iotdb_cluster.data.changed_ranges import merge_ranges, with_rows
-from iotdb_cluster.data.link_tracking import ClaimLinkChanges, GroupClaim, GroupLinks, TableChanges, TrackerKey
+from iotdb_cluster.data.link_tracking import ClaimLinkChanges, GroupClaim, GroupLinks, TrackerKey
+from iotdb_cluster.schema import PathPattern
 
 DEVICE_CHARS_MAX = 200_000  # names of devices with changed attributes; beyond that, all windows are out of date
 
@@ -117,17 +118,15 @@ class ChangeTrackers:
             if view != database_id or not tracker.is_from_claimant(request):
                 tracker.add_rows(blocks)
 
-    def record_delete(self, database_id: int, low: int, high: int) -> None:
+    def record_delete(self, database_id: int, patterns: Sequence[PathPattern], low: int, high: int) -> None:
         """Record a delete, also in a view's own database: it may come from an earlier refresh."""
         if low <= high:
-            self.links.record(database_id, TableChanges(deleted=((low, high),)))
+            self.links.record_delete(database_id, patterns, low, high)
             for _, tracker in self.watching.get(database_id, ()):
                 tracker.add_ranges(((low, high),))
 
-    def record_attributes(
-        self, database_id: int, devices_by_key: Mapping[str, Iterable[str]], *, removes: bool
-    ) -> None:
-        self.links.record(database_id, TableChanges(attributes=bool(devices_by_key), attributes_removed=removes))
+    def record_attributes(self, database_id: int, devices_by_key: Mapping[str, Iterable[str]]) -> None:
+        """Record changed attributes for the views that use them."""
         for _, tracker in self.watching.get(database_id, ()):
             for key in tracker.source.attributes:
                 if key in devices_by_key:

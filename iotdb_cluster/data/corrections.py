@@ -12,7 +12,6 @@ import msgspec
 import numpy as np
 
 from iotdb_cluster.common.blocks import Block, device_numbers
-from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN, UNFINISHED_CORRECTIONS_MAX
 from iotdb_cluster.common.widened_series import earlier_series
@@ -109,15 +108,6 @@ def partial_corrections(database_id: int, state: DatabaseState) -> Iterator[Part
             yield PartialCorrection(database_id, item.source, item.remaining_from, is_restored=item.is_restored)
         elif item.steps or item.is_partial:
             yield PartialCorrection(database_id, item.source, None, is_running=True)
-
-
-def removal_times(blocks: Sequence[Block], *, deletes: bool) -> Iterator[Int64Array]:
-    """Yield the times at which `change_rows` removes rows or values."""
-    for tablet in map(as_tablet, blocks):
-        if deletes:
-            yield tablet.times
-        elif masks := [column.valid for column in tablet.columns if column.valid is not None]:
-            yield tablet.times[~np.logical_and.reduce(masks)]
 
 
 def change_rows(store: Store, header: EntryHeader, index: int, blocks: Sequence[Block], *, deletes: bool) -> None:

@@ -59,7 +59,6 @@ from iotdb_cluster.data.corrections import (
     check_staging,
     finish_step,
     forget_corrections,
-    removal_times,
     restore_correction,
     stage_rows,
 )
@@ -138,7 +137,7 @@ from iotdb_cluster.data.state import DatabaseState, DataGroupState, Intent, Move
 from iotdb_cluster.data.statement_steps import OpenStatement
 from iotdb_cluster.data.statements import abort_statement, begin_statement, run_step, stage_steps
 from iotdb_cluster.runtime.world import FileSystem
-from iotdb_cluster.schema import SchemaTree, split_path
+from iotdb_cluster.schema import PathPattern, SchemaTree, split_path
 from iotdb_cluster.storage import MoveStage, PinnedShard, ShardId, ShardReader, Store, StoreOptions
 
 _CreationBody = EnsureSeries | EnsureSets | CreateSeriesEntry
@@ -675,7 +674,7 @@ class DataGroup:
             self.last_deletions[header.database_id] = index
         else:
             self.links.record_insert(header.database_id, index, len(payload), blocks)
-        self.links.record_removals(header.database_id, removal_times(blocks, deletes=change.deletes))
+        self.links.record_correction(header.database_id, blocks, deletes=change.deletes)
         self._state.trackers.record_insert(header.database_id, header.request, blocks)
 
     # --- entry handlers: each returns the result's value, or raises CallerError and changes nothing -------------------
@@ -698,12 +697,14 @@ class DataGroup:
         return database
 
     @contextmanager
-    def _recording_devices(self, header: EntryHeader, database: DatabaseState) -> Iterator[None]:
+    def _recording_devices(
+        self, header: EntryHeader, database: DatabaseState, deleted: Sequence[PathPattern] = ()
+    ) -> Iterator[None]:
         """Tell the trackers of links how many devices an entry adds or removes."""
         before = database.tree.device_count() if header.database_id in self.links.watching else None
         yield
         if before is not None:
-            self.links.record_devices(header.database_id, database.tree.device_count() - before)
+            self.links.record_devices(header.database_id, database.tree.device_count() - before, deleted)
 
     def _ensure(self, index: int, header: EntryHeader, body: EnsureSeries, is_duplicate: bool) -> Any:
         with self._recording_devices(header, database := self._schema_or_new(header, body, index)):
@@ -721,8 +722,8 @@ class DataGroup:
 
     def _set_attributes(self, index: int, header: EntryHeader, body: SetAttributes, is_duplicate: bool) -> Any:
         oversized = set_attributes(self._schema(header), body, index, is_duplicate)
-        removes = any(None in values.values() for values in body.values.values())
-        self._state.trackers.record_attributes(header.database_id, body.values, removes=removes)
+        self._state.trackers.record_attributes(header.database_id, body.values)
+        self.links.record_attributes(header.database_id, body.values)
         return oversized
 
     def _list_partition(self, index: int, header: EntryHeader, body: ListPartition, is_duplicate: bool) -> Any:
@@ -764,7 +765,7 @@ class DataGroup:
         pattern = "|".join(pattern.regex() for pattern in delete.patterns)
         self.store.delete(shard_id, header.slot_epoch, index, pattern, delete.low, delete.high)
         self.last_deletions[header.database_id] = index
-        self._state.trackers.record_delete(header.database_id, delete.low, delete.high)
+        self._state.trackers.record_delete(header.database_id, delete.patterns, delete.low, delete.high)
         shard.last_intent = body.number
         if delete.intent is IntentKind.TIMESERIES:
             shard.floor = max(shard.floor, body.number)
@@ -772,7 +773,9 @@ class DataGroup:
 
     def _delete_retire(self, index: int, header: EntryHeader, body: DeleteRetire, is_duplicate: bool) -> Any:
         del is_duplicate
-        with self._recording_devices(header, database := self._schema(header)):
+        database = self._schema(header)
+        intent = database.intents.get(body.number)
+        with self._recording_devices(header, database, intent.delete.patterns if intent else ()):
             return retire(database, body, index)
 
     def _apply_statement(self, index: int, header: EntryHeader, body: EntryBody, is_duplicate: bool) -> Any:

@@ -5,6 +5,7 @@ Each data group has one tracker per link and table, as part of its replicated st
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Annotated, Any, ClassVar, Final, TypeAlias
 
@@ -12,34 +13,56 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from iotdb_cluster.common.blocks import Block
-from iotdb_cluster.common.columns import Int64Array
-from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, MIB
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, coarsen, intersect, subtract, unite
 from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, Time
 from iotdb_cluster.data.changed_ranges import RANGES_MAX, merge_ranges, occupied_cells, with_rows
 from iotdb_cluster.data.link_buffers import RowBuffer
+from iotdb_cluster.data.link_selections import (
+    Selection,
+    changed_attributes,
+    deleted_devices,
+    deleted_series,
+    removal_times,
+    removed_cells,
+    spans_of,
+    written_cells,
+)
+from iotdb_cluster.schema import PathPattern
 
 CELL_MS: Final = 60_000  # inserts are recorded as whole cells of this width
+# From these sizes on, no more selections are recorded. Removals and writes are counted separately.
+TRACKER_SELECTION_BYTES_MAX = 2 * MIB
+GROUP_SELECTION_BYTES_MAX = 8 * MIB
+DELETED_DEVICES_BYTES_MAX: Final = 128 * KIB  # per tracker; beyond that, the oldest deletes are forgotten
 ClaimId: TypeAlias = tuple[int, int, int]  # the node, start number and sequence of a claim's request id
 TrackerKey: TypeAlias = tuple[int, int]  # the ids of a link and a table
 
 
-class TrackedTable(msgspec.Struct, frozen=True):
-    """A linked table or view, and the ids of the databases with its rows. If any field changes, all rows are unsent."""
+class TrackedTable(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A linked table or view, and the ids of the databases with its rows."""
 
     table: int
     databases: tuple[int, ...]
     version: str
     is_buffered: bool
+    # The center may have newer values before this time, so writes there are recorded as selections.
+    # None before cluster level 9, when no selections are recorded at all.
+    outdated_before: int | None = None
+
+    def has_rows_of(self, other: TrackedTable) -> bool:
+        """Return whether the rows that were sent for another version of the table count as sent for this one."""
+        return replace(self, outdated_before=other.outdated_before) == other
 
 
 class TableChanges(msgspec.Struct, frozen=True, omit_defaults=True):
     """The changes of one table that a center may lack.
 
-    Nothing is known about the times in `history`. Rows were inserted or updated in `changed`, and rows or values were
-    removed in `deleted`, other than by expiry. The three flags say the same about the table's attributes.
+    Nothing is known about the times in `history`. Rows were inserted or updated in `changed`. `selections` say which
+    cells were removed, and which outdated ones were overwritten. `deleted` has the times of the removals for which no
+    selection was recorded. The three flags are for the table's attributes.
     """
 
     history: Intervals = ()
@@ -48,6 +71,15 @@ class TableChanges(msgspec.Struct, frozen=True, omit_defaults=True):
     attributes: bool = False
     attribute_history: bool = False
     attributes_removed: bool = False
+    selections: tuple[Selection, ...] = ()
+
+    @property
+    def times(self) -> Intervals:
+        """The times in which rows are known to have been written or removed."""
+        return unite([self.changed, self.deleted, spans_of(item for item in self.selections if item.removes)])
+
+    def selected(self, *, removes: bool, of_attributes: bool = False) -> tuple[Selection, ...]:
+        return tuple(item for item in self.selections if (item.removes, item.of_attributes) == (removes, of_attributes))
 
     def __bool__(self) -> bool:
         return any(astuple(self))
@@ -62,9 +94,11 @@ class TableChanges(msgspec.Struct, frozen=True, omit_defaults=True):
             self.attributes or other.attributes,
             self.attribute_history or other.attribute_history,
             self.attributes_removed or other.attributes_removed,
+            tuple({item.id: item for item in self.selections + other.selections}.values()),
         )
 
     def __and__(self, other: TableChanges) -> TableChanges:
+        """Return the common times and flags, without selections."""
         return TableChanges(
             coarsen(intersect([self.history, other.history]), RANGES_MAX),
             coarsen(intersect([self.changed, other.changed]), RANGES_MAX),
@@ -110,13 +144,14 @@ class GroupClaim(msgspec.Struct, frozen=True):
     is_continuous: bool = False
 
 
-class ReleaseLinkChanges(EntryBody, frozen=True):
+class ReleaseLinkChanges(EntryBody, frozen=True, omit_defaults=True):
     """An entry that reduces a claim to the `kept` changes, by table id, unless a later claim has replaced it."""
 
     kind: ClassVar = EntryKind.RELEASE_LINK_CHANGES
     link: Count
     claim: ClaimId
     kept: tuple[tuple[int, TableChanges], ...]
+    kept_selections: tuple[tuple[int, tuple[str, ...]], ...] = ()  # their ids; `kept` has none
 
 
 class ForgetLinkTrackers(EntryBody, frozen=True):
@@ -146,6 +181,26 @@ class LinkTracker(msgspec.Struct):
     pending: TableChanges = NO_CHANGES
     claimed: TableChanges = NO_CHANGES
     has_deleted_devices: bool = False
+    deleted_devices: tuple[Selection, ...] | msgspec.UnsetType = msgspec.UNSET  # omitted until cluster level 9
+
+    @property
+    def key(self) -> TrackerKey:
+        return self.link, self.source.table
+
+    @property
+    def records_selections(self) -> bool:
+        return self.source.outdated_before is not None
+
+    @property
+    def outdated_before(self) -> int:
+        return INT64_MIN if self.source.outdated_before is None else self.source.outdated_before
+
+    def add_deleted_devices(self, selections: Iterable[Selection]) -> None:
+        kept = list({item.id: item for item in (*(self.deleted_devices or ()), *selections)}.values())
+        size = sum(item.size for item in kept)
+        while size > DELETED_DEVICES_BYTES_MAX:
+            size -= kept.pop(0).size
+        self.deleted_devices = tuple(kept) or msgspec.UNSET
 
     def add_rows(self, blocks: Sequence[Block]) -> None:
         changed = with_rows(self.pending.changed, blocks, self.cell)
@@ -157,16 +212,55 @@ class GroupLinks:
     """The link trackers of one data group, and this replica's `buffers` by link id, which are not replicated."""
 
     def __init__(self, trackers: Iterable[LinkTracker] = ()) -> None:
-        self.trackers: dict[TrackerKey, LinkTracker] = {(item.link, item.source.table): item for item in trackers}
+        self.trackers: dict[TrackerKey, LinkTracker] = {item.key: item for item in trackers}
         self.buffers: dict[int, RowBuffer] = {}
         self.watching: dict[int, list[LinkTracker]] = {}  # by database id
+        # The sizes of selections by tracker, or None for the group, and by `removes`. None if they must be counted.
+        self._selected_bytes: Counter[tuple[TrackerKey | None, bool]] | None = None
         self._reindex()
 
     def _reindex(self) -> None:
+        self._selected_bytes = None
         self.watching = {}
         for tracker in self.trackers.values():
             for database_id in tracker.source.databases:
                 self.watching.setdefault(database_id, []).append(tracker)
+
+    # --- selections ---------------------------------------------------------------------------------------------------
+
+    def _has_room(self, tracker: LinkTracker, *, removes: bool) -> bool:
+        if self._selected_bytes is None:
+            self._selected_bytes = Counter()
+            for other in self.trackers.values():
+                for selection in other.pending.selections + other.claimed.selections:
+                    self._count(other, selection)
+        return (
+            self._selected_bytes[tracker.key, removes] < TRACKER_SELECTION_BYTES_MAX
+            and self._selected_bytes[None, removes] < GROUP_SELECTION_BYTES_MAX
+        )
+
+    def _records_writes(self, tracker: LinkTracker) -> bool:
+        return tracker.outdated_before > INT64_MIN and self._has_room(tracker, removes=False)
+
+    def _count(self, tracker: LinkTracker, selection: Selection) -> None:
+        if self._selected_bytes is not None:
+            self._selected_bytes[tracker.key, selection.removes] += selection.size
+            self._selected_bytes[None, selection.removes] += selection.size
+
+    def _select(self, tracker: LinkTracker, selections: Iterable[Selection]) -> None:
+        """Add selections to the pending changes. Of a removal that does not fit, only the times are recorded."""
+        pending = {item.id: item for item in tracker.pending.selections}
+        overflow = []
+        for selection in selections:
+            if selection.id in pending:
+                continue
+            if self._has_room(tracker, removes=selection.removes):
+                pending[selection.id] = selection
+                self._count(tracker, selection)
+            elif selection.removes:
+                overflow.append(selection)
+        deleted = merge_ranges(tracker.pending.deleted, spans_of(overflow))
+        tracker.pending = replace(tracker.pending, deleted=deleted, selections=tuple(pending.values()))
 
     # --- changes ------------------------------------------------------------------------------------------------------
 
@@ -174,30 +268,50 @@ class GroupLinks:
         """Record and buffer the rows that the entry at a log index has inserted or updated."""
         for tracker in self.watching.get(database_id, ()):
             tracker.add_rows(blocks)
+            if self._records_writes(tracker) and (written := list(written_cells(blocks, tracker.outdated_before))):
+                self._select(tracker, written)
             if tracker.source.is_buffered and (buffer := self.buffers.get(tracker.link)) is not None:
                 buffer.append(index, entry_bytes, database_id, blocks)
 
-    def record_removals(self, database_id: int, times: Iterable[Int64Array]) -> None:
-        """Record the times at which a correction has removed rows or values."""
-        trackers = self.watching.get(database_id, ())
-        for removed in filter(len, times) if trackers else ():
-            for tracker in trackers:
+    def record_correction(self, database_id: int, blocks: Sequence[Block], *, deletes: bool) -> None:
+        """Record the rows that a correction has deleted, or else the values that it has set to null."""
+        for tracker in self.watching.get(database_id, ()):
+            if tracker.records_selections and self._has_room(tracker, removes=True):
+                self._select(tracker, removed_cells(blocks, deletes=deletes))
+                continue
+            for removed in filter(len, removal_times(blocks, deletes=deletes)):
                 cells = occupied_cells(removed, int(removed.min()), int(removed.max()), tracker.cell)
                 tracker.pending |= TableChanges(deleted=cells)
 
-    def record(self, database_id: int, changes: TableChanges) -> None:
+    def record_delete(self, database_id: int, patterns: Sequence[PathPattern], low: int, high: int) -> None:
         for tracker in self.watching.get(database_id, ()):
-            tracker.pending |= changes
+            if tracker.records_selections:
+                self._select(tracker, [deleted_series(patterns, low, high)])
+            else:
+                tracker.pending |= TableChanges(deleted=((low, high),))
 
-    def record_devices(self, database_id: int, added: int) -> None:
-        """Record a change in the number of devices, other than by cleanup.
+    def record_attributes(self, database_id: int, values: Mapping[str, Mapping[str, str | None]]) -> None:
+        """Record the new values of attributes, which are given by key and device."""
+        for tracker in self.watching.get(database_id, ()):
+            removes = any(None in by_device.values() for by_device in values.values())
+            tracker.pending |= TableChanges(attributes=bool(values), attributes_removed=removes)
+            if removes and tracker.records_selections:
+                self._select(tracker, changed_attributes(values, removes=True))
+            if self._records_writes(tracker):
+                self._select(tracker, changed_attributes(values, removes=False))
+
+    def record_devices(self, database_id: int, added: int, deleted: Sequence[PathPattern] = ()) -> None:
+        """Record a change in the number of devices, other than by cleanup. `deleted` are the patterns of a delete.
 
         The center keeps the attributes of a deleted device, so they have to be removed if it returns without them.
         """
         for tracker in self.watching.get(database_id, ()) if added else ():
             tracker.has_deleted_devices |= added < 0
+            if deleted and tracker.records_selections and tracker.source.is_buffered:  # tree views have no attributes
+                tracker.add_deleted_devices([deleted_devices(deleted)])
             if tracker.has_deleted_devices:
                 tracker.pending |= TableChanges(attributes=True, attributes_removed=True)
+                self._select(tracker, tracker.deleted_devices or ())
 
     def close_buffers(self) -> None:
         """Make each link's next read report a gap, because some rows of this group's slots are in another log."""
@@ -217,7 +331,10 @@ class GroupLinks:
         claim = request.node, request.start, request.sequence
         previous = tuple(sorted({tracker.claim for tracker in trackers.values() if tracker.claim}))
         pending = {table: tracker.pending for table, tracker in trackers.items() if tracker.pending}
-        for tracker in trackers.values():
+        self._selected_bytes = None
+        for table in body.tables:
+            tracker = trackers[table.table]
+            tracker.source = table
             tracker.claim = claim
             tracker.claimed |= tracker.pending
             tracker.pending = NO_CHANGES
@@ -232,11 +349,11 @@ class GroupLinks:
     def tracks(self, link: int, table: TrackedTable) -> bool:
         """Return whether there is a tracker for this version of a table."""
         tracker = self.trackers.get((link, table.table))
-        return tracker is not None and tracker.source == table
+        return tracker is not None and tracker.source.has_rows_of(table)
 
     def _start(self, new: LinkTracker, stored: Collection[int]) -> LinkTracker:
         """Add a tracker, or give the existing one another version. That keeps its deletes."""
-        tracker = self.trackers.setdefault((new.link, new.source.table), new)
+        tracker = self.trackers.setdefault(new.key, new)
         tracker.source = new.source
         if any(database_id in stored for database_id in new.source.databases):
             tracker.pending |= UNKNOWN_HISTORY
@@ -247,9 +364,14 @@ class GroupLinks:
 
     def release(self, body: ReleaseLinkChanges) -> None:
         kept = dict(body.kept)
+        kept_ids = dict(body.kept_selections)
+        self._selected_bytes = None
         for tracker in self.trackers.values():
             if (tracker.link, tracker.claim) == (body.link, body.claim) and tracker.claimed:
+                ids = set(kept_ids.get(tracker.source.table, ()))
+                selections = tuple(item for item in tracker.claimed.selections if item.id in ids)
                 tracker.claimed &= kept.get(tracker.source.table, NO_CHANGES)
+                tracker.claimed = replace(tracker.claimed, selections=selections)
 
     # --- expiry -------------------------------------------------------------------------------------------------------
 
@@ -278,7 +400,10 @@ class GroupLinks:
         for key, other in imported.trackers.items():
             new = LinkTracker(other.link, other.source, other.cell, other.meta_index)
             tracker = self.trackers.get(key) or self._start(new, stored)
-            tracker.pending |= other.pending | other.claimed
+            changes = other.pending | other.claimed
+            tracker.pending |= replace(changes, selections=())
+            self._select(tracker, changes.selections)
+            tracker.add_deleted_devices(other.deleted_devices or ())
             tracker.has_deleted_devices |= other.has_deleted_devices
         self._reindex()
         for database_id in arriving:

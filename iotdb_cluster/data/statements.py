@@ -84,11 +84,12 @@ def _execute_step(
     """Execute a statement step. Return the number of the delete intent that it started, or 0."""
     if isinstance(step, AttributeChanges):
         _change_attributes(state, step, index)
-        keys = {key for changes in step.devices.values() for key in changes}
-        removes = any(
-            new is None and old is not None for changes in step.devices.values() for old, new in changes.values()
-        )
-        trackers.record_attributes(header.database_id, dict.fromkeys(keys, step.devices), removes=removes)
+        values: dict[str, dict[str, str | None]] = {}
+        for device, changes in step.devices.items():
+            for key, (_, new) in changes.items():
+                values.setdefault(key, {})[device] = new
+        trackers.record_attributes(header.database_id, dict.fromkeys(values, step.devices))
+        trackers.links.record_attributes(header.database_id, values)
         return 0
     try:
         return add_intent(state, header, step)["intent"]

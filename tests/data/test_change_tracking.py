@@ -52,7 +52,7 @@ def test_tracker_becomes_coarser_instead_of_growing() -> None:
 
 def test_delayed_release_does_not_affect_a_later_claim() -> None:
     trackers = tracking()
-    trackers.record_delete(SOURCE_ID, 0, 9)
+    trackers.record_delete(SOURCE_ID, (), 0, 9)
     trackers.claim(VIEW_ID, SOURCE, RequestId(2, 1, 1, 1), ())
     trackers.release(VIEW_ID, ReleaseChanges((1, 1, 1), ALL_TIME, ()))
     assert trackers.by_view[VIEW_ID].claimed == ((0, 9),)

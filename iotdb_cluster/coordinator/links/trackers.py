@@ -80,11 +80,20 @@ class LinkTrackers:
     async def release(self, claims: Mapping[int, GroupClaim], kept: Mapping[int, TableChanges]) -> None:
         """Reduce claims to the `kept` changes, by table id. This has no effect where a later claim has been made."""
         await gather_all(
-            self._propose(group, ReleaseLinkChanges(self._link, claim.id, remaining))
+            self._propose(group, self._release_entry(claim, kept))
             for group, claim in claims.items()
             if claim.tables and self._node.meta.state.group(group) is not None
-            for remaining in [tuple((table, kept[table]) for table in claim.tables if table in kept)]
         )
+
+    def _release_entry(self, claim: GroupClaim, kept: Mapping[int, TableChanges]) -> ReleaseLinkChanges:
+        tables = [table for table in claim.tables if table in kept]
+        selections = []
+        for table in tables:
+            claimed = {item.id for item in claim.tables[table].selections}
+            if ids := tuple(item.id for item in kept[table].selections if item.id in claimed):
+                selections.append((table, ids))
+        times = tuple((table, replace(kept[table], selections=())) for table in tables)
+        return ReleaseLinkChanges(self._link, claim.id, times, tuple(selections))
 
     async def _propose(self, group: int, body: EntryBody) -> object:
         entry = ProposedEntry(lambda request: encode(EntryHeader(request), body))
