@@ -21,6 +21,21 @@ SOURCES = {
     "(SELECT m.*, area AS part FROM areas a RIGHT JOIN meters m USING (meter))": lambda meter, _: AREAS.get(
         meter, [None]
     ),
+    **{
+        f"(WITH RECURSIVE up AS ({start} UNION {step}) SELECT * FROM up)": lambda *_: [1, 2, 3]
+        for start, step in (
+            (TWICE.format(1), "ALL SELECT time, meter, kwh, part + 1 FROM up WHERE part < 3"),
+            (TWICE.format(1), "SELECT time, meter, kwh, least(part + 1, 3) FROM up"),
+            (
+                "SELECT meter AS node, *, 1 AS part FROM meters",
+                "SELECT 'hall', time, meter, kwh, part + 1 FROM up WHERE part < 3",
+            ),
+            (
+                "SELECT time, upper(meter) AS name, lower(meter) AS meter, kwh, 1 AS part FROM meters",
+                "ALL SELECT time, 'hall', meter, kwh, n FROM up JOIN (VALUES (2), (3)) v(n) ON n = part + 1",
+            ),
+        )
+    },
     "meters CROSS JOIN (VALUES (1), (2), (2)) v(part)": lambda *_: [1, 2, 2],
     "meters, unnest(ARRAY[1, 2]) u(part)": lambda *_: [1, 2],
     "(SELECT *, unnest(ARRAY[1, 2]) AS part FROM meters)": lambda *_: [1, 2],
@@ -119,3 +134,32 @@ def test_different_readings_with_one_time_are_refused(db, call):
 def test_counter_diff_accepts_the_extreme_times():
     db = MemoryTables().create("t", "n INT64", [(-(2**63), 1), (2**63 - 1, 5)])
     assert db.query("SELECT sum(counter_diff(n)) FROM t, (VALUES (1), (2))")[1] == [(8,)]
+
+
+@pytest.mark.parametrize("run", [MemoryTables.query, MemoryTables.postgres_query])
+@pytest.mark.parametrize(
+    "rows",
+    [
+        # The readings move up a hierarchy without their tag.
+        "SELECT time, kwh, lower(meter) AS node FROM meters WHERE meter IS NOT NULL "
+        "UNION ALL SELECT r.time, kwh, area FROM r JOIN areas ON meter = node",
+        # They enter in a step.
+        "SELECT CAST(NULL AS TIMESTAMPTZ) AS time, CAST(NULL AS BIGINT) AS kwh, 'none' AS node "
+        "UNION ALL SELECT m.time, m.kwh, 'site' FROM r, meters m WHERE node = 'none' AND meter IS NOT NULL",
+        # Each step combines a device's next reading with the previous step.
+        "SELECT time, kwh, 'site' AS node, meter FROM meters WHERE meter IS NOT NULL AND extract(epoch FROM time) = 0 "
+        "UNION SELECT m.time, m.kwh + coalesce(0 * r.kwh, 0), node, m.meter FROM r JOIN meters m USING (meter)",
+        "SELECT time, kwh, 'site' AS node, meter FROM meters WHERE meter IS NOT NULL AND extract(epoch FROM time) = 0 "
+        "UNION ALL SELECT m.time, m.kwh + coalesce(0 * r.kwh, 0), node, r.meter FROM r JOIN meters m USING (meter) "
+        "WHERE m.time > r.time",
+    ],
+)
+def test_a_recursion_keeps_devices_apart(db, run, rows):
+    values = [[kwh for _, kwh in READINGS[meter] if kwh is not None] for meter in AREAS]
+    expected = sum(growth(*pair) for series in values for pair in pairwise(series))
+    assert run(db, f"WITH RECURSIVE r AS ({rows}) SELECT increase(kwh) FROM r WHERE node = 'site'")[1] == [(expected,)]
+
+
+def test_the_elements_of_an_array_keep_their_device(db):
+    elements = "SELECT unnest(ARRAY[time]) AS time, unnest(ARRAY[kwh]) AS kwh FROM meters"
+    assert db.query(f"SELECT increase(kwh) FROM ({elements})")[1] == [(10 + 4 + 6 + 13 + 2,)]

@@ -5,6 +5,7 @@ from datetime import UTC, date, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
+from msgspec import structs
 
 from iotdb_cluster.common.errors import CallerError
 from tests.support.memory_tables import NOW_MS, MemoryTables
@@ -128,3 +129,69 @@ def test_the_long_strings_of_a_view_are_reserved(db):
     db.create_view("wide", "SELECT lpad(CAST(n AS STRING), 900, 'x') AS s FROM t")
     db.query("SELECT count(*) FROM wide WHERE concat(s, s) > 'b'")
     assert max(db.requests[-1].fragment.built_bytes.values()) >= 3 * 900
+
+
+UNSTORED = (
+    "SELECT time AT TIME ZONE 'Europe/Berlin' AS local, date_trunc('day', time AT TIME ZONE 'Europe/Berlin') AS day, "
+    "time - lag(time) OVER (ORDER BY time) AS gap, ARRAY[n] AS list, n FROM t"
+)
+
+
+@pytest.fixture
+def unstored(db):
+    db.create_view("inner_view", UNSTORED)
+    db.create_view("v", "SELECT * FROM inner_view")
+    return db
+
+
+@pytest.mark.parametrize("run", [MemoryTables.query, MemoryTables.postgres_query])
+@pytest.mark.parametrize(
+    ("condition", "hours"),
+    [
+        ("local BETWEEN '1970-01-01 06:00' AND '1970-01-01 14:00'", [6, 12]),
+        ("day = '1970-01-02'", [24, 30, 36, 42]),
+        ("day BETWEEN '1970-01-01' AND '1970-01-02'", range(0, 48, 6)),
+        ("local IN ('1970-01-01 07:00:00', '1970-01-01T13:00')", [6, 12]),
+        ("extract(hour FROM local) = 7", [6, 30, 54]),
+        ("local - INTERVAL '1 hour' = day", [0, 24, 48]),
+        # These need the listed types.
+        ("local LIKE '%T07:00' AND local > '1970-01-01 08:00'", [30, 54]),
+        ("substring(local, 9, 5) = '02T13'", [36]),
+        ("(local) ~ 'T07' AND day <= '1970-01-02'", [6, 30]),
+        ("CASE WHEN n > 6 THEN local ELSE 'early' END = 'early'", [0, 6]),
+        ("list LIKE '{1%'", [12, 18]),
+        ("list = '{12}'", [12]),
+        ("gap * gap > 0 AND gap / 3600000 = n", [6]),
+    ],
+)
+def test_conditions_on_local_times_durations_and_arrays_of_a_view(unstored, run, condition, hours):
+    assert run(unstored, f"SELECT n FROM v WHERE {condition} ORDER BY n", zone=TOKYO)[1] == [(n,) for n in hours]
+
+
+@pytest.mark.parametrize(
+    "expression", ["extract(epoch FROM gap)", "local + gap", "list[1]", "rank() OVER (ORDER BY list)", "date(local)"]
+)
+def test_a_table_session_computes_on_a_view_as_on_its_query(unstored, expression):
+    through_view, direct = (
+        unstored.query(f"SELECT {expression} FROM {source} ORDER BY n", zone=TOKYO) for source in ("v", f"({UNSTORED})")
+    )
+    assert through_view == direct
+
+
+def test_a_local_time_of_a_view_is_returned_as_listed_and_never_compared_as_text(unstored):
+    text = "SELECT d FROM (SELECT day AS d FROM v UNION SELECT day FROM v) u GROUP BY 1 ORDER BY 1 LIMIT 1"
+    assert unstored.postgres_query(text) == (["d:text"], [("1970-01-01T00:00",)])
+    for run in unstored.query, unstored.postgres_query:
+        for expression in "day < 'last week'", "extract(hour FROM gap)", "date_part('hour', gap)":
+            with pytest.raises(CallerError):
+                run(f"SELECT {expression} FROM v")
+
+
+def test_a_view_keeps_the_spellings_of_line_protocol():
+    db = MemoryTables().create("z", "battery DOUBLE, battery__2 DOUBLE", [(1, 3.1, 87.0)])
+    *others, last = db.tables["z"].columns
+    db.tables["z"] = structs.replace(db.tables["z"], columns=(*others, structs.replace(last, spelling="Battery")))
+    db.create_view("v", "SELECT * FROM z")
+    db.create_view("w", "SELECT battery__2, battery FROM v")
+    for name in "zvw":
+        assert db.postgres_query(f'SELECT "Battery", battery FROM {name}')[1] == [(87.0, 3.1)]

@@ -14,6 +14,7 @@ from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.table_sql.bind.arrays.expansion import RowSet
 from iotdb_cluster.table_sql.bind.constants import literal_of, literal_value
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
+from iotdb_cluster.table_sql.bind.listed_types import translate_over_views
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, Workspace, only_field
 from iotdb_cluster.table_sql.bind.windows import Over, leading_row, ordering, over_clause
 from iotdb_cluster.table_sql.errors import unsupported
@@ -154,7 +155,10 @@ class SqlCompiler:
         translation = self.workspace.dialect.nodes.get(type(node))
         if translation is None:
             raise unsupported_node(node)
-        value = translation(self, node)
+        if self.workspace.unlisted_types:
+            value = translate_over_views(self.workspace, node, lambda: translation(self, node))
+        else:
+            value = translation(self, node)
         if value.derivation and value.sql in self.select_state.numeric_keys:  # groups lack the inputs of their keys
             return replace(value, derivation=None)
         return value
@@ -198,9 +202,9 @@ class SqlCompiler:
         """Return a column that holds the value for each input row, or for each group."""
         columns = self.select_state.row_columns if self.rows is None else self.select_state.group_columns
         if value.sql not in columns:
-            columns[value.sql] = AddedColumn(
-                self.workspace.new_column(value.type), operation, partition, from_neighbors
-            )
+            column = self.workspace.new_column(value.type)
+            self.workspace.device_keys[column.name] = self.workspace.device_of(value.sql)
+            columns[value.sql] = AddedColumn(column, operation, partition, from_neighbors)
         return columns[value.sql].column
 
     def group_window(self, window: GroupWindow) -> Sql:

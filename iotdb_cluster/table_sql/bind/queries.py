@@ -12,41 +12,30 @@ from typing import NamedTuple
 from sqlglot import exp
 
 from iotdb_cluster.common.errors import InvariantViolation
-from iotdb_cluster.table_sql.bind.dialects import SqlDialect
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.joins import cross_join, join
+from iotdb_cluster.table_sql.bind.listed_types import as_listed
+from iotdb_cluster.table_sql.bind.recursion import recursive_union
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, Workspace
 from iotdb_cluster.table_sql.bind.selects import SelectBinder
+from iotdb_cluster.table_sql.bind.shared_ctes import SharedCte, may_vary, share, table_references
 from iotdb_cluster.table_sql.bind.table_fields import TableFields, table_fields
-from iotdb_cluster.table_sql.bind.views import view_fields, view_workspace, with_client_types, with_written_names
+from iotdb_cluster.table_sql.bind.views import view_fields, view_workspace, with_reader_types, with_written_names
 from iotdb_cluster.table_sql.bind.window_tables import window_table
 from iotdb_cluster.table_sql.errors import shorten, too_complex, unsupported
-from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction, Volatility
-from iotdb_cluster.table_sql.expressions.conventions import Conventions
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.table_sql.expressions.types import (
-    MICRO_TIMESTAMP,
-    NUMERIC,
     STRING,
-    TEXT,
-    TIMESTAMP,
-    ArrayType,
-    Type,
-    is_numeric,
 )
-from iotdb_cluster.table_sql.expressions.values import SqlValue, check_comparable, comparison_key
+from iotdb_cluster.table_sql.expressions.values import SqlValue, check_comparable
 from iotdb_cluster.table_sql.parse.names import decode_names
 from iotdb_cluster.table_sql.parse.parser import Fill, WindowTable, allow_only, parse_as_subquery, unsupported_node
 from iotdb_cluster.table_sql.plan.nodes import (
-    PlanNode,
-    Recursion,
     SetOperation,
-    SharedRead,
     SingleRow,
     TableRead,
     Values,
-    With,
 )
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.tables.catalog import QuerySource, SavedQuery, Table
@@ -120,7 +109,7 @@ def bind_view_query(workspace: Workspace, lookup: Callable[[str | None, str], Ta
     """Bind the workspace's statement as the query of a new view. Raises CallerError."""
     tree = parse_as_subquery(workspace.statement)
     binder = _Binder(workspace, lookup, tree)
-    result = with_client_types(workspace, binder.query(tree, _Context(ColumnScope(()), {}), derived=True))
+    result = with_reader_types(workspace, binder.query(tree, _Context(ColumnScope(()), {}), derived=True), None)
     used = _plan_of(workspace, result).used_columns()
     used_ids = {
         name: {field.stored.id for field in fields if field.stored and field.value.name in used}
@@ -131,7 +120,8 @@ def bind_view_query(workspace: Workspace, lookup: Callable[[str | None, str], Ta
 
 def _plan_of(workspace: Workspace, result: Relation) -> QueryPlan:
     values = [field.value for field in result.fields]
-    outputs = [workspace.rules.output(value) for value in values]
+    listed = [as_listed(workspace, value) if value.name in workspace.unlisted_columns else value for value in values]
+    outputs = [workspace.rules.output(value) for value in listed]
     return QueryPlan(
         root=result.node,
         results=outputs,
@@ -241,11 +231,13 @@ class _Binder:
 
         def step(previous: SharedCte) -> Relation:
             return self.query(
-                union.expression, _Context(context.scope, {**context.ctes, name: previous}), derived=False
+                union.expression, _Context(context.scope, {**context.ctes, name: previous}), derived=self._needs_order
             )
 
-        start = self._apply_alias(self.query(union.this, context, derived=False), cte)
-        return recursive_union(self._workspace, start, step, distinct=bool(union.args.get("distinct")))
+        start = self._apply_alias(self.query(union.this, context, derived=self._needs_order), cte)
+        return recursive_union(
+            self._workspace, start, step, distinct=bool(union.args.get("distinct")), keeps_devices=self._needs_order
+        )
 
     def _apply_joins(self, first: Relation, node: exp.Expr, context: _Context) -> Relation:
         """Apply the joins of a node. A comma binds less tightly than JOIN."""
@@ -321,7 +313,8 @@ class _Binder:
         with view_workspace(self._workspace, view, query, expanded.zones[query.zone]) as workspace:
             tree = parse_as_subquery(workspace.statement)
             binder = _Binder(workspace, lambda database, name: tables[database, name], tree, enclosing)
-            result = with_client_types(workspace, binder.query(tree, _Context(ColumnScope(()), {}), derived=True))
+            result = binder.query(tree, _Context(ColumnScope(()), {}), derived=True)
+            result = with_reader_types(workspace, result, self._workspace.dialect)
         return replace(result, fields=view_fields(view, result.fields, qualifier))
 
     def _apply_alias(self, relation: Relation, node: exp.Expr) -> Relation:
@@ -394,6 +387,7 @@ class _Binder:
                 (first.value.literal or first.value, second.value.literal or second.value), operation
             )
             column = self._workspace.new_column(values[0].type)
+            self._workspace.record_copy(first.value, column)
             fields.append(RelationField(first.label, column, is_time=first.is_time, stored=first.stored))
             if operation != "UNION ALL":
                 check_comparable(values[0].type)
@@ -443,94 +437,3 @@ def _is_table(node: exp.Expr) -> bool:
     if isinstance(node, exp.Subquery):
         return bool(node.args.get("joins") or node.args.get("alias")) or _is_table(node.this)
     return isinstance(node, exp.Table) or (isinstance(node, exp.Values) and bool(node.args.get("joins")))
-
-
-# --- queries of WITH that are computed once and read by name, instead of being expanded at each reference -------------
-
-
-class SharedCte(NamedTuple):
-    """A query that the plan provides under `name`."""
-
-    name: str
-    relation: Relation
-    is_materialized: bool = True
-
-    def provide_to(self, reader: PlanNode) -> With:
-        return With(self.relation.node, reader, self.name, self.is_materialized)
-
-    def read(self, workspace: Workspace) -> Relation:
-        """Return one reference to the query, with column names of its own."""
-        columns: dict[Sql, SqlValue] = {}
-
-        def rename(sql: Sql, kind: Type = None) -> SqlValue:
-            return columns.setdefault(sql, workspace.new_column(kind))
-
-        fields = [replace(field, value=rename(field.value.sql, field.value.type)) for field in self.relation.fields]
-        for source, column in list(columns.items()):
-            keys = workspace.device_of(source)
-            workspace.device_keys[column.name] = tuple(rename(ColumnRef(key)).name for key in keys)
-        order = [key._replace(sql=rename(key.sql).sql) for key in self.relation.order]
-        return Relation(
-            SharedRead(self.name, {column.name: source for source, column in columns.items()}), fields, order
-        )
-
-
-def share(workspace: Workspace, relation: Relation) -> SharedCte:
-    return SharedCte(f"{workspace.names.new()}_rows", relation)
-
-
-def table_references(node: exp.Expr) -> list[str]:
-    """Return the unqualified table names in a query, with repetitions."""
-    return [table.name.lower() for table in node.find_all(exp.Table) if not table.db]
-
-
-def may_vary(query: exp.Expr, dialect: SqlDialect, varying_ctes: Collection[str]) -> bool:
-    """Return whether two runs of a query over the same rows can differ, as sums of floats and choices among ties do."""
-    for call in query.find_all(exp.Anonymous):
-        function = dialect.function_of(call)
-        if function and (not isinstance(function, SqlScalarFunction) or function.volatility is Volatility.VOLATILE):
-            return True
-    chooses_rows = query.find(exp.Limit, exp.Fetch, exp.Offset, exp.Distinct) is not None
-    return chooses_rows or any(name in varying_ctes for name in table_references(query))
-
-
-def _general_type(kind: Type, conventions: Conventions) -> Type:
-    """Return the representation that holds every value of what the dialect treats as one type."""
-    if isinstance(kind, ArrayType):
-        return ArrayType(_general_type(kind.element, conventions))
-    if kind is TIMESTAMP and conventions.computes_in_micros:
-        return MICRO_TIMESTAMP
-    return NUMERIC if is_numeric(kind) else STRING if kind in (None, TEXT) else kind
-
-
-def recursive_union(
-    workspace: Workspace, start: Relation, translate_step: Callable[[SharedCte], Relation], *, distinct: bool
-) -> Relation:
-    """Return the rows of `start` and of all steps. Each step reads the rows of the previous one."""
-    rules = workspace.rules
-    fields = [
-        RelationField(
-            field.label,
-            workspace.new_column(_general_type(field.value.type, rules.conventions)),
-            field.qualifier,
-            stored=field.stored,
-        )
-        for field in start.fields
-    ]
-    columns = [field.value for field in fields]
-    if distinct and any(comparison_key(column.sql, column.type) != column.sql for column in columns):
-        raise unsupported("a numeric column in a recursive UNION without ALL")
-    previous = share(workspace, Relation(SingleRow(), fields))
-    step = translate_step(previous)
-    if len(step.fields) != len(fields):
-        raise semantic_error(f"the queries of UNION have {len(fields)} and {len(step.fields)} columns", "42601")
-    sides = {}
-    for number, (column, initial, repeated) in enumerate(zip(columns, start.fields, step.fields, strict=True), 1):
-        _, value = rules.unify((column, repeated.value.literal or repeated.value), "UNION")
-        if value.type != column.type:
-            raise semantic_error(
-                f"column {number} of the recursive query changes its type: cast it in the first part of UNION", "42804"
-            )
-        sides[column.name] = rules.cast(initial.value, column.type), value
-    union = SetOperation(start.node, step.node, "UNION" if distinct else "UNION ALL", sides)
-    return Relation(Recursion(union, previous.name), fields)

@@ -221,6 +221,9 @@ class Workspace:
     names: ColumnNames = field(default_factory=ColumnNames)
     subqueries: Subqueries = field(default_factory=Subqueries)
     view_calendars: list[Calendar] = field(default_factory=list)  # those of the expanded views
+    unlisted_types: set[Type] = field(default_factory=set)  # of the columns of views that are listed with another type
+    unlisted_columns: set[str] = field(default_factory=set)  # those columns, and their copies in enclosing queries
+    listed_operations: dict[int, exp.Expr] = field(default_factory=dict)  # by identity; they get the listed types
 
     def __post_init__(self) -> None:
         self.rules = self.dialect.rules(self.calendar)
@@ -233,6 +236,11 @@ class Workspace:
     def device_of(self, sql: Sql) -> tuple[str, ...]:
         """Return the columns that identify the device, or the devices, whose values an expression reads."""
         return tuple(dict.fromkeys(key for name in sql.columns for key in self.device_keys.get(name, ())))
+
+    def record_copy(self, original: SqlValue, copy: SqlValue) -> None:
+        """Note that a column repeats a value, so that it has the same type in a result."""
+        if self.unlisted_columns and original.name in self.unlisted_columns and original.type == copy.type:
+            self.unlisted_columns.add(copy.name)
 
     def read_session(self) -> PostgresSession:
         """Return the session's state. The translation is then not cached."""

@@ -183,7 +183,7 @@ class SelectBinder:
         if grouping is not None:
             arguments = replace(self._rows, clause="an aggregate function")
             compiler = replace(compiler, order=grouping.order, rows=arguments, written_keys=grouping.written_keys)
-        fields = [self._field(item, compiler) for item in items]
+        selected = fields = [self._field(item, compiler) for item in items]
         order = self._order(fields, compiler)
         having = self._having(compiler)
         qualify = self._qualify(fields, compiler)
@@ -214,7 +214,10 @@ class SelectBinder:
         if qualify:
             rows = Filter(rows, [replace(condition, sql=resolve(condition.sql)) for condition in qualify])
         rows, fields, order = self._choose_rows(rows, fields, order, keys)
-        return self._result(rows, fields, order, grouping, is_barrier=is_barrier)
+        result = self._result(rows, fields, order, grouping, is_barrier=is_barrier)
+        for original, copy in zip(selected, result.fields, strict=True):
+            self._workspace.record_copy(original.value, copy.value)
+        return result
 
     def _expand(
         self, rows: PlanNode, order: list[OrderTerm], resolve: Callable[[Sql], Sql]

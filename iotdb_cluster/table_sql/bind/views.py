@@ -7,13 +7,16 @@ from contextlib import contextmanager
 from dataclasses import replace
 from datetime import tzinfo
 
+from msgspec import structs
+
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.table_sql.bind.dialects import SqlDialect
+from iotdb_cluster.table_sql.bind.listed_types import as_listed
 from iotdb_cluster.table_sql.bind.scopes import Relation, RelationField, Workspace
 from iotdb_cluster.table_sql.bind.table_dialect import TABLE_DIALECT
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import Sql
-from iotdb_cluster.table_sql.expressions.types import client_type
-from iotdb_cluster.table_sql.expressions.values import widen
+from iotdb_cluster.table_sql.expressions.types import LOCAL_TIMESTAMP, Type
 from iotdb_cluster.table_sql.plan.nodes import Compute
 from iotdb_cluster.tables.catalog import Category, QuerySource, SavedQuery, Table
 
@@ -41,13 +44,16 @@ def with_written_names(relation: Relation, source: QuerySource) -> Relation:
     return replace(relation, fields=fields)
 
 
-def with_client_types(workspace: Workspace, relation: Relation) -> Relation:
-    """Convert the results of a view's query to the types that a client would get, which both dialects have."""
+def with_reader_types(workspace: Workspace, relation: Relation, reader: SqlDialect | None) -> Relation:
+    """Convert the results of a view's query to their listed types, except those that the reader's dialect shares."""
     computed: dict[str, Sql] = {}
     fields = []
     for field in relation.fields:
-        value = workspace.rules.output(field.value)
-        value = widen(value, client_type(value.type))
+        value = as_listed(workspace, field.value)
+        if value.type != field.value.type and _is_shared(field.value.type, reader):
+            value = field.value
+            workspace.unlisted_types.add(value.type)
+            workspace.unlisted_columns.add(value.name)
         if value.sql != field.value.sql:
             column = workspace.new_column(value.type)
             workspace.device_keys[column.name] = workspace.device_of(value.sql)
@@ -57,9 +63,17 @@ def with_client_types(workspace: Workspace, relation: Relation) -> Relation:
     return replace(relation, node=Compute(relation.node, computed) if computed else relation.node, fields=fields)
 
 
+def _is_shared(kind: Type, reader: SqlDialect | None) -> bool:
+    return kind is not None and reader is not None and (reader is TABLE_DIALECT or kind is LOCAL_TIMESTAMP)
+
+
 def view_fields(view: Table, results: Sequence[RelationField], qualifier: tuple[str, ...]) -> list[RelationField]:
-    """Name the results of a view's query after its columns."""
-    return [
-        RelationField(column.name, result.value, qualifier, is_time=column.category is Category.TIME, stored=column)
-        for column, result in zip(view.columns, results, strict=True)
-    ]
+    """Name the results of a view's query after its columns. One that keeps a source's name keeps its spelling too."""
+    fields = []
+    for column, result in zip(view.columns, results, strict=True):
+        stored = column
+        if result.stored is not None and result.stored.name == column.name:
+            stored = structs.replace(column, spelling=result.stored.spelling)
+        is_time = column.category is Category.TIME
+        fields.append(RelationField(column.name, result.value, qualifier, is_time=is_time, stored=stored))
+    return fields

@@ -59,6 +59,7 @@ def expand_rows(
         position = add_column(Sql("unnest(range({}, {}, {}))", position, end, stride)).sql
         end = Sql("least({}, {} + {})", total, position, stride)
     for each, values, count in zip(sets, operands, counts, strict=True):
+        workspace.device_keys[each.column.name] = workspace.device_of(joined(each.operands))
         node.columns[each.column.name] = Sql(
             "CASE WHEN {} < {} THEN {} END", position, count, each.element(position, *values)
         )
