@@ -49,6 +49,10 @@ class Links(NamedRecords[Link]):
     def by_id(self, link_id: int) -> Link | None:
         return next((link for link in self._by_name.values() if link.id == link_id), None)
 
+    def sends(self, catalog: TableCatalog, table: Table) -> bool:
+        """Return whether any link sends a table."""
+        return any(linked.id == table.id for link in self.all() for linked in linked_tables(catalog, link))
+
     def for_backup(self) -> Links:
         """Return the links as a restore installs them: paused, and without passwords or identities."""
         copy = Links()

@@ -268,7 +268,9 @@ class ViewRefresher:
                 computed = await node.world.workers.run(
                     keep_frozen_rows, self._plan, cutoffs, computed, stored, pool=Pool.LONG
                 )
-            arguments = view, computed, stored, low, high
+            # A center removes all that the deletes select, and may have rows that this view never had.
+            is_linked = node.meta.state.links.sends(node.meta.state.tables, view)
+            arguments = view, computed, stored, low, high, self.windows.length if is_linked else None
             stored_from = await self._apply(await node.world.workers.run(compare_rows, *arguments, pool=Pool.LONG))
         result.refreshed = unite([result.refreshed, intersect([((low, high),), ((stored_from, INT64_MAX),)])])
         self._counters["computed"] += sum(map(len, computed))

@@ -73,6 +73,20 @@ class _RowKeys:
         gaps: list[list[int]] = min(mixes, key=_delete_cost).tolist()
         return gaps
 
+    def runs(self, removed: Int64Array, window_length: int) -> list[list[int]]:
+        """Return (device, first time, last time) ranges that have the sorted removed keys, and no other window."""
+        devices, ranks = np.divmod(removed, len(self.times))
+        times = self.times[ranks]
+        is_apart = (np.diff(devices) > 0) | (np.diff(ranks) > 1) | (np.diff(times).view(np.uint64) > window_length)
+        is_first = np.append(True, is_apart)
+        runs: list[list[int]] = np.column_stack(
+            [devices[is_first], times[is_first], times[np.append(is_apart, True)]]
+        ).tolist()
+        return runs
+
+    def pattern(self, device: int, series: str) -> PathPattern:
+        return PathPattern((*split_path(self.devices[device]), series), below=False)
+
 
 def _delete_cost(ranges: Int64Array) -> int:
     """Estimate the cost of deleting (device, first time, last time) ranges, in patterns."""
@@ -139,9 +153,17 @@ def keep_frozen_rows(
 
 
 def compare_rows(
-    view: Table, computed: Sequence[RowBatch], stored: Sequence[RowBatch], low: int, high: int
+    view: Table,
+    computed: Sequence[RowBatch],
+    stored: Sequence[RowBatch],
+    low: int,
+    high: int,
+    window_length: int | None = None,
 ) -> RowDifferences:
-    """Compare the query's rows with the view's in the time range [low, high]. Earlier rows are ignored."""
+    """Compare the query's rows with the view's in the time range [low, high]. Earlier rows are ignored.
+
+    With a `window_length`, the deletes select only rows that are stored. Otherwise they are fewer and wider.
+    """
     differences = RowDifferences([], {}, np.empty(0, np.int64))
     if not sum(map(len, (*computed, *stored))):
         return differences
@@ -156,7 +178,14 @@ def compare_rows(
     is_written[pairs] = is_removed[pairs + 1] = False
 
     def delete(series: str, removed: Int64Array, kept: Int64Array) -> None:
-        for first, last, pattern in _deletes(view, rows, series, removed, kept, (low, high)) if len(removed) else ():
+        if not len(removed):
+            return
+        if window_length is None:
+            deletes = _deletes(view, rows, series, removed, kept, (low, high))
+        else:
+            runs = rows.runs(removed, window_length)
+            deletes = ((first, last, rows.pattern(device, series)) for device, first, last in runs)
+        for first, last, pattern in deletes:
             differences.deletes.setdefault((first, last), []).append(pattern)
 
     delete(_ALL_SERIES, keys[is_removed], keys[is_computed])
@@ -191,7 +220,7 @@ def _deletes(
     for _, first, last in rows.gaps(np.unique(windows[is_emptied]), kept_windows, *bounds):
         yield from ((first, last, pattern) for pattern in field_patterns(view, series))
     for device, first, last in rows.gaps(removed[~is_emptied], kept, *bounds):
-        yield first, last, PathPattern((*split_path(rows.devices[device]), series), below=False)
+        yield first, last, rows.pattern(device, series)
 
 
 def _tablets(view: Table, rows: _RowKeys, fields: RowBatch, written: Int64Array) -> Iterator[Tablet]:
