@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import mimetypes
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping
@@ -12,7 +11,6 @@ from pathlib import Path
 from typing import IO, Any, cast
 
 from iotdb_cluster.cli.client.connection import ResultPage
-from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.writers import (
     COMPRESSED_SUFFIXES,
     ExportField,
@@ -23,75 +21,21 @@ from iotdb_cluster.cli.import_export.files.writers import (
 from iotdb_cluster.tables.catalog import Category
 
 _FORMATS_BY_SUFFIX = {".csv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl", ".json": "jsonl", ".parquet": "parquet"}
-
-
-# Python's table of media types knows the formats of documents and archives, but few of data.
-_OTHER_DATA_SUFFIXES = frozenset(
-    [
-        ".xlsx",
-        ".xlsm",
-        ".xlsb",
-        ".ods",
-        ".docx",
-        ".numbers",
-        ".arrow",
-        ".feather",
-        ".ipc",
-        ".avro",
-        ".orc",
-        ".pq",
-        ".hdf",
-        ".hdf5",
-        ".mat",
-        ".pkl",
-        ".pickle",
-        ".npy",
-        ".npz",
-        ".rds",
-        ".dta",
-        ".sav",
-        ".db",
-        ".sqlite",
-        ".sqlite3",
-        ".duckdb",
-        ".sql",
-        ".lp",
-        ".line",
-        ".tsfile",
-        ".tab",
-        ".yaml",
-        ".yml",
-        ".md",
-        ".7z",
-        ".rar",
-        ".tgz",
-        ".lz4",
-        ".br",
-    ]
-)
-_TEXT_SUFFIXES = ("", ".txt", ".dat")
+_NEUTRAL_SUFFIXES = ("", ".txt", ".dat", ".tmp")
 
 
 def output_format(requested: str | None, output: Path | None, warn: Callable[[str], None]) -> str:
-    """Return the output format: the requested one, else that of the file extension, else CSV.
-
-    Raise `DataFileError` if the extension is that of a format that export does not write.
-    """
+    """Return the requested format, else that of the file extension, else CSV. Warn of a misleading name."""
     if requested or output is None:
         return requested or "csv"
     suffixes = [suffix for suffix in map(str.lower, output.suffixes) if suffix not in COMPRESSED_SUFFIXES] or [""]
     last = suffixes[-1]
-    if last not in (*_FORMATS_BY_SUFFIX, *_TEXT_SUFFIXES) and (
-        last in _OTHER_DATA_SUFFIXES or last in mimetypes.MimeTypes().types_map[True]
-    ):
-        raise DataFileError(
-            f"{output}: export cannot write {last} files: use .csv, which spreadsheets open, .jsonl or .parquet, or "
-            "give --format to keep this name"
-        )
     known = [_FORMATS_BY_SUFFIX[suffix] for suffix in suffixes if suffix in _FORMATS_BY_SUFFIX]
-    if not known and last not in _TEXT_SUFFIXES:
-        warn(f"Note: {last} names no format that export knows, so {output} is CSV; --format selects another.")
-    return known[-1] if known else "csv"
+    file_format = known[-1] if known else "csv"
+    if last not in (*_FORMATS_BY_SUFFIX, *_NEUTRAL_SUFFIXES):
+        text = f"{last} names no format that export writes, so {output} is {file_format.upper()}"
+        warn(f"Warning: {text}; --format selects another.")
+    return file_format
 
 
 @contextmanager

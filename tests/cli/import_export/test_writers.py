@@ -12,7 +12,6 @@ import pytest
 from iotdb_cluster.cli.client.connection import PageColumn, ResultPage
 from iotdb_cluster.cli.import_export.exporter import output_format, write_pages
 from iotdb_cluster.cli.import_export.files import writers
-from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.sources import open_decompressed
 from iotdb_cluster.cli.import_export.files.writers import ExportField, ExportStyle, create_writer
 from iotdb_cluster.common.columns import Column
@@ -78,9 +77,10 @@ def test_parquet_keeps_all_pages_across_row_groups(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize("name", ["a.xlsx", "a.XLS", "a.ods", "a.tsv", "a.csv.zip", "a.feather", "a.xml.gz", "a.pdf"])
-def test_export_refuses_the_extension_of_another_format(name: str) -> None:
-    with pytest.raises(DataFileError, match="export cannot write"):
-        output_format(None, Path(name), pytest.fail)
+def test_export_warns_of_the_extension_of_another_format(name: str) -> None:
+    warnings: list[str] = []
+    assert output_format(None, Path(name), warnings.append) == "csv"
+    assert [f"so {name} is CSV" in warning for warning in warnings] == [True]
     assert output_format("csv", Path(name), pytest.fail) == "csv"
 
 
