@@ -93,7 +93,8 @@ class RuleMessage(msgspec.Struct, gc=False):
     """A published message with the rule that matches its topic.
 
     The writer reports what is no error in the other fields: `is_ignored` if the rule ignores the topic or finds no
-    value, and `replacement` if the message replaces a value of a recent one.
+    value, `replacement` if the message replaces a value of a recent one, and `diversion` if a value goes to a column
+    with the suffix of a type.
     """
 
     rule: MqttRule
@@ -101,6 +102,7 @@ class RuleMessage(msgspec.Struct, gc=False):
     payload: bytes
     is_ignored: bool = False
     replacement: str = ""
+    diversion: str = ""
 
 
 class TopicTree:

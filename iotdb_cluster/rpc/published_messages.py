@@ -38,6 +38,7 @@ class RuleCounts(msgspec.Struct):
     """The messages under one version of a rule.
 
     `ignored` had nothing to store, and `replaced` are the stored ones that replaced a value of a recent message.
+    `diverted` are those with a value in a column with the suffix of a type.
     """
 
     name: str
@@ -48,6 +49,8 @@ class RuleCounts(msgspec.Struct):
     last_error: str = ""
     ignored: int = 0
     replaced: int = 0
+    diverted: int = 0
+    last_diversion: str = ""
 
 
 class PublishedMessages:
@@ -77,6 +80,9 @@ class PublishedMessages:
             counts.ignored += 1
             return
         counts.stored += 1
+        if message.diversion:
+            counts.diverted += 1
+            counts.last_diversion = message.diversion
         if message.replacement:
             counts.replaced += 1
             counts.last_error_ms = self._wall_ms()

@@ -30,7 +30,7 @@ COLLECT_TIMEOUT_MS = 1_000  # a node that does not respond within this time is l
 _OPERATION = "MANAGE_MQTT_RULES"
 _RULE_TITLES = (
     "name topic database table_name options stored:INT64 rejected:INT64 last_error_time:TIMESTAMP last_error "
-    "ignored:INT64 replaced:INT64"
+    "ignored:INT64 replaced:INT64 diverted:INT64"
 )
 _REJECTION_TITLES = "topic rule messages:INT64 last_time:TIMESTAMP sender error sample"
 _PORT_IS_OFF = "This node's MQTT port is off: set enable_mqtt_service=true on the nodes that devices connect to."
@@ -130,10 +130,11 @@ class MqttStatements:
             rejected = sum(counts.rejected for counts in by_node)
             ignored = sum(counts.ignored for counts in by_node)
             replaced = sum(counts.replaced for counts in by_node)
+            diverted = sum(counts.diverted for counts in by_node)
             error_ms, error = max(((counts.last_error_ms, counts.last_error) for counts in by_node), default=(0, ""))
             definition = rule.name, rule.topic, rule.database, rule.table, options_text(rule)
             last_error = error_ms * self._per_ms or None, error or None
-            rows.append((*definition, stored, rejected, *last_error, ignored, replaced))
+            rows.append((*definition, stored, rejected, *last_error, ignored, replaced, diverted))
         return rows_result(_RULE_TITLES, rows)
 
     async def _rejections(self) -> ResultSet:

@@ -12,10 +12,12 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
 from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule
 from iotdb_cluster.common.packed_cells import RowPacker
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.layout import device_of_plain_tags, device_of_tags
 from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, add_suffix, first_name, numbered_names
+from iotdb_cluster.tables.mqtt.origins import FROM_TEXT, MISFITS_ONLY, TEXT_ONLY, has_note, is_added_by_rule
 from iotdb_cluster.tables.mqtt.payloads import BARE_KEY, invalid_payload
 from iotdb_cluster.tables.mqtt.values import (
     EXACT_INTEGER_MAX,
@@ -25,14 +27,20 @@ from iotdb_cluster.tables.mqtt.values import (
     ValueKind,
     converter,
     is_quoted_number,
+    to_exact_double,
+    to_reversible_double,
     to_text,
 )
 from iotdb_cluster.tables.rows import compared_shape, stored_shape
 
 ValueKinds: TypeAlias = tuple[ValueKind | None, ...]  # None for a null
 _KeptValue: TypeAlias = tuple[str, int, ValueKind]  # the name of its field, its position and its kind
-ORIGIN_PREFIX = "added by MQTT"  # starts the comment of a field that a rule has added
-TEXT_ONLY_SUFFIX = " (text only)"  # ends it for a text field; those of 0.5.0 also take booleans and quoted numbers
+# The other kinds of values that may fit a field that a rule has added.
+_CONVERTED_KINDS = {
+    ClientType.BOOLEAN: (ValueKind.NUMBER, ValueKind.TEXT, ValueKind.QUOTED_NUMBER),
+    ClientType.DOUBLE: (ValueKind.TEXT,),
+    ClientType.STRING: (ValueKind.BOOLEAN,),
+}
 _ABSENT = -1
 _LIST_POSITION = re.compile(r"\.[0-9]+(?=\.|\Z)")
 _TEXT_OR_LEVEL = frozenset((ValueKind.TEXT, ValueKind.QUOTED_NUMBER, None))
@@ -47,16 +55,29 @@ class RowLayout:
     """The columns for records with the same keys and kinds of values, under one rule and one version of its table.
 
     Positions refer to a list of the record's values, followed by the levels of its topic and by None. `missing` are
-    the columns that the table lacks. `error` is set if a key cannot have a column.
+    the columns that the table lacks. `error` is set if a key cannot have a column, and `diversion` describes a value
+    that goes to a column with the suffix of a type.
     """
 
     def __init__(
-        self, rule: MqttRule, table: Table | None, field_level: str, keys: tuple[str, ...], kinds: ValueKinds
+        self,
+        rule: MqttRule,
+        table: Table | None,
+        field_level: str,
+        keys: tuple[str, ...],
+        kinds: ValueKinds,
+        misfits: frozenset[int],
     ) -> None:
-        """Match the keys. `field_level` is the topic's `{field}`. Raises NoValues or CallerError if there is no row."""
+        """Match the keys. Raises NoValues or CallerError if there is no row.
+
+        `field_level` is the topic's `{field}`. The values at the positions `misfits` have failed to convert.
+        """
         self.rule = rule
         self.table = table
         self.keys = keys
+        self.kinds = kinds
+        self.misfits = misfits
+        self.diversion = ""
         self.missing: list[TableColumn] = []
         self.error: CallerError | None = None
         self.attributes: list[tuple[TableColumn, int]] = []
@@ -104,6 +125,16 @@ class RowLayout:
         fields = self._field_values(values)
         return list(map(float, fields) if self._has_only_doubles else map(call, self.converters, fields))
 
+    def failing_fields(self, values: list[Any]) -> dict[int, TableColumn]:
+        """Return the fields whose values do not fit them, by the positions of these values."""
+        failing = {}
+        for column, position, convert in zip(self.fields, self.field_positions, self.converters, strict=True):
+            try:
+                convert(values[position])
+            except (ValueError, OverflowError):
+                failing[position] = column
+        return failing
+
     def device(self, values: list[Any]) -> str:
         """Return the device of a row. Raises CallerError if its tags are too long."""
         if self._text_tags is not None and (path := device_of_plain_tags(self._storage_path, self._text_tags(values))):
@@ -135,18 +166,41 @@ class RowLayout:
 
     def _match_fields(self, kept: list[_KeptValue]) -> Iterator[tuple[TableColumn, int, Converter]]:
         """Yield the column, position and converter of each value whose field exists."""
+        quoted: list[tuple[TableColumn, int]] = []
         for name, position, kind in kept:
             if not 0 < len(name.lower()) <= TABLE_NAME_CHARS_MAX or not name.isprintable():
                 text = f"the key {abbreviate(name)!r} must have 1 to {TABLE_NAME_CHARS_MAX} printable characters"
                 self.error = invalid_payload(text)
                 continue
-            column = self._column(name.lower(), Category.FIELD, kind)
+            # The items of a list are often different signals under one key, so one's 1 is not another's true.
+            may_convert = position not in self.misfits and not self.rule.list_path
+            column = self._column(name.lower(), Category.FIELD, kind, may_convert=may_convert)
             if column.category is Category.ATTRIBUTE:
                 self.attributes.append((column, position))
-            elif column.name in self._existing:
+            elif column.name not in self._existing:
+                continue
+            elif kind is ValueKind.QUOTED_NUMBER and column.type is ClientType.DOUBLE and has_note(column, FROM_TEXT):
+                quoted.append((column, position))
+            elif kind is ValueKind.TEXT and column.type is ClientType.DOUBLE and is_added_by_rule(column):
+                yield column, position, to_exact_double
+            else:
                 yield column, position, converter(kind, column.type)
+        for column, position in quoted:  # last, so that no key loses its name to a copy
+            yield from self._match_quoted(column, position)
 
-    def _column(self, name: str, category: Category, kind: ValueKind) -> TableColumn:
+    def _match_quoted(self, column: TableColumn, position: int) -> Iterator[tuple[TableColumn, int, Converter]]:
+        """Yield the fields for a quoted number. From the first one such as "1.10" on, the text is stored too."""
+        name = add_suffix(column.name, ClientType.TEXT.name)
+        if position not in self.misfits and name not in self._existing:
+            yield column, position, to_reversible_double
+            return
+        yield column, position, float
+        copy = self._column(name, Category.FIELD, ValueKind.TEXT)
+        self.diversion = self.diversion or f"'{column.name}' has quoted values as numbers, and '{copy.name}' as sent"
+        if copy.category is Category.FIELD and copy.name in self._existing:
+            yield copy, position, converter(ValueKind.TEXT, copy.type)
+
+    def _column(self, name: str, category: Category, kind: ValueKind, *, may_convert: bool = False) -> TableColumn:
         """Choose an existing or new column. A name that is taken gets a suffix, as in line protocol."""
         roles = category, Category.ATTRIBUTE
         if (taken := self._existing.get(name) or self._used.get(name)) is not None and taken.category not in roles:
@@ -157,29 +211,44 @@ class RowLayout:
             return candidate not in self._used and (column is None or column.category in roles)
 
         def is_usable(variant: str) -> bool:
-            typed = self._name_for_kind(variant, kind)
-            return is_free(variant) and is_free(typed) and self._name_for_kind(typed, kind) == typed
+            typed = self._name_for_kind(variant, kind, may_convert)
+            is_final = typed in (variant, self._name_for_kind(typed, kind, False))
+            return is_free(variant) and is_free(typed) and is_final
 
         variant = first_name(filter(is_usable, numbered_names(name)), name)
-        name = self._name_for_kind(variant, kind)
+        name = self._name_for_kind(variant, kind, may_convert)
         if (column := self._existing.get(name)) is None:
-            column = TableColumn(name, NEW_TYPES[kind], category)
+            notes = _notes(kind, has_suffix=name != variant) if category is Category.FIELD else None
+            column = TableColumn(name, NEW_TYPES[kind], category, comment=notes)
             self.missing.append(column)
+        if name != variant:
+            self.diversion = f"a value for '{variant}' is in '{name}'"
         self._used[name] = self._used[variant] = column
         return column
 
-    def _name_for_kind(self, name: str, kind: ValueKind) -> str:
+    def _name_for_kind(self, name: str, kind: ValueKind, may_convert: bool) -> str:
         """Return the name, with the suffix of a type if it belongs to a field for other kinds of values."""
         column = self._existing.get(name)
         if column is None or column.category is not Category.FIELD or column.type is NEW_TYPES[kind]:
             return name
         typed_name = add_suffix(name, NEW_TYPES[kind].name)
-        comment = column.comment or ""
-        if column.type in TEXT_TYPES:  # one device's "unavailable" must not turn all readings into text
-            is_converted = kind is not ValueKind.NUMBER and not comment.endswith(TEXT_ONLY_SUFFIX)
-        else:  # a type that a user has chosen is binding, unlike that of whichever value arrived first
-            is_converted = not comment.startswith(ORIGIN_PREFIX) and typed_name not in self._existing
+        typed = self._existing.get(typed_name)
+        if column.type in TEXT_TYPES and not has_note(column, TEXT_ONLY):
+            is_converted = kind is not ValueKind.NUMBER  # one "unavailable" must not turn all readings into text
+        elif not is_added_by_rule(column):  # a user's type is binding, unlike that of whichever value arrived first
+            is_converted = typed is None
+        else:
+            may_fit = may_convert and kind in _CONVERTED_KINDS.get(column.type, ()) and not has_note(column, FROM_TEXT)
+            is_converted = may_fit and (typed is None or has_note(typed, MISFITS_ONLY))
         return name if is_converted else typed_name
+
+
+def _notes(kind: ValueKind, *, has_suffix: bool) -> str:
+    """Return the end of the comment for a new field."""
+    notes = MISFITS_ONLY if has_suffix else ""
+    if kind is ValueKind.QUOTED_NUMBER:
+        return notes + FROM_TEXT
+    return notes + TEXT_ONLY if NEW_TYPES[kind] is ClientType.STRING else notes
 
 
 def _getter(positions: list[int]) -> Callable[[list[Any]], Sequence[Any]] | None:

@@ -17,13 +17,13 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB, TABLE_TAGS_MAX
 from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule, RuleMessage
-from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.layout import attribute_key
-from iotdb_cluster.tables.mqtt.layouts import ORIGIN_PREFIX, TEXT_ONLY_SUFFIX, NoValues, RowLayout, ValueKinds
+from iotdb_cluster.tables.mqtt.layouts import NoValues, RowLayout, ValueKinds
+from iotdb_cluster.tables.mqtt.origins import ORIGIN_PREFIX, origin_of
 from iotdb_cluster.tables.mqtt.payloads import Record, invalid_payload, read_records
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes, read_time_ns
 from iotdb_cluster.tables.mqtt.values import KINDS, exact_kind, to_text
@@ -115,12 +115,19 @@ class MessageRows:
         if no_values and len(self.rows) == earlier_rows and self.errors[number] is None:
             self.without_values[number] = no_values
 
-    def _layout(self, rule: MqttRule, field_level: str, keys: tuple[str, ...], kinds: ValueKinds) -> RowLayout:
-        cache_key = id(rule), id(self.table), field_level, keys, kinds
+    def _layout(
+        self,
+        rule: MqttRule,
+        field_level: str,
+        keys: tuple[str, ...],
+        kinds: ValueKinds,
+        misfits: frozenset[int] = frozenset(),
+    ) -> RowLayout:
+        cache_key = id(rule), id(self.table), field_level, keys, kinds, misfits
         if self._latest_layout is not None and self._latest_layout[0] == cache_key:
             return self._latest_layout[1]
         if (layout := _layouts.get(cache_key)) is None:
-            layout = RowLayout(rule, self.table, field_level, keys, kinds)
+            layout = RowLayout(rule, self.table, field_level, keys, kinds, misfits)
             size = _LAYOUT_BYTES + _KEY_BYTES * len(keys) + 2 * sum(map(len, (field_level, *keys)))
             size += _TABLE_COLUMN_BYTES * len(self._columns)
             _layouts.put(cache_key, layout, size, evict_first=bool(layout.missing))
@@ -138,11 +145,19 @@ class MessageRows:
         if not layout.suits(values):
             layout = self._layout(rule, field_level, layout.keys, tuple(map(exact_kind, record.values())))
         time_ns = None if layout.time_position is None else self._time_ns(values[layout.time_position], rule, zone)
-        try:
-            cells = layout.cells(values)
-        except (ValueError, OverflowError):
-            self._add_record(number, message, self._without_misfits(number, layout, record), levels, field_level, zone)
-            return
+        cells = None
+        while cells is None:
+            try:
+                cells = layout.cells(values)
+            except (ValueError, OverflowError):
+                failing = layout.failing_fields(values)
+                if layout.misfits.issuperset(failing):  # they have no other column
+                    fitting = self._without_misfits(number, failing, record)
+                    self._add_record(number, message, fitting, levels, field_level, zone)
+                    return
+                layout = self._layout(rule, field_level, layout.keys, layout.kinds, layout.misfits.union(failing))
+        if layout.diversion:
+            message.diversion = layout.diversion
         if layout.error is not None:
             self.reject(number, layout.error)
         if layout.missing:
@@ -161,18 +176,15 @@ class MessageRows:
                 raise invalid_payload(f"the time {shown(value)} is invalid: {error}") from None
         return self._latest_time[1]
 
-    def _without_misfits(self, number: int, layout: RowLayout, record: Record) -> Record:
+    def _without_misfits(self, number: int, failing: dict[int, TableColumn], record: Record) -> Record:
         """Reject the values that do not fit their columns, and return the record with nulls in their place."""
         items = list(record.items())
         fitting = dict(record)
-        for column, position, convert in zip(layout.fields, layout.field_positions, layout.converters, strict=True):
+        for position, column in failing.items():
             key, value = items[position]
-            try:
-                convert(value)
-            except (ValueError, OverflowError):
-                fitting[key] = None
-                text = f"the value {shown(value)} does not fit the {column.type.name} column '{column.name}'"
-                self.reject(number, CallerError(Status.STORAGE_ENGINE_ERROR, text))
+            fitting[key] = None
+            text = f"the value {shown(value)} does not fit the {column.type.name} column '{column.name}'"
+            self.reject(number, CallerError(Status.STORAGE_ENGINE_ERROR, text))
         return fitting
 
     @property
@@ -181,7 +193,7 @@ class MessageRows:
 
     @cached_property
     def _fields_by_origin(self) -> Counter[str]:
-        return Counter((column.comment or "").removesuffix(TEXT_ONLY_SUFFIX) for column in self._columns)
+        return Counter(map(origin_of, self._columns))
 
     def _request_columns(self, number: int, layout: RowLayout, values: list[Any]) -> None:
         """Add a row's missing columns to `new_columns` as far as the limits allow, and reject the other values.
@@ -201,7 +213,7 @@ class MessageRows:
                 return
             is_field = column.category is Category.FIELD
             self._fields_by_origin[origin] += is_field
-            comment = origin + TEXT_ONLY_SUFFIX if column.type is ClientType.STRING else origin
+            comment = origin + (column.comment or "")
             self.new_columns[column.name] = structs.replace(column, comment=comment) if is_field else column
 
     def _exceeded_limit(self, rule: MqttRule, column: TableColumn, origin: str) -> CallerError | None:

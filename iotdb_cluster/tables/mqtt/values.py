@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import struct
 from collections.abc import Callable
@@ -78,6 +79,22 @@ def _to_number(value: Any) -> int | float:
 
 def _to_double(value: Any) -> float:
     return float(_to_number(value))
+
+
+def to_exact_double(text: str) -> float:
+    """Convert a text, unless it is an integer that a DOUBLE would round, or is out of range."""
+    number = _to_number(text)
+    if math.isinf(number) or (type(number) is int and abs(number) > EXACT_INTEGER_MAX):
+        raise ValueError("too large")
+    return float(number)
+
+
+def to_reversible_double(text: str) -> float:
+    """Convert a quoted number, unless the result is printed differently, as for "1.10"."""
+    number = float(text)
+    if repr(number).removesuffix(".0") != text.strip().removesuffix(".0"):
+        raise ValueError("not the shortest form")
+    return number
 
 
 def _to_float(value: Any) -> float:

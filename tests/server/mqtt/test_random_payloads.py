@@ -115,6 +115,13 @@ def leaves(node: Any, path: str = "") -> Iterator[tuple[str, Any]]:
         yield path, node.cell
 
 
+def converted(cell: Any) -> Any:
+    """Return a cell as an existing column of another type would store it, if there is such a type."""
+    if type(cell) is bool:
+        return json.dumps(cell)
+    return float(cell) if type(cell) is str and cell.startswith("0") else cell
+
+
 @pytest.mark.parametrize("seed", range(24))
 def test_every_value_is_stored_or_counted_as_rejected(trial: Trial, seed: int) -> None:
     generator = Generator(seed)
@@ -130,7 +137,7 @@ def test_every_value_is_stored_or_counted_as_rejected(trial: Trial, seed: int) -
         (row["id"], repr(cell))
         for row in site.rows(("time", "name", "rest", generator.tags))
         for name, cell in row.items()
-        if name != "id"
+        if name != "id" and "__text" not in name  # a copy of a quoted number
     )
     sent = set()
     for number, (document, error) in enumerate(zip(documents, errors, strict=True)):
@@ -138,8 +145,10 @@ def test_every_value_is_stored_or_counted_as_rejected(trial: Trial, seed: int) -
         for path, cell in leaves(document):
             if not generator.keeps(path):
                 continue
-            sent.add(key := (device, repr(cell)))
-            assert error or stored[key], (path, cell, encoded(document))
+            keys = {(device, repr(form)) for form in (cell, cell if generator.list_path else converted(cell))}
+            sent |= keys
+            copies = sum(stored[key] for key in keys)
+            assert error or copies, (path, cell, encoded(document))
             is_inherited = generator.list_path and not path.startswith(f"{generator.list_path}.")
-            assert stored[key] <= 1 or is_inherited or type(cell) is bool, (path, cell, encoded(document))
+            assert copies <= 1 or is_inherited or type(cell) is bool, (path, cell, encoded(document))
     assert stored.keys() <= sent

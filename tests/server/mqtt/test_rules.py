@@ -28,6 +28,7 @@ from tests.support.simulated_sessions import SqlSession
 from tests.support.write_interfaces import unique
 
 T0 = 1_772_341_200_000  # 2026-03-01T05:00:00Z
+ADDED = "COMMENT 'added by MQTT id=a'"
 CODES = {"a": "007", "b": "+4930123", "c": "12E3", "d": "8944501234567890123", "e": "1.2.3"}
 
 
@@ -67,7 +68,8 @@ class Site:
     def status(self) -> dict[str, Any]:
         """Return the rule's options, counts and last error."""
         (row,) = [row for row in self.sql("SHOW MQTT RULES") if row[0] == self.name]
-        return dict(zip(("options", "stored", "rejected", "", "error", "ignored", "replaced"), row[4:], strict=True))
+        names = "options", "stored", "rejected", "", "error", "ignored", "replaced", "diverted"
+        return dict(zip(names, row[4:], strict=True))
 
     def rows(self, omitted: tuple[str, ...] = ("time", "id")) -> list[dict[str, Any]]:
         names = [row[0] for row in self.sql(f"DESC {self.name}")]
@@ -90,7 +92,11 @@ class Site:
         ("", b'{"a":' * 9 + b"1" + b"}" * 9, [{"a.a.a.a.a.a.a.a": '{"a": 1}'}]),
         ("", b'{"a": 1, "a": 2, "b": {"c": ":", "c": 4}}', [{"a": 1, "a_2": 2, "b.c": ":", "b.c_2": 4}]),
         ("", b"007", [{"value": "007"}]),
-        ("", {"a": "21.53", "b": " -9", "c": "09.50", "d": "1e-05"}, [{"a": 21.53, "b": -9, "c": 9.5, "d": 1e-5}]),
+        (
+            "",
+            {"a": "21.53", "b": " -9", "c": "09.50", "d": "1e-05"},
+            [{"a": 21.53, "b": -9, "c": 9.5, "c__text": "09.50", "d": 1e-5}],
+        ),
         ("", CODES, [CODES]),
         ("", {"long": 2**53 + 1, "huge": 10**400}, [{"long": 2**53 + 1, "huge": str(10**400)}]),
         ("list='a'", {"a": [1, 2], "b": 3}, [{"a": 1, "b": 3}, {"a": 2, "b": 3}]),
@@ -221,21 +227,54 @@ def test_topics_under_an_unnamed_level_do_not_overwrite_each_other(trial: Trial)
 
 
 @pytest.mark.parametrize("first", range(7))
-def test_each_type_gets_a_column_whichever_arrives_first(trial: Trial, first: int) -> None:
-    sent = [True, 1, "on", "9.50", "007", 2**53 + 1, "1"]
+def test_each_type_in_a_list_gets_a_column_whichever_arrives_first(trial: Trial, first: int) -> None:
+    sent = [True, 1, "on", "9.5", "007", 2**53 + 1, "1"]
     stored = [True, 1.0, "on", 9.5, "007", 2**53 + 1, 1.0]
-    site = Site(trial)
-    assert not any(site.publish("a", *({"v": value} for value in sent[first:] + sent[:first])))
+    site = Site(trial, "list='v'")
+    assert not any(site.publish("a", *({"v": [value]} for value in sent[first:] + sent[:first])))
     cells = [cell for row in site.rows() for cell in row.values()]
     assert list(map(repr, cells)) == list(map(repr, stored[first:] + stored[:first]))
     assert len({name for row in site.rows() for name in row}) == 4
 
 
 def test_columns_of_earlier_releases_keep_their_values(trial: Trial) -> None:
-    added = "COMMENT 'added by MQTT id=a'"
-    site = Site(trial, columns=f"id TAG, t STRING {added}, n DOUBLE {added}, code STRING")
+    site = Site(trial, columns=f"id TAG, t STRING {ADDED}, n DOUBLE {ADDED}, code STRING")
     assert site.publish("a", {"t": "21.53", "n": "1.5", "code": "12"}, {"t": 5, "n": "off"}) == ["", ""]
     assert site.rows() == [{"t": "21.53", "n": 1.5, "code": "12"}, {"t__double": 5, "n__string": "off"}]
+
+
+@pytest.mark.parametrize("columns", ["", f"id TAG, run BOOLEAN {ADDED}, temp DOUBLE {ADDED}"])
+def test_values_that_fit_are_converted_and_the_others_reported(trial: Trial, columns: str) -> None:
+    site = Site(trial, columns=columns)
+    sent = [(True, 20.5), ("false", "+21"), ("OFF", "07"), (1, "12E3"), ("0", "9.50")]
+    stored = [(True, 20.5), (False, 21), (False, 7), (True, 12_000), (False, 9.5)]
+    misfits = [{"run": 2, "temp": "unavailable"}, {"run": "?", "temp": CODES["d"]}]
+    for _ in range(2):
+        assert not any(site.publish("a", *({"run": run, "temp": temp} for run, temp in sent), *misfits))
+    diverted = [{"run__double": 2, "temp__string": "unavailable"}, {"run__string": "?", "temp__string": CODES["d"]}]
+    assert site.rows() == [*({"run": run, "temp": temp} for run, temp in stored), *diverted] * 2
+    assert site.status()["diverted"] == 4
+    assert f"4 messages of the MQTT rule '{site.name}' used columns" in str(trial.send_command(1, "checkup"))
+
+
+def test_suffixed_columns_of_the_previous_release_keep_their_values_until_dropped(trial: Trial) -> None:
+    text = "STRING COMMENT 'added by MQTT id=a (text only)'"
+    site = Site(trial, columns=f"id TAG, run BOOLEAN {ADDED}, run__string {text}, mode {text}")
+    assert not any(site.publish("a", {"run": "OFF"}, {"run": 1, "mode": True}))
+    assert site.rows() == [{"run__string": "OFF"}, {"run": True, "mode": "true"}]
+    assert site.status()["diverted"] == 1
+    site.sql(f"ALTER TABLE {site.name} DROP COLUMN run__string")
+    assert site.publish("a", {"run": "OFF"}) == [""]
+    assert site.rows()[-1] == {"run": False}
+
+
+@pytest.mark.parametrize("versions", [("1.10", "1.1"), ("1.1", "1.10"), ("1.0.3", "1.1", "1.10"), ("7", "007")])
+def test_codes_with_equal_numbers_stay_distinct(trial: Trial, versions: tuple[str, ...]) -> None:
+    site = Site(trial)
+    for version in versions:
+        assert site.publish("a", {"v": version}) == [""]
+    assert tuple(str([*row.values()][-1]).removesuffix(".0") for row in site.rows()) == versions
+    assert site.status()["diverted"]
 
 
 def test_rest_of_the_topic_names_a_field_or_a_tag(trial: Trial) -> None:

@@ -76,6 +76,7 @@ export function showMqtt(view) {
       [
         rule.stored || rule.rejected || rule.ignored ? `${number(rule.stored)} stored` : "Waiting for a message",
         rule.ignored > 0 && `, ${number(rule.ignored)} ignored`,
+        rule.diverted > 0 && `, ${number(rule.diverted)} used columns with a suffix`,
         rule.replaced > 0 && make("span", { class: "warn" }, `, ${number(rule.replaced)} replaced earlier values`),
         rule.rejected > 0 && make("span", { class: "bad" }, `, ${number(rule.rejected)} rejected`),
         error && make("small", {}, `${age(toMs(rule.last_error_time, unitsPerMs))}, ${error}`),
