@@ -7,10 +7,15 @@ different times, so none of them may convert a time. The first use of a region r
 from __future__ import annotations
 
 import hashlib
+import os
+import struct
 from collections.abc import Iterable
+from datetime import datetime, timedelta
 from functools import cache
 from importlib.resources import files
 from io import BytesIO
+from operator import ne
+from pathlib import Path
 from zoneinfo import ZoneInfo
 
 import tzdata
@@ -18,6 +23,9 @@ import tzdata
 from iotdb_cluster.common.cache import cached
 
 FOREIGN_REGIONS_MAX = 256
+LOCALTIME = "localtime"  # the operating system's name for the machine's region
+LOCALTIME_FILE = Path("/etc/localtime")
+_COMPARED_TIMES_S = range(0, 56 * 365 * 86_400, 45 * 86_400)  # in the past, on which versions of the rules agree
 
 
 @cache
@@ -40,6 +48,36 @@ def region(name: str) -> ZoneInfo:
     return ZoneInfo.from_file(BytesIO(rules_of(name)), name)
 
 
+@cache
+def local_region_name() -> str:
+    """Return the region that `localtime` stands for. As in the C library, that is UTC without a readable file."""
+    try:
+        wanted = _sampled_offsets(ZoneInfo.from_file(BytesIO(LOCALTIME_FILE.read_bytes())))
+    except (OSError, ValueError, struct.error):
+        return "UTC"
+
+    def differences(name: str) -> int:
+        return sum(map(ne, wanted, _sampled_offsets(ZoneInfo.from_file(BytesIO(rules_of(name))))))
+
+    linked = os.path.realpath(LOCALTIME_FILE).partition("zoneinfo/")[2]
+    if linked in region_names() and not differences(linked):
+        return linked
+    # The file is a copy, or a container has mounted its host's file over the target of the link.
+    return min(region_names(), key=lambda name: (differences(name), name != linked, name))
+
+
+def _sampled_offsets(zone: ZoneInfo) -> list[tuple[timedelta | None, str | None]]:
+    times = (datetime.fromtimestamp(time_s, zone) for time_s in _COMPARED_TIMES_S)
+    return [(time.utcoffset(), time.tzname()) for time in times]
+
+
+def resolve_alias(name: str) -> str:
+    """Return the region for a name that only operating systems define, and any other name as it is."""
+    if name == LOCALTIME:
+        return local_region_name()
+    return "America/New_York" if name == "posixrules" else name
+
+
 @cached("foreign_regions", FOREIGN_REGIONS_MAX)
 def region_with_rules(name: str, rules: bytes) -> ZoneInfo:
     """Return a region as another node knows it, given that node's `rules_of`."""
@@ -55,6 +93,7 @@ def rules_digest(names: Iterable[str]) -> str:
 @cache
 def load_all_rules() -> str:
     """Read all rules, so that a later update of the package cannot affect this process, and return their version."""
+    local_region_name()
     return f"{tzdata.IANA_VERSION} ({rules_digest(region_names())})"
 
 

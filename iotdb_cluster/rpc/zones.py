@@ -6,7 +6,7 @@ import re
 from datetime import timedelta, timezone, tzinfo
 from zoneinfo import ZoneInfo
 
-from iotdb_cluster.common.zone_rules import offset_text, region
+from iotdb_cluster.common.zone_rules import offset_text, region, resolve_alias
 
 _OFFSET = re.compile(r"([+-])(\d{1,2}|\d\d:\d\d|\d\d\d\d|\d\d:\d\d:\d\d|\d{6})")
 _PREFIXED = re.compile(r"(UTC|GMT|UT)([+-].*)?")
@@ -47,7 +47,7 @@ def canonical_zone(text: str) -> str:
         seconds = _offset_seconds(prefixed[2]) if prefixed[2] else 0
         return prefixed[1] + (offset_text(seconds) if seconds else "")
     _region(text)
-    return text
+    return resolve_alias(text)  # a stored `localtime` would depend on the node that reads it
 
 
 def zone_info(text: str) -> tzinfo:
@@ -64,4 +64,4 @@ def _region(text: str) -> ZoneInfo:
     if not re.fullmatch(r"[A-Za-z][A-Za-z0-9~/._+-]+", text):
         raise ValueError(f"{text!r} is not a time zone")
     # A machine's zone can be named by one of these directories, and stored views have kept such names.
-    return region(text.removeprefix("posix/").removeprefix("right/"))
+    return region(resolve_alias(text.removeprefix("posix/").removeprefix("right/")))

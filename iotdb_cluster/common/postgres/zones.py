@@ -7,7 +7,7 @@ from datetime import timedelta, timezone, tzinfo
 from functools import cache
 from zoneinfo import ZoneInfo
 
-from iotdb_cluster.common.zone_rules import region, region_names
+from iotdb_cluster.common.zone_rules import LOCALTIME, region, region_names, resolve_alias
 
 OFFSET_S_MAX = 19 * 3600 - 1
 _ADVICE = "use a name such as 'Europe/Berlin'"
@@ -32,7 +32,7 @@ class UnsupportedZone(ValueError):
 
 @cache
 def _region_names() -> dict[str, str]:
-    return {name.upper(): name for name in region_names()}
+    return {name.upper(): name for name in (*region_names(), LOCALTIME)}
 
 
 def _seconds(match: re.Match[str]) -> int:
@@ -57,8 +57,8 @@ def _fixed_zone(seconds: int) -> tzinfo:
     return timezone(timedelta(seconds=seconds))
 
 
-def all_regions() -> list[ZoneInfo]:
-    return [region(name) for name in sorted(region_names())]
+def all_regions() -> dict[str, ZoneInfo]:
+    return {name: region(resolve_alias(name)) for name in sorted(_region_names().values())}
 
 
 def parse_zone(text: str, *, west_is_positive: bool = True) -> tzinfo:
@@ -72,7 +72,7 @@ def parse_zone(text: str, *, west_is_positive: bool = True) -> tzinfo:
     if match := (_POSIX if west_is_positive else _ISO).fullmatch(name):
         return _fixed_zone(-_seconds(match) if west_is_positive else _seconds(match))
     if spelling := _region_names().get(name):
-        return region(spelling)
+        return region(resolve_alias(spelling))
     error = UnsupportedZone if _OTHER_ABBREVIATION.fullmatch(name) else ValueError
     raise error(_ADVICE)
 
@@ -84,7 +84,7 @@ def session_zone(text: str) -> tuple[str, tzinfo]:
     """
     name = text.upper()
     if spelling := _region_names().get(name):
-        return spelling, region(spelling)
+        return spelling, region(resolve_alias(spelling))
     if name in ABBREVIATED_HOURS:
         raise ValueError(_ADVICE)
     if _HOURS.fullmatch(name):

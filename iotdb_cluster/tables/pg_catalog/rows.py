@@ -240,11 +240,11 @@ def _pg_settings(catalog: SessionCatalog) -> _Content:
 
 def _pg_timezone_names(catalog: SessionCatalog) -> _Content:
     now_s = (catalog.session.transaction_start_ms or 0) // 1000
-    return (datetime.fromtimestamp(now_s, region) for region in all_regions()), {
-        "name": attrgetter("tzinfo.key"),
-        "abbrev": datetime.tzname,
-        "utc_offset": lambda time: f"{time.utcoffset().total_seconds():.0f} seconds",
-        "is_dst": lambda time: bool(time.dst()),
+    return ((name, datetime.fromtimestamp(now_s, region)) for name, region in all_regions().items()), {
+        "name": lambda zone: zone[0],
+        "abbrev": lambda zone: zone[1].tzname(),
+        "utc_offset": lambda zone: f"{zone[1].utcoffset().total_seconds():.0f} seconds",
+        "is_dst": lambda zone: bool(zone[1].dst()),
     }
 
 
