@@ -201,6 +201,4 @@ class TableStatements:
         subject: msgspec.Struct = statement.change if isinstance(statement, st.Define) else statement
         session, operation = call.session, type(subject).__name__
         running = work(call, statement, *arguments)
-        return await self._audit.run_operation(
-            session.user, session.client, operation, {"statement": call.text}, running
-        )
+        return await self._audit.run_operation(session.user, session.client, operation, {}, running, text=call.text)

@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.coordinator.access.accounts import AccountStatements
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.list_statements import list_result
@@ -148,7 +149,8 @@ class TreeStatements:
                 if statement.is_query:
                     raise CallerError(
                         Status.QUERY_NOT_ALLOWED,
-                        f"The query statement is not allowed in batch: Query statement not allowed in batch: [{text}]",
+                        "The query statement is not allowed in batch: "
+                        f"Query statement not allowed in batch: [{without_passwords(text)}]",
                     )
                 if isinstance(statement, st.Insert):
                     inserts[index] = statement

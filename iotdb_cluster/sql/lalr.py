@@ -86,8 +86,9 @@ def _mismatch_error(source: ParseSource, error: UnexpectedToken) -> CallerError:
     expected = sorted({_TERMINAL_NAMES.get(name, name.lstrip("_")) for name in error.expected if "_ONLY_" not in name})
     listed = ", ".join(expected[:_EXPECTED_SHOWN_MAX]) + (", ..." if len(expected) > _EXPECTED_SHOWN_MAX else "")
     expectation = listed if len(expected) == 1 else f"{{{listed}}}"
-    message = f"mismatched input '{'<EOF>' if at_end else source.excerpt(str(error.token))}' expecting {expectation}"
-    return syntax_error(source.text, len(source.text) if at_end else (error.token.start_pos or 0), message)
+    position = len(source.text) if at_end else (error.token.start_pos or 0)
+    shown = "<EOF>" if at_end else source.excerpt(str(error.token), position)
+    return syntax_error(source.text, position, f"mismatched input '{shown}' expecting {expectation}")
 
 
 def run_parser(parser: Lark, source: ParseSource, kind: type[T]) -> T:

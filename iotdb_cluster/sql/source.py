@@ -6,6 +6,7 @@ import re
 from contextvars import ContextVar
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.password_masking import masked_excerpt, without_passwords
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.sql.times import ParseContext
 
@@ -57,11 +58,12 @@ class ParseSource:
         self.clauses: dict[str, int] = {}  # the position of each clause keyword
         self.used_now = False
         self.used_zone = False
-        self.has_passwords = False
 
-    def excerpt(self, token: str) -> str:
-        """Return a token for a syntax error. In a malformed statement, any token may be part of a password."""
-        return "***" if self.has_passwords else abbreviate(token)
+    def excerpt(self, token: str, start: int) -> str:
+        """Return the token at a position for a syntax error, without any part of a password."""
+        end = start + len(token)
+        masked = masked_excerpt(self.text, start, end)
+        return abbreviate(token if masked == self.text[start:end] else masked)
 
 
 SOURCE: ContextVar[ParseSource] = ContextVar("source")  # set while the grammar rules run
@@ -77,5 +79,6 @@ def syntax_error(text: str, position: int, message: str) -> CallerError:
 
 
 def abbreviate(text: str) -> str:
-    """Truncate a piece of SQL text for use in an error message."""
+    """Truncate a piece of SQL text for use in an error message, and leave out passwords."""
+    text = without_passwords(text, EXAMINED_CHARS_MAX)
     return text if len(text) <= _SHOWN_CHARS_MAX else text[:_SHOWN_CHARS_MAX] + "..."

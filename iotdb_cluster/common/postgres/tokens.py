@@ -7,6 +7,7 @@ import string
 from collections.abc import Generator, Iterator
 from typing import NamedTuple
 
+from iotdb_cluster.common.password_masking import masked_excerpt
 from iotdb_cluster.common.postgres.quoting import DOLLAR_TAG, ESCAPED_STRING, LETTER, LexicalError, unquote
 
 _TOKEN = re.compile(
@@ -69,7 +70,7 @@ def tokenize(text: str) -> Iterator[SqlToken]:
             kind = "string"
             token = text[start : closing + len(token)]
         elif kind in ("dollar", "unterminated"):
-            raise LexicalError(f"unterminated quote at or near {text[start : start + 40]}").at(start)
+            raise LexicalError(f"unterminated quote at or near {masked_excerpt(text, start, start + 40)}").at(start)
         yield SqlToken(kind, token, start)
         start += len(token)
 

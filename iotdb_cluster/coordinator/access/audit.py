@@ -11,6 +11,7 @@ from msgspec import structs
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX
+from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.sql.ast.statements import AlterTimeseries, CreateSeries, CreateTimeseries, Insert, Statement
 
@@ -42,9 +43,12 @@ class AuditLog:
         return await self.run_operation(session.user, session.client, statement.operation, fields, work)
 
     async def run_operation(
-        self, user: str, client: str, operation: str, details: Mapping[str, Any], work: Awaitable[T]
+        self, user: str, client: str, operation: str, details: Mapping[str, Any], work: Awaitable[T], *, text: str = ""
     ) -> T:
-        """Await an administrative operation, log its outcome and return its result."""
+        """Await an administrative operation, log its outcome and return its result.
+
+        `text` is a statement of a kind that has no password. If it fails, it may have one by mistake, which is masked.
+        """
         outcome = "ended"
         try:
             result = await work
@@ -54,6 +58,8 @@ class AuditLog:
             outcome = f"failed: {error.message}"
             raise
         finally:
+            if text := text[:LOGGED_STATEMENT_CHARS_MAX]:
+                details = {**details, "statement": text if outcome == "done" else without_passwords(text)}
             description = " ".join(f"{name}={value}" for name, value in details.items())
             self._log("administration", user, client, operation=operation, details=description, outcome=outcome)
 

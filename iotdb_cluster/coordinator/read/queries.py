@@ -14,7 +14,8 @@ from iotdb_cluster.cluster.config import NodeAddress
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status, check
-from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, KIB, SMALL_QUERY_BYTES, STATEMENT_SHOWN_CHARS_MAX
+from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, KIB, SMALL_QUERY_BYTES
+from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.coordinator.buffered_result import BufferedResult, non_null_points, result_header
 from iotdb_cluster.coordinator.read.active_query import ActiveQuery, Requeue
 from iotdb_cluster.coordinator.read.dependencies import DependencyRecorder
@@ -231,7 +232,8 @@ class QueryExecutor:
             self.unregister(call.query_id)
 
     def _register(self, call: StatementCall, timeout_ms: int) -> ActiveQuery:
-        info = RunningQuery(self._world.clock.wall_ms(), call.query_id, call.text[:STATEMENT_SHOWN_CHARS_MAX])
+        shown = without_passwords(call.text)
+        info = RunningQuery(self._world.clock.wall_ms(), call.query_id, shown)
         entry = self._running[call.query_id] = ActiveQuery(info, call.session, timeout_ms)
         self.memory_watch.start()
         return entry

@@ -6,6 +6,7 @@ import logging
 
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX
+from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.rpc.handler import Session
 
 logger = logging.getLogger("iotdb_cluster.slow_sql")
@@ -19,11 +20,11 @@ class SlowQueryLog:
         self.count = 0
 
     def record(self, session: Session, statement: str, worked_ms: float, rows: int, outcome: str = "closed") -> None:
-        """Log a finished query if it was slow. Only queries are passed here, so the text never contains a password."""
+        """Log a finished query if it was slow."""
         if worked_ms < self._settings.slow_query_threshold_ms:
             return
         self.count += 1
-        text = " ".join(statement[:LOGGED_STATEMENT_CHARS_MAX].split())
+        text = " ".join(without_passwords(statement, LOGGED_STATEMENT_CHARS_MAX).split())
         if len(statement) > LOGGED_STATEMENT_CHARS_MAX:
             text += " ..."
         facts = {

@@ -10,6 +10,7 @@ from itertools import islice
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.cluster.transport.messages import StatementTotals
+from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.rpc.handler import Session
 
 SCANNED_CHARS_MAX = 4_000  # of a query, since this runs on the event loop
@@ -51,7 +52,7 @@ def statement_shape(text: str, *, is_table_sql: bool) -> str:
     """Return a query with `?` for each literal or list of literals, and `...` for a part that is left out."""
     pattern = _TABLE_TOKEN if is_table_sql else _TREE_TOKEN
     shape = pattern.sub(lambda match: _REPLACEMENTS.get(match.lastgroup) or match[0], text[:SCANNED_CHARS_MAX])
-    shape = _LIST.sub("?", " ".join(shape.split()))
+    shape = without_passwords(_LIST.sub("?", " ".join(shape.split())))  # one without quotes is no literal
     if len(shape) > SHAPE_CHARS_MAX or len(text) > SCANNED_CHARS_MAX:
         return f"{shape[:SHAPE_CHARS_MAX].rstrip('.,? ')} ..."
     return shape

@@ -11,7 +11,7 @@ from typing import Any
 
 from iotdb_cluster.cluster.transport import Waits
 from iotdb_cluster.common.columns import RowBatch
-from iotdb_cluster.common.limits import STATEMENT_SHOWN_CHARS_MAX
+from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.query.requests import (
     MatchSeries,
     MatchSets,
@@ -46,7 +46,7 @@ class QueryTrace:
         self._totals: dict[str, _RequestTotals] = {}
         self._calls: dict[tuple[int, str], tuple[int, float]] = {}
         waits.calls = self._calls
-        logger.info("query %d of %s: %s", query_id, user, text[:STATEMENT_SHOWN_CHARS_MAX])
+        logger.info("query %d of %s: %s", query_id, user, without_passwords(text))
 
     def record_request(self, request: Request, result: Any, took_ms: float) -> None:
         name = "Scan" if isinstance(request, Scan) else type(request).__name__

@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, POSTGRES_MESSAGE_BYTES_MAX
-from iotdb_cluster.common.link_passwords import without_link_passwords
+from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.common.postgres.queries import PostgresColumn
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.server.postgres import commands, messages
@@ -167,7 +167,7 @@ class QueryProtocol:
         activity.state = _IDLE_STATES[transaction.status] if text is None else "active"
         activity.state_change_ms = self._queries.clients.world.clock.wall_ms()
         if text is not None:
-            activity.query = without_link_passwords(text[:ACTIVITY_CHARS_MAX])
+            activity.query = without_passwords(text, ACTIVITY_CHARS_MAX)
             activity.query_start_ms = activity.state_change_ms
 
     def _statement_step(self) -> AbstractAsyncContextManager[None]:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Container, Iterator
 from typing import TypeVar
 
 from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
+from iotdb_cluster.common.password_masking import masked_excerpt
 from iotdb_cluster.common.postgres.tokens import SqlToken, tokenize
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
@@ -59,7 +60,7 @@ class TokenStream:
 
     def error(self) -> PostgresError:
         token = self.peek()
-        location = "end of input" if self.at_end else f'or near "{self._text[token.start : token.end]}"'
+        location = "end of input" if self.at_end else f'or near "{masked_excerpt(self._text, token.start, token.end)}"'
         return PostgresError(SqlState.SYNTAX_ERROR, f"syntax error at {location}").at(token.start)
 
     def accept(self, *phrases: str) -> str:

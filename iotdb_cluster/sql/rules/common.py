@@ -7,6 +7,7 @@ from typing import Any, NoReturn, TypeAlias
 
 from lark.lexer import Token
 
+from iotdb_cluster.common.password_masking import masked_excerpt
 from iotdb_cluster.sql.names import check_unquoted_names
 from iotdb_cluster.sql.source import SOURCE, syntax_error
 
@@ -17,7 +18,8 @@ def raise_syntax_error(token: Any = None) -> NoReturn:
     """Raise a syntax error, at this token if given, for a form that the grammar is too general to exclude."""
     text = SOURCE.get().text
     position = getattr(token, "start_pos", None) or 0
-    raise syntax_error(text, position, f"no viable alternative at input '{text[position : position + 40]}'")
+    excerpt = masked_excerpt(text, position, position + 40)
+    raise syntax_error(text, position, f"no viable alternative at input '{excerpt}'")
 
 
 def check_names(*names: Token, description: str = "unquoted node name") -> None:

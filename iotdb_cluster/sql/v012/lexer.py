@@ -15,6 +15,7 @@ from lark.lexer import Lexer, Token
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
+from iotdb_cluster.common.password_masking import masked_excerpt
 from iotdb_cluster.sql.lexer import SHARED_SYMBOLS
 from iotdb_cluster.sql.source import ParseSource, abbreviate, syntax_error
 
@@ -115,7 +116,9 @@ def _scan(text: str) -> Iterator[tuple[str, str, int]]:
         else:
             closing = text.rfind(value, position) if kind == "open" else -1
             if closing < 0:
-                raise syntax_error(text, start, f"token recognition error at: '{abbreviate(text[start:])}'")
+                raise syntax_error(
+                    text, start, f"token recognition error at: '{abbreviate(masked_excerpt(text, start))}'"
+                )
             # If only an escaped quote can end the string, its backslash is an ordinary character.
             position = closing + 1
             yield ("SINGLE_QUOTED" if value == "'" else "DOUBLE_QUOTED"), text[start:position], start

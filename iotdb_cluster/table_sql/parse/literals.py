@@ -14,6 +14,7 @@ from typing import NamedTuple
 from sqlglot.dialects.dialect import Dialect
 
 from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
+from iotdb_cluster.common.password_masking import masked_excerpt
 from iotdb_cluster.common.postgres.quoting import DOLLAR_STRING, ESCAPED_STRING, LexicalError, standard_string
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.table_sql.errors import shorten, too_complex
@@ -144,7 +145,7 @@ def split_statement(text: str) -> QueryText:
             literals.append(_escaped_string(token[0]))
         elif kind == "invalid":
             problem = f"unclosed {_UNCLOSED[token[0]]}" if token[0] in _UNCLOSED else "syntax error"
-            raise syntax_error(f"{problem} at: {shorten(text[token.start() :])}")
+            raise syntax_error(f"{problem} at: {shorten(masked_excerpt(text, token.start()))}")
         else:
             pieces.append(f" '{len(literals)}'" if kind == "string" else f" {len(literals)} ")
             if date is not None and token.start() < date.end():

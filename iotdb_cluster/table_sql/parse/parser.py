@@ -22,6 +22,7 @@ from sqlglot.tokens import Tokenizer
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import STATEMENT_CACHE_CHARS_MAX, STATEMENT_TOKENS_MAX
+from iotdb_cluster.common.password_masking import masked_excerpt
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.table_sql.errors import SHOWN_CHARS_MAX, too_complex, unsupported
 from iotdb_cluster.table_sql.expressions.temporal.units import UNITS
@@ -460,7 +461,8 @@ def _invalid(statement: QueryText, offset: int) -> CallerError:
     for pattern, construct in _FOREIGN_SYNTAX.items():
         if re.search(pattern, statement.shape, re.IGNORECASE):
             return unsupported(construct)
-    rest = " ".join(statement.restore(statement.shape[offset : offset + SHOWN_CHARS_MAX]).split())
+    excerpt = statement.restore(masked_excerpt(statement.shape, offset, offset + SHOWN_CHARS_MAX))
+    rest = " ".join(excerpt.split())
     return syntax_error(f"syntax error at or near: {rest or 'the end'}").at(statement.source_offset(offset))
 
 

@@ -8,6 +8,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
+from iotdb_cluster.common.password_masking import masked_excerpt
 from iotdb_cluster.common.postgres.quoting import standard_string
 from iotdb_cluster.common.postgres.tokens import SqlToken, tokenize
 from iotdb_cluster.runtime.cancellation import interruptible
@@ -85,7 +86,7 @@ def _check(token: SqlToken, text: str) -> None:
             start
         )
     if kind == "invalid" or (kind == "quoted" and (source == '""' or "\0" in source)):
-        raise syntax_error(f"syntax error at or near: {shorten(text[start:])}").at(start)
+        raise syntax_error(f"syntax error at or near: {shorten(masked_excerpt(text, start))}").at(start)
 
 
 def _without_explain_options(tokens: list[SqlToken]) -> list[SqlToken]:

@@ -88,7 +88,7 @@ class TableLexer(Lexer):
                 kind = keyword if keyword in expected and keyword not in _NOT_KEYWORDS else "NAME"
             elif kind == "SYMBOL":
                 if value not in _SYMBOLS:
-                    raise syntax_error(text, start, f"unexpected character {source.excerpt(value)!r}")
+                    raise syntax_error(text, start, f"unexpected character {source.excerpt(value, start)!r}")
                 kind, depth = _SYMBOLS[value], depth + (value == "(") - (value == ")")
                 if depth > STATEMENT_DEPTH_MAX:
                     raise syntax_error(text, start, f"more than {STATEMENT_DEPTH_MAX} nested parentheses")

@@ -8,7 +8,6 @@ from functools import cache as once
 from lark import Lark
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.link_passwords import LINK_KEYWORDS
 from iotdb_cluster.sql.lalr import TreeBuilder, build_parser, run_parser
 from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.sql.source import abbreviate
@@ -49,6 +48,7 @@ _OF_ANY_SESSION = re.compile(
     r"|(?:create|alter|drop|flush|verify)\s+(?:link|site)|show\s+(?:links|sites))\b",
     re.IGNORECASE,
 )
+_LINK_KEYWORDS = re.compile(r"\b(?:create|alter)\s++link\b", re.IGNORECASE)
 _VERIFY = re.compile(rf"{SPACE}verify\b", re.IGNORECASE)
 _QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
 _QUOTED_OR_COMMENT = re.compile(rf"{STRING}|{QUOTED_NAME}|--[^\n]*+|/\*(?s:.*?)(?:\*/|\Z)")
@@ -93,29 +93,24 @@ def _to_backquotes(match: re.Match[str]) -> str:
     return "`" + unquote(match[0]).replace("`", "``") + "`" if match[0].startswith('"') else match[0]
 
 
-def _has_link_passwords(text: str) -> bool:
-    """Return whether a statement is CREATE LINK or ALTER LINK.
-
-    Raises CallerError if one follows other text, which could be quoted in an error or logged together with it.
-    """
+def _refuse_embedded_link(text: str) -> None:
+    """Raise CallerError if CREATE LINK or ALTER LINK follows other text, with which its password could be stored."""
     if "link" not in text.lower():
-        return False
+        return
     words = _QUOTED_OR_COMMENT.sub(" ", text).lstrip()
-    match = LINK_KEYWORDS.search(words)
+    match = _LINK_KEYWORDS.search(words)
     if match is not None and match.start() > 0:
         raise syntax_error("CREATE LINK and ALTER LINK cannot follow other text: send each statement by itself")
-    return match is not None
 
 
 def parse_statement(text: str, context: ParseContext, database: str | None) -> TableStatement:
     """Parse a statement of a session whose current database is `database`. Raises CallerError."""
-    has_passwords = _has_link_passwords(text)
+    _refuse_embedded_link(text)
     if is_query(text):
         return TableSelect(text)
     if _SHARED_WITH_TREE.match(text):
         return TreeStatement(_QUOTED.sub(_to_backquotes, text))
     source = TableStatementSource(text, context, database)
-    source.has_passwords = has_passwords
     return run_parser(table_parser(), source, TableStatement)
 
 

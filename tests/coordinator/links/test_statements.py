@@ -11,8 +11,8 @@ import pytest
 from iotdb_cluster.cli.shell.splitter import split_statements
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.link_addresses import check_address
-from iotdb_cluster.common.link_passwords import without_link_passwords
 from iotdb_cluster.common.link_records import LinkOptions
+from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.meta import commands
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -83,8 +83,8 @@ def test_strings_and_comments_may_mention_link_statements(sql: SqlSession) -> No
 
 
 def test_activity_of_postgres_sessions_omits_link_passwords() -> None:
-    assert without_link_passwords(f"SELECT 1; {CREATE_LINK}") == "SELECT 1; CREATE LINK ..."
-    assert without_link_passwords("SELECT link FROM pages") == "SELECT link FROM pages"
+    assert without_passwords(f"SELECT 1; {CREATE_LINK}") == "SELECT 1; CREATE LINK ..."
+    assert without_passwords("SELECT link FROM pages") == "SELECT link FROM pages"
 
 
 def test_view_with_a_query_is_not_linked_and_a_link_without_tables_has_one_row(sql: SqlSession) -> None:
