@@ -21,6 +21,7 @@ from iotdb_cluster.cluster.membership.bootstrap import NodeOutdated, SettingsMis
 from iotdb_cluster.cluster.membership.join import JoinRecord, enter_cluster
 from iotdb_cluster.cluster.membership.known_nodes import KnownNodes
 from iotdb_cluster.cluster.membership.own_disk import OwnDisk, open_own_disk
+from iotdb_cluster.cluster.membership.peer_verifier import PeerVerifier
 from iotdb_cluster.cluster.membership.reconfiguration import is_leaving
 from iotdb_cluster.cluster.membership.registration import describe_node
 from iotdb_cluster.cluster.membership.rollback_guard import RollbackGuard, Witness
@@ -34,7 +35,6 @@ from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.cluster.transport import Calls, Deadline, Leaders, NodePeers, Proposals, RequestIds, messages
 from iotdb_cluster.cluster.transport.peers import PeerPorts, security_of
 from iotdb_cluster.common import nodetool
-from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.meta import META_GROUP, MetaState
@@ -189,8 +189,11 @@ class ClusterNode:
         if identity.identifier:  # before the ports open, so that no peer is told that this node has no cluster
             with advising_on_lost_files(identity.identifier):
                 self._logged_state = await machine.state_at_end_of(disk.log.view(identity.identifier))
-        greeting, security = self._peer_identity(identity), security_of(settings)
-        peers = self._peers = NodePeers(world, greeting, addresses.get, settings.connection_timeout_ms, security)
+        verifier = self._verifier = PeerVerifier(settings, identity, self._known_nodes, self._logged_state)
+        security = security_of(settings)
+        peers = self._peers = NodePeers(
+            world, verifier.greeting(), addresses.get, settings.connection_timeout_ms, security, verifier
+        )
         self._exit_stack.push_async_callback(peers.close)
         calls = Calls(0, peers, world.workers)
         calls.serve(messages.NODE_INFO, self._describe)
@@ -199,7 +202,7 @@ class ClusterNode:
             {node: seen.incarnation for node, seen in self._witness.positions.items()}
         )
         ports = self._ports = PeerPorts(
-            world, calls, self.receive_raft, self._admit, self._fault, security, self._is_member
+            world, calls, self.receive_raft, self._admit, self._fault, security, verifier.is_member
         )
         self._exit_stack.push_async_callback(ports.close)
         await ports.start(settings.address.host, settings.address)
@@ -209,8 +212,10 @@ class ClusterNode:
         startup = await enter_cluster(world, settings, identity, peers, admin.wait_for)
         addresses.update(startup.addresses)
         self._known_nodes.incarnations.update(startup.incarnations)
-        identity = self._identity = startup.identity
-        peers.identify(self._peer_identity(identity))
+        if startup.joined is not None:
+            self._known_nodes.learn_cluster_id(startup.joined.cluster_id)
+        identity = self._identity = verifier.identity = startup.identity
+        peers.identify(verifier.greeting())
         calls.node = identity.identifier
         addresses.setdefault(identity.identifier, settings.address)
         if len(addresses) == 1:  # no peer address is known: use the seed list until the meta state is loaded
@@ -231,7 +236,7 @@ class ClusterNode:
         start = history.record_start(identity, token, log.sequence, accepts_loss=self._settings.accepts_log_loss)
         self._history = history
         self._peers.gate = self._rollback_guard = RollbackGuard(
-            identity.identifier, start, history, log, self._peers, self._known_nodes.incarnations, self._tasks
+            identity.identifier, start, history, log, self._peers, self._tasks
         )
 
         def record_stop() -> None:
@@ -401,32 +406,17 @@ class ClusterNode:
 
     # --- peers --------------------------------------------------------------------------------------------------------
 
-    def _peer_identity(self, identity: Identity) -> PeerIdentity:
-        incarnation = identity.incarnation.to_bytes(8, "big")
-        # A node without an id omits the cluster name, so that its connection is accepted and it gets a list of the
-        # settings that differ.
-        cluster = self._settings.cluster_name if identity.identifier else ""
-        return PeerIdentity(identity.identifier, incarnation, "", cluster, identity.start_number)
-
-    def _admit(self, identity: PeerIdentity) -> None:
-        """Refuse a peer of another cluster. If it is a member that has just come up, check this start with it."""
-        if identity.cluster and identity.cluster != self._settings.cluster_name:
-            raise CallerError(
-                Status.START_UP_ERROR,
-                f"cluster_name is {self._settings.cluster_name!r} here and {identity.cluster!r} there",
-            )
-        if self.built and identity.node in self._known_nodes.addresses.keys() - self._rollback_guard.cleared:
+    def _admit(self, identity: PeerIdentity) -> bytes:
+        """Verify a caller, and return this node's introduction. Check this start with a member that has come up."""
+        introduction = self._verifier.admit(identity)
+        is_unchecked = self.built and identity.node in self._known_nodes.addresses.keys() - self._rollback_guard.cleared
+        if is_unchecked and self._verifier.is_member(identity):
             self._rollback_guard.check(identity.node, Channel.META)
-
-    def _is_member(self, identity: PeerIdentity) -> bool:
-        """Return whether a peer has this cluster's name and the incarnation recorded for its node id, if any."""
-        incarnation = self._known_nodes.incarnations.get(identity.node)
-        is_same_node = incarnation is None or incarnation == int.from_bytes(identity.incarnation, "big")
-        return is_same_node and identity.cluster == self._settings.cluster_name
+        return introduction
 
     def receive_raft(self, identity: PeerIdentity, batch: memoryview) -> None:
         """Pass a batch of Raft messages to the replicas, unless the sender is not a member or is blocked."""
-        if not self.built or not self._is_member(identity) or identity.node in self._peers.blocked:
+        if not self.built or not self._verifier.is_member(identity) or identity.node in self._peers.blocked:
             return
         if (progress := read_progress(batch)) is not None:
             incarnation = int.from_bytes(identity.incarnation, "big")

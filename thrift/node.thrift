@@ -11,6 +11,7 @@ struct Hello {
   6: optional i64 start;           // the sender's start number
   7: optional binary nonce;        // random challenge, if the sender has a cluster secret
   8: optional binary proof;        // proof that the sender has the secret, in the second hello
+  9: optional binary introduction; // which cluster the sender belongs to, and which member it wants to reach
 }
 
 // The status of one part of a call. `kind`: 0 plain, 1 not the leader, 2 moved, 3 stale schema, 4 outcome unknown.
@@ -28,6 +29,7 @@ struct Answer {
   4: optional i32 leader;
   5: optional i32 kind;
   6: optional list<Failure> parts; // one entry per part of the call, in order
+  7: optional binary introduction; // the receiver's, when it accepts a hello that has one
 }
 
 service NodeService {

@@ -16,6 +16,15 @@ def normalize_host(text: str) -> str:
         return host
 
 
+def is_ip_address(host: str) -> bool:
+    """Return whether a host is an IP address, which needs no lookup."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
 def is_loopback(host: str) -> bool:
     """Return whether a listen address is reachable only from this machine. "" means all addresses."""
     try:

@@ -64,6 +64,7 @@ class ClusterState:
     rolled_back: frozenset[int] = frozenset()  # slots that may have lost entries, until their shards are recovered
     mislabelled: bool = False  # an initial member has turned out to be elsewhere than the bootstrap assumed
     changed: int = 0  # the log index of the last change to this state
+    id: str = ""  # the random identity of the cluster, from level 9 on; it never changes, and is not restored
 
     @property
     def replication(self) -> int:
@@ -130,6 +131,7 @@ class ClusterState:
         return {
             **{name: value for name, value in domains.items() if value},  # omitted if empty, to match older releases
             **({"rolled_back": sorted(self.rolled_back)} if self.rolled_back else {}),
+            **({"cluster_id": self.id} if self.id else {}),
             "level": self.level,
             "settings": self.settings,
             "nodes": [
@@ -161,7 +163,7 @@ class ClusterState:
     @classmethod
     def load(cls, dumped: Mapping[str, Any], version: int) -> ClusterState:
         """Restore the topology from a snapshot. Version 1 snapshots have no membership changes."""
-        cluster = cls(dumped["level"], dumped["settings"])
+        cluster = cls(dumped["level"], dumped["settings"], id=dumped.get("cluster_id", ""))
         for identifier, address, incarnation, start, level, *optional in dumped["nodes"]:
             state, dead = optional or (NodeState.NORMAL, False)
             cluster.nodes[identifier] = NodeRecord(

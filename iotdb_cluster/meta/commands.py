@@ -85,6 +85,12 @@ class BootstrapPlaced(Bootstrap, tag="bootstrap_placed", kw_only=True):
     voters: Sequence[int]
 
 
+class IdentifyCluster(_Command, tag="identify_cluster"):
+    """Give the cluster its identity, unless it has one. Since level 9."""
+
+    cluster_id: str
+
+
 class RegisterNode(_Command, tag="register_node", omit_defaults=True):
     """Record a node's start: its start number, its address and its supported cluster level. Result: {"level": ...}.
 
@@ -730,7 +736,9 @@ class ChangeTablePrivileges(_Command, tag="change_table_privileges"):
     option: bool
 
 
-NodeCommand: TypeAlias = RegisterNode | JoinNode | LeaveNode | LeaveNodes | RemoveNode | FinishRollback
+NodeCommand: TypeAlias = (
+    IdentifyCluster | RegisterNode | JoinNode | LeaveNode | LeaveNodes | RemoveNode | FinishRollback
+)
 ChangeCommand: TypeAlias = SetReplication | Rebalance | PauseChange | ResumeChange | FinishChange
 GroupCommand: TypeAlias = (
     CreateGroup | ShiftGroup | RecordConfiguration | RemoveGroup | ForceGroup | BeginMove | EndMove

@@ -48,6 +48,7 @@ class Features(NamedTuple):
     device_searches: bool  # a request for a table's devices can name values of a tag that does not lead their paths
     link_messages_2: bool  # links and sites can use version 2 of their messages
     column_bindings: bool  # a center records the columns of each site, and counts their renames
+    cluster_id: bool  # the meta group stores a random identity of the cluster
 
 
 FEATURE_LEVELS: Final = {
@@ -70,6 +71,7 @@ FEATURE_LEVELS: Final = {
     "device_searches": 8,
     "link_messages_2": 9,
     "column_bindings": 9,
+    "cluster_id": 9,
 }
 
 

@@ -424,6 +424,8 @@ class MetaState:
         if isinstance(command, commands.GroupCommand):
             return groups.apply(self.cluster, index, command)
         match command:
+            case commands.IdentifyCluster():
+                self.cluster.id = self.cluster.id or command.cluster_id
             case commands.RegisterNode():
                 return members.register(self.cluster, index, command)
             case commands.JoinNode():

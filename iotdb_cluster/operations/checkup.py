@@ -87,16 +87,18 @@ class Checkup:
         node, settings = self._node, self._node.settings
         sync_ms = await self._sync_ms()
         others = [member.id for member in node.meta.state.nodes if member.id != node.id]
+        problems = {other: problem for other in others if (problem := self._peers.problem(other)) is not None}
         return nodetool.CheckupReport(
             version=self._version,
             sync_ms=sync_ms,
             disk_free_bytes=min(map(node.world.files.free_bytes, (*settings.data_paths, settings.wal_path))),
             disk_reserve_bytes=settings.disk_free_min_bytes,
-            unreached=[other for other in others if not self._peers.traffic(other).connected],
+            unreached=[other for other in others if other not in problems and not self._peers.traffic(other).connected],
             machine=dict(self._machine()),
             settings=comparable_values(settings),
             warnings=[warning.sentence for warning in await self._warnings()],
             findings=[
+                *(Finding(True, f"cannot reach node {other}: {what}", do) for other, (_, what, do) in problems.items()),
                 *node.line_counters.findings(node.world.clock.monotonic_ms()),
                 *_mqtt_findings(node, self._published),
                 *_rule_findings(node, self._published),

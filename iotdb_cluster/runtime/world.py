@@ -31,6 +31,7 @@ from crc32c import crc32c
 from iotdb_cluster.common import limits
 from iotdb_cluster.common.cache import NoCaches, ProcessCaches
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.runtime import names
 from iotdb_cluster.runtime.cancellation import InlineWork, SharedWork, Work, WorkSlots
 from iotdb_cluster.runtime.channels import Channel, Endpoint, no_channel
 from iotdb_cluster.runtime.sockets import check_outgoing, unacknowledged_bytes
@@ -110,6 +111,10 @@ class Network(Protocol):
         """Listen on a port. With `tls`, both TLS and plain connections are accepted; see `tls.is_encrypted`."""
         ...
 
+    async def resolve(self, host: str) -> list[str]:
+        """Return the IP addresses of a host, independently of any other lookup. Raises LookupFailed."""
+        ...
+
     async def connect(
         self,
         host: str,
@@ -117,7 +122,11 @@ class Network(Protocol):
         factory: Callable[[], asyncio.BaseProtocol],
         timeout_ms: float,
         tls: ssl.SSLContext | None = None,
-    ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]: ...
+        server_name: str | None = None,
+    ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]:
+        """Connect to an IP address from `resolve`. With `tls`, `server_name` is the name that was resolved."""
+        ...
+
     def uses_reserved_descriptor(self, transport: asyncio.BaseTransport) -> bool:
         """Return whether an accepted connection uses one of the last file descriptors, reserved for files and peers."""
         ...
@@ -402,6 +411,8 @@ class _RealServer:
 
 def resolve_listen_address(host: str, port: int) -> tuple[socket.AddressFamily, Any]:
     """Resolve a host to (address family, address) for listening, preferring IPv4. "" means all interfaces."""
+    if host:
+        host = min(names.resolve_blocking(host, names.OWN_NAME_AGE_S_MAX), key=lambda address: ":" in address)
     candidates = socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     family, *_, address = min(candidates, key=lambda candidate: candidate[0] != socket.AF_INET)
     return family, address
@@ -437,6 +448,8 @@ class _RealNetwork:
         self, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol], tls: Tls | None = None
     ) -> ListeningServer:
         loop = asyncio.get_running_loop()
+        if host:  # `listening_socket` then finds the result, and does not block the loop
+            await names.resolve(host, names.OWN_NAME_AGE_S_MAX / 2)
         listener = listening_socket(host, port)
         try:
             if tls is not None:
@@ -446,6 +459,9 @@ class _RealNetwork:
             listener.close()
             raise
 
+    async def resolve(self, host: str) -> list[str]:
+        return await names.resolve(host)
+
     async def connect(
         self,
         host: str,
@@ -453,11 +469,14 @@ class _RealNetwork:
         factory: Callable[[], asyncio.BaseProtocol],
         timeout_ms: float,
         tls: ssl.SSLContext | None = None,
+        server_name: str | None = None,
     ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]:
         loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(timeout_ms / 1000):
-                transport, protocol = await loop.create_connection(factory, host, port, ssl=tls)
+                transport, protocol = await loop.create_connection(
+                    factory, host, port, ssl=tls, server_hostname=server_name
+                )
         except TimeoutError:
             raise OSError(errno.ETIMEDOUT, f"no response from {host}:{port} within {timeout_ms:.0f} ms") from None
         try:

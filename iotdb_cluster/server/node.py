@@ -22,6 +22,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, SystemFault
 from iotdb_cluster.common.nodetool import ProcessFacts
 from iotdb_cluster.common.zone_rules import load_all_rules
 from iotdb_cluster.node import ClusterNode
+from iotdb_cluster.runtime.names import share_library_lookups
 from iotdb_cluster.runtime.world import Network, real_world
 from iotdb_cluster.server import signals
 from iotdb_cluster.server.arguments import NodeArguments, read_settings
@@ -110,6 +111,7 @@ def _run(configuration: _Configuration) -> int:
     sys.setswitchinterval(0.001)
     gc.set_threshold(*GC_THRESHOLDS)
     load_all_rules()
+    share_library_lookups()
     settings = configuration.loaded.settings
     _restrict_permissions(Path(path) for path in (settings.system_path, settings.wal_path, *settings.data_paths))
     try:

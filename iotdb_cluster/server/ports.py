@@ -15,9 +15,11 @@ import struct
 import time
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from iotdb_cluster.common.addresses import format_host_ports
+from iotdb_cluster.runtime import names
+from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.runtime.world import resolve_listen_address
 
 logger = logging.getLogger(__name__)
@@ -59,6 +61,9 @@ class HeldPorts:
 
     async def wait_until_free(self, stop: asyncio.Future[str]) -> None:
         """Run `wait` and log what it reports; return early when `stop` is done."""
+        await self._resolve_hosts(stop)
+        if stop.done():
+            return
         logged: list[str] = []
         for lines in self.wait():
             if lines != logged:
@@ -67,6 +72,18 @@ class HeldPorts:
             await asyncio.wait([stop], timeout=PAUSE_S)
             if stop.done():
                 return
+
+    async def _resolve_hosts(self, stop: asyncio.Future[str]) -> None:
+        """Look up the hosts without blocking the loop. One that fails is reported when the node tries to listen."""
+        lookups = {host: asyncio.create_task(names.resolve(host)) for host in dict(self._missing) if host}
+        try:
+            for host, lookup in lookups.items():
+                awaited: list[asyncio.Future[Any]] = [lookup, stop]
+                await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
+                if lookup.done() and lookup.exception() is not None:
+                    self._missing = [address for address in self._missing if address[0] != host]
+        finally:
+            await cancel_and_wait(*lookups.values())
 
     def close(self) -> None:
         while self._sockets:

@@ -21,6 +21,7 @@ from typing import Any
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.simulation.loop import RESOLUTION_S, VirtualLoop
+from iotdb_cluster.simulation.names import SimulatedNames
 from iotdb_cluster.simulation.transport import InFlightData, NetworkFaults, SimulatedTransport
 
 _WILDCARDS = ("", "0.0.0.0", "::")
@@ -55,6 +56,7 @@ class SimulatedNetwork:
         self.random = rng
         self.trace = trace
         self.faults = NetworkFaults()
+        self.names = SimulatedNames(trace)
         self.servers: set[str] = set()  # the nodes that are not clients
         self.round_trip_ms = 0.0  # added between any two servers
         self._listeners: list[_Listener] = []
@@ -191,6 +193,7 @@ class SimulatedNetwork:
     async def connect(
         self, node: str, host: str, port: int, factory: Callable[[], asyncio.BaseProtocol], timeout_ms: float
     ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]:
+        host = self.names.host_at(host)
         deadline = self.loop.time() + timeout_ms / 1000
         await asyncio.sleep(self.delay_s(node, host))
         while True:
@@ -266,6 +269,9 @@ class NodeNetwork:
         check(tls is None, "there is no TLS in the simulation")
         return self._network.listen(self._node, host, port, factory)
 
+    async def resolve(self, host: str) -> list[str]:
+        return await self._network.names.resolve(host)
+
     async def connect(
         self,
         host: str,
@@ -273,7 +279,8 @@ class NodeNetwork:
         factory: Callable[[], asyncio.BaseProtocol],
         timeout_ms: float,
         tls: ssl.SSLContext | None = None,
+        server_name: str | None = None,
     ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]:
-        check(tls is None, "there is no TLS in the simulation")
+        check(tls is None and server_name is None, "there is no TLS in the simulation")
         check(timeout_ms >= 0, "invalid timeout of %s ms", timeout_ms)
         return await self._network.connect(self._node, host, port, factory, timeout_ms)

@@ -31,8 +31,10 @@ from iotdb_cluster.rpc.codec.frames import make_frame
 from iotdb_cluster.rpc.codec.idl import node
 from iotdb_cluster.rpc.codec.wire import BINARY, MalformedMessage
 from iotdb_cluster.rpc.peers import messages
-from iotdb_cluster.rpc.peers.client import PeerClient, PeerPool
+from iotdb_cluster.rpc.peers.client import PeerClient
+from iotdb_cluster.rpc.peers.hosts import PeerHost
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
+from iotdb_cluster.rpc.peers.pool import PeerPool
 from iotdb_cluster.rpc.peers.server import PeerServer
 from iotdb_cluster.runtime.world import World
 from tests.support.raft_drivers import run_virtual, world_of
@@ -226,7 +228,7 @@ async def test_call_to_stopped_peer_fails_with_no_connection(peer: Pair) -> None
 
 async def test_unresolvable_peer_name_fails_with_no_connection(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=socket.gaierror(socket.EAI_NONAME, "unknown name")))
-    client = PeerClient(world, "no-such-host.invalid", 1, IDENTITY)
+    client = PeerClient(world, PeerHost(world, "no-such-host.invalid"), 1, IDENTITY)
     with pytest.raises(CallerError) as caught:
         await client.call("echo", b"", 5000)
     assert caught.value.code is Status.NO_CONNECTION
@@ -294,7 +296,8 @@ def test_repeated_calls_to_unreachable_peer_fail_fast() -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
         network = UnreachableNetwork()
-        client = PeerClient(replace(world_of(1), network=network), "far", 1, IDENTITY)  # type: ignore[arg-type]
+        world = replace(world_of(1), network=network)  # type: ignore[arg-type]
+        client = PeerClient(world, PeerHost(world, "127.0.0.1"), 1, IDENTITY)
 
         async def waited_s() -> float:
             began = loop.time()
@@ -376,7 +379,7 @@ async def test_silent_peer_is_disconnected(world: World, monkeypatch: pytest.Mon
             writer.close()
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
-    client = PeerClient(world, "127.0.0.1", server.sockets[0].getsockname()[1], IDENTITY)
+    client = PeerClient(world, PeerHost(world, "127.0.0.1"), server.sockets[0].getsockname()[1], IDENTITY)
     await client.call("any", b"", 5000)
     await asyncio.sleep(0.1)
     assert client.connected

@@ -13,8 +13,8 @@ from iotdb.utils.IoTDBConstants import TSDataType
 
 from iotdb_cluster.cli.nodetool.remove import main as remove
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.rpc.peers.client import PeerPool
 from iotdb_cluster.rpc.peers.messages import PeerIdentity, Proof, hello_message
+from iotdb_cluster.rpc.peers.pool import PeerPool
 from iotdb_cluster.rpc.peers.security import PeerSecurity, client_handshake
 from iotdb_cluster.rpc.peers.server import PeerServer
 from iotdb_cluster.runtime.world import real_world

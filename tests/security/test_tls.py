@@ -22,8 +22,8 @@ from thriftpy2.transport import TFramedTransportFactory
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.rpc.codec.idl import client as idl
-from iotdb_cluster.rpc.peers.client import PeerPool
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
+from iotdb_cluster.rpc.peers.pool import PeerPool
 from iotdb_cluster.rpc.peers.security import PeerSecurity
 from iotdb_cluster.rpc.peers.server import PeerServer
 from iotdb_cluster.runtime import sockets, tls

@@ -120,6 +120,16 @@ class _ClusterClient:
 
         Raise `CallerError` if the cluster refuses the request or no member responds.
         """
+        try:
+            return await self._send_once(method, request, timeout_ms)
+        except CallerError as error:
+            if error.code != Status.NO_CONNECTION or not await self._peers.wait_for_lookups(timeout_ms):
+                raise
+        return await self._send_once(method, request, timeout_ms)
+
+    async def _send_once(
+        self, method: PeerMethod[RequestT, ResponseT], request: RequestT, timeout_ms: float
+    ) -> ResponseT:
         failures = []
         for address in list(self._addresses):
             try:

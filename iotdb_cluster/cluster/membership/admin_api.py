@@ -164,7 +164,8 @@ class MembershipApi:
             raise
         warn_of_loss(join.replaces, result)
         view = self._node.log.view(self._node.id)
-        return {**result, "generation": view.generation, "elected": view.elected}
+        cluster_id = self._node.meta.state.cluster.id
+        return {**result, "generation": view.generation, "elected": view.elected, "cluster_id": cluster_id}
 
     async def _check_dead(self, replaced: int) -> None:
         """Raise if any member reaches the node that is to be replaced."""

@@ -40,7 +40,7 @@ class Membership:
         create_driver: Callable[[int], TableDriver],
     ) -> None:
         self.reconfiguration = Reconfiguration(node)
-        self.reconcilers = Reconcilers(node, Registration(node, identity, guard), create_driver)
+        self.reconcilers = Reconcilers(node, Registration(node, identity, guard, peers, known_nodes), create_driver)
         self.controller = MembershipController(node, peers)
         remaining = RemainingWork(node, self.controller.slot_usage, moves)
         api = MembershipApi(node, peers, self.controller, moves, remaining)

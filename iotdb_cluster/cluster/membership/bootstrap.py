@@ -118,7 +118,9 @@ async def agree_with_seeds(
     deadline_ms = world.clock.monotonic_ms() + settings.start_timeout_ms
     reported_ms = world.clock.monotonic_ms()
     while True:
-        responses = await _poll_seeds(others, fetch_info)
+        responses, failures = await poll_seeds(others, fetch_info)
+        failures |= _wrong_responders(settings, responses)
+        responses = {name: info for name, info in responses.items() if name not in failures}
         for info in responses.values():
             _check_seed(settings, incarnation, info)
         if len(responses) + 1 >= quorum:
@@ -128,23 +130,26 @@ async def agree_with_seeds(
             return _initial_members(settings, node_ids, own_id, incarnation, responses)
         now_ms = world.clock.monotonic_ms()
         missing = sorted(set(others) - set(responses))
+        reasons = "; ".join(failures[name] for name in missing)
         if now_ms >= deadline_ms:
             raise SystemFault(
                 f"no quorum of the seed nodes within {settings.start_timeout_ms // 1000} s: no response from "
-                f"{', '.join(missing)}; check the network and these nodes' logs"
+                f"{', '.join(missing)}; check the network and these nodes' logs ({reasons})"
             )
         up = f"{len(responses) + 1} of {len(node_ids)} are up"
         awaited = f"a quorum of the seed nodes ({up}); missing: {', '.join(missing)}"
         report(awaited)
         if now_ms - reported_ms >= REPORT_MS:
             reported_ms = now_ms
-            logger.info("waiting for %s%s", awaited, LOCAL_SEEDS_HINT if is_local else "")
+            logger.info("waiting for %s%s", awaited, LOCAL_SEEDS_HINT if is_local else f" ({reasons})")
         await asyncio.sleep(ROUND_MS / 1000)
 
 
-async def _poll_seeds(
+async def poll_seeds(
     others: Mapping[str, NodeAddress], fetch_info: Callable[[NodeAddress], Awaitable[NodeInfo]]
-) -> dict[str, NodeInfo]:
+) -> tuple[dict[str, NodeInfo], dict[str, str]]:
+    """Ask all seeds at once. Return the responses, and why the others are missing, by name. Raises `NodeRejected`."""
+    failures: dict[str, str] = {}
     results = await asyncio.gather(*(fetch_info(address) for address in others.values()), return_exceptions=True)
     responses: dict[str, NodeInfo] = {}
     for name, result in zip(others, results, strict=True):
@@ -153,9 +158,29 @@ async def _poll_seeds(
         elif isinstance(result, CallerError):
             if result.code not in (Status.NO_CONNECTION, Status.TIME_OUT):
                 raise NodeRejected(f"{name} responded: {result.message}")
+            failures[name] = result.message
         else:
             raise result
-    return responses
+    return responses, failures
+
+
+def _wrong_responders(settings: Settings, responses: Mapping[str, NodeInfo]) -> dict[str, str]:
+    """Return the seeds at whose address another node responds, each with a description. They count as down."""
+    seeds = settings.bootstrap_values()["seed_nodes"]
+    formed = [info for info in responses.values() if info.formed and info.agreement.get("seed_nodes") == seeds]
+    wrong: dict[str, str] = {}
+    for name, info in responses.items():
+        if info.name != name and (info.formed or info.name in seeds):
+            wrong[name] = f"{info.name} responds at the address of {name}"
+        elif info.incarnations and any(_are_different_clusters(info, other) for other in formed):
+            wrong[name] = f"{name} and another seed belong to different clusters"
+    return wrong
+
+
+def _are_different_clusters(first: NodeInfo, second: NodeInfo) -> bool:
+    """Return whether two nodes have registered members of the same name, but no member in common."""
+    shares_names = not first.incarnations.keys().isdisjoint(second.incarnations)
+    return shares_names and set(first.incarnations.values()).isdisjoint(second.incarnations.values())
 
 
 def _check_seed(settings: Settings, incarnation: int, info: NodeInfo) -> None:

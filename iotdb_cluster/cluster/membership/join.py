@@ -1,10 +1,10 @@
 """Joins a running cluster: sends a join request to each seed in turn, and stores the response.
 
 The file `joined` in the system directory holds u32 CRC32C, then, packed, the node's id, the initial members of the meta
-group, the members' addresses, and after a forced recovery the generation of the meta group. That is what the node needs
-to open its replica of the meta group and to exchange messages before that replica has caught up. The file is written
-before the node's id. After a crash in between, the node repeats the request with the same incarnation and gets the same
-response.
+group, the members' addresses, the cluster's identity, and after a forced recovery the generation of the meta group.
+That is what the node needs to open its replica of the meta group and to exchange messages before that replica has
+caught up. The file is written before the node's id. After a crash in between, the node repeats the request with the
+same incarnation and gets the same response.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from iotdb_cluster.cluster.membership.bootstrap import (
     SettingsMismatch,
     agree_with_seeds,
     comparable_settings,
+    poll_seeds,
 )
 from iotdb_cluster.cluster.transport import NodePeers, messages
 from iotdb_cluster.cluster.transport.messages import NodeInfo
@@ -56,18 +57,21 @@ class JoinRecord:
     addresses: Mapping[int, NodeAddress]
     generation: int = 1
     elected: int = 0
+    cluster_id: str = ""  # empty if the cluster had none yet
 
     @classmethod
     def load(cls, value: Mapping[str, Any]) -> JoinRecord:
         """Decode a `JOIN` response, or the output of `dump`."""
         addresses = {int(node_id): NodeAddress(*address) for node_id, *address in value["nodes"]}
         initial_members = tuple(int(member) for member in value["founders"])
-        return cls(int(value["node"]), initial_members, addresses, value.get("generation", 1), value.get("elected", 0))
+        origin = value.get("generation", 1), value.get("elected", 0)
+        return cls(int(value["node"]), initial_members, addresses, *origin, value.get("cluster_id", ""))
 
     def dump(self) -> dict[str, Any]:
         nodes = [[node_id, *address] for node_id, address in sorted(self.addresses.items())]
         forced = {"generation": self.generation, "elected": self.elected} if self.generation > 1 else {}
-        return {"node": self.node, "founders": list(self.initial_members), "nodes": nodes, **forced}
+        identified = {"cluster_id": self.cluster_id} if self.cluster_id else {}
+        return {"node": self.node, "founders": list(self.initial_members), "nodes": nodes, **forced, **identified}
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,8 +96,10 @@ async def enter_cluster(
         return await peers.call_address(address, messages.NODE_INFO, None, CALL_TIMEOUT_MS)
 
     async def send(address: NodeAddress, request: messages.JoinRequest) -> Mapping[str, Any]:
+        info = await fetch_info(address)
+        if _is_stranger(settings, info):
+            await _prefer_other_seeds(settings, address, info, fetch_info)
         if settings.partition_interval != settings.partition_interval_ms:
-            info = await fetch_info(address)
             request = replace(request, settings=comparable_settings(settings, info.agreement))
         return dict(await peers.call_address(address, messages.JOIN, request, JOIN_TIMEOUT_MS))
 
@@ -121,6 +127,25 @@ async def enter_cluster(
     initial_members = await agree_with_seeds(world, settings, identity.incarnation, fetch_info, report)
     identity = set_identifier(world.files, settings.wal_path, identity, initial_members.own_id)
     return StartupMembership(identity, initial_members.addresses, initial_members.incarnations)
+
+
+def _is_stranger(settings: Settings, info: NodeInfo) -> bool:
+    """Return whether a node's cluster lacks one of this node's seeds, so that it would refuse a join."""
+    members = {*info.incarnations, *info.agreement.get("seed_nodes", ()), settings.address.name}
+    return any(seed.name not in members for seed in settings.seeds)
+
+
+async def _prefer_other_seeds(
+    settings: Settings,
+    address: NodeAddress,
+    stranger: NodeInfo,
+    fetch_info: Callable[[NodeAddress], Awaitable[NodeInfo]],
+) -> None:
+    """Raise CallerError if another seed is in the configured cluster. Otherwise the stranger's refusal is due."""
+    others = {seed.name: seed for seed in settings.seeds if seed.name not in (address.name, settings.address.name)}
+    responses, _ = await poll_seeds(others, fetch_info)
+    if any(info.formed and not _is_stranger(settings, info) for info in responses.values()):
+        raise CallerError(Status.NO_CONNECTION, f"{stranger.name} responds there, which does not know the other seeds")
 
 
 async def check_no_copy(
@@ -232,6 +257,7 @@ async def check_still_member(
     `send` returns a seed's response to `CURRENT_MEMBERS`. Raises `SettingsMismatch` if the node is not a member. If no
     seed completes its read barrier, the stored membership is trusted.
     """
+    denying: list[str] = []  # one of these may be another cluster's node at the address of a stopped member
     for seed in settings.seeds:
         if seed.name == settings.address.name:
             continue
@@ -242,10 +268,12 @@ async def check_still_member(
             continue
         if not response.current:  # an older release responds without a barrier, so its list may be stale
             continue
-        if identity.incarnation not in [incarnation for _, incarnation, *_ in response.nodes]:
-            raise SettingsMismatch(
-                f"these directories belong to node {identity.identifier} of another cluster, or to a removed node: "
-                f"the cluster of {seed.name} has no such member. To join it, start with empty directories"
-            )
-        logger.info("this node is already a member: starting as node %d", identity.identifier)
-        return
+        if identity.incarnation in [incarnation for _, incarnation, *_ in response.nodes]:
+            logger.info("this node is already a member: starting as node %d", identity.identifier)
+            return
+        denying.append(seed.name)
+    if denying:
+        raise SettingsMismatch(
+            f"these directories belong to node {identity.identifier} of another cluster, or to a removed node: "
+            f"the cluster of {denying[0]} has no such member. To join it, start with empty directories"
+        )

@@ -24,9 +24,14 @@ class KnownNodes:
     """The addresses and incarnations of nodes by id, from the meta state and from their own announcements."""
 
     def __init__(self) -> None:
+        self.cluster_id = ""  # from the log, the join or a member, until the meta state has it
         self.addresses: dict[int, NodeAddress] = {}
         self.incarnations: dict[int, int] = {}
         self.announced: dict[int, AnnouncedAddress] = {}
+
+    def learn_cluster_id(self, cluster_id: str) -> None:
+        """Adopt the cluster's identity, unless one is known."""
+        self.cluster_id = self.cluster_id or cluster_id
 
     def record_announcement(self, node_id: int, announcement: AnnouncedAddress) -> bool:
         """Record a node's announced address, unless it is stale or from another cluster. Return whether it changed."""
@@ -57,6 +62,7 @@ class KnownNodes:
 
     def update_from(self, state: MetaState) -> None:
         """Update the addresses and incarnations from the meta state, keeping announcements that are not older."""
+        self.cluster_id = state.cluster.id or self.cluster_id
         members = [node for node in state.nodes if not (node.dead and _is_address_reused(state, node))]
         for gone in set(self.addresses) - {node.id for node in members}:
             del self.addresses[gone]

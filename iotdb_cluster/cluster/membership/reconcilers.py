@@ -231,6 +231,7 @@ class Reconcilers:
             if self._node.meta.leads:
                 await self._registration.bootstrap()
             return True
+        await self._registration.identify_cluster()
         await self._registration.register()
         return False
 

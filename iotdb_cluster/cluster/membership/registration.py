@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Mapping
 
@@ -11,8 +12,10 @@ from iotdb_cluster.auth import SALT_BYTES, hash_password
 from iotdb_cluster.cluster.config import NodeAddress, Settings, seed_ids
 from iotdb_cluster.cluster.log import Identity, outdated_advice
 from iotdb_cluster.cluster.membership.bootstrap import NodeOutdated, NodeRejected, NodeRemoved
+from iotdb_cluster.cluster.membership.known_nodes import KnownNodes
 from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import NodePeers
 from iotdb_cluster.cluster.transport.messages import NODE_INFO, NodeInfo
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import PARTITIONS_PER_DATABASE_MAX
@@ -29,13 +32,18 @@ logger = logging.getLogger(__name__)
 
 STEP_TIMEOUT_MS = 5_000  # for one proposal
 LABELS_TIMEOUT_MS = 1_000  # initial members that take longer report their labels when they register
+CLUSTER_ID_BYTES = 16
 PORT_MAX = 65_535
 
 
 class Registration:
     """Bootstraps the cluster if this node is the first leader of the meta group, and registers the node's starts."""
 
-    def __init__(self, node: NodeContext, identity: Identity, guard: UpgradeGuard) -> None:
+    def __init__(
+        self, node: NodeContext, identity: Identity, guard: UpgradeGuard, peers: NodePeers, known_nodes: KnownNodes
+    ) -> None:
+        self._peers = peers
+        self._known_nodes = known_nodes
         self._guard = guard
         self._node = node
         self._identity = identity
@@ -56,8 +64,8 @@ class Registration:
     async def _placed(self, command: commands.Bootstrap, addresses: dict[int, NodeAddress]) -> commands.Bootstrap:
         """Add the placement of the replicas to a bootstrap, unless no node has labels and it equals the ring's."""
         node, replication = self._node, self._node.settings.replication
-        responses = await node.calls.collect_responses(addresses, NODE_INFO, None, node.deadline(LABELS_TIMEOUT_MS))
-        labels = {node_id: info.labels for node_id, info in responses.items() if any(info.labels)}
+        reported = await asyncio.gather(*map(self._labels_at, addresses.values()))
+        labels = {node_id: domain for node_id, domain in zip(addresses, reported, strict=True) if any(domain)}
         domains = {
             node_id: NodeRecord(node_id, address, labels=labels.get(node_id, Domain())).domain
             for node_id, address in addresses.items()
@@ -73,6 +81,25 @@ class Registration:
             groups=sorted(groups.items()),
             voters=voters,
         )
+
+    async def _labels_at(self, address: NodeAddress) -> Domain:
+        """Return the labels of an initial member, if it responds. It is called by address, as it may have no id yet."""
+        if address.name == self._node.settings.address.name:
+            return self._node.settings.labels
+        try:
+            info = await self._peers.call_address(address, NODE_INFO, None, LABELS_TIMEOUT_MS)
+        except CallerError as error:
+            logger.info("%s did not report its host and zone: %s", address.name, error.message)
+            return Domain()
+        return info.labels if info.name == address.name else Domain()
+
+    async def identify_cluster(self) -> None:
+        """As the leader of the meta group, give the cluster its identity once all members support that."""
+        meta = self._node.meta
+        if meta.leads and meta.state.features.cluster_id and not meta.state.cluster.id:
+            # An identity whose entry was lost is used again, since other members may know it too.
+            cluster_id = self._known_nodes.cluster_id or self._node.world.random.randbytes(CLUSTER_ID_BYTES).hex()
+            await meta.propose(commands.IdentifyCluster(cluster_id), self._node.deadline(STEP_TIMEOUT_MS))
 
     async def register(self) -> None:
         """Register this start of the node with the meta group, once. Raises `NodeRejected` if it is refused.

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final
 
@@ -97,7 +97,6 @@ class RollbackGuard:
     _history: StartHistory
     _log: DurableLog
     _peers: NodePeers
-    _incarnations: Mapping[int, int]
     _tasks: Tasks
 
     def __post_init__(self) -> None:
@@ -140,8 +139,6 @@ class RollbackGuard:
         finally:
             del self._checks[node, channel]
         info = messages.NODE_INFO.decode_response(body)
-        if info.node not in (0, node) or self._incarnations.get(node, info.incarnation) != info.incarnation:
-            return f"another node responds at the address of node {node}"
         seen = info.positions.get(self._node)
         if seen is not None and (reason := self._contradiction(seen)):
             self._is_refused = True

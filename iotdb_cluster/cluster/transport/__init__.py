@@ -15,6 +15,7 @@ from iotdb_cluster.cluster.transport.comparison_messages import (
     ReplicaCensus,
 )
 from iotdb_cluster.cluster.transport.failures import failure_of
+from iotdb_cluster.cluster.transport.introductions import ANY_MEMBER, INCARNATIONS_MAX, Introduction, wrong_peer_error
 from iotdb_cluster.cluster.transport.leaders import Leaders
 from iotdb_cluster.cluster.transport.methods import PeerMethod, RequestT, ResponseT, encode_body
 from iotdb_cluster.cluster.transport.pacing import Pacer
@@ -58,11 +59,13 @@ from iotdb_cluster.cluster.transport.tracker_messages import (
 )
 
 __all__ = [
+    "ANY_MEMBER",
     "AWAIT_BUFFER",
     "AWAIT_REFRESH",
     "CONFIRM_SHARDS",
     "COUNT_POINTS",
     "GROUP_PREFIX",
+    "INCARNATIONS_MAX",
     "READ_BUFFER",
     "READ_LINK_TRACKERS",
     "READ_SCHEMA",
@@ -80,6 +83,7 @@ __all__ = [
     "Deadline",
     "EncodedRows",
     "GroupPending",
+    "Introduction",
     "Leaders",
     "NodePeers",
     "Outcomes",
@@ -109,4 +113,5 @@ __all__ = [
     "failure_of",
     "messages",
     "step_after",
+    "wrong_peer_error",
 ]

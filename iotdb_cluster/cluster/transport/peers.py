@@ -5,23 +5,29 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import Protocol
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.cluster.transport.failures import error_response, success_response, unwrap_response
-from iotdb_cluster.cluster.transport.messages import OPEN_TO_NON_MEMBERS
+from iotdb_cluster.cluster.transport.introductions import ANY_MEMBER, Introduction
+from iotdb_cluster.cluster.transport.messages import NODE_INFO, OPEN_TO_NON_MEMBERS, NodeInfo
 from iotdb_cluster.cluster.transport.methods import PeerMethod, RequestT, ResponseT, encode_body
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.limits import PEER_SILENCE_MS_MAX
 from iotdb_cluster.common.packing import Buffer
-from iotdb_cluster.rpc.peers.client import PeerClient, PeerPool, PeerTraffic
+from iotdb_cluster.rpc.peers.client import PeerClient, PeerTraffic, PortCall
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
+from iotdb_cluster.rpc.peers.pool import PeerPool
 from iotdb_cluster.rpc.peers.security import NO_SECURITY, PeerSecurity
 from iotdb_cluster.rpc.peers.server import PeerHandler, PeerResponse, PeerServer
 from iotdb_cluster.runtime.world import World
 
 SWEEP_MS = 60_000  # between two searches for connections to addresses that are no longer members
+UNVERIFIED_AGE_MS_MAX = 3_000  # then a connection to whoever responds at an address is replaced, in case that changed
 _TIMEOUT = struct.Struct(">I")  # in front of each call's body: the caller's timeout in ms
 _PORTS: dict[Channel, Callable[[NodeAddress], int]] = {
     Channel.META: lambda address: address.meta_port,
@@ -31,6 +37,7 @@ _PORTS: dict[Channel, Callable[[NodeAddress], int]] = {
     Channel.SNAPSHOT: lambda address: address.data_port,
     Channel.PING: lambda address: address.data_port,
 }
+_CALL_CHANNELS = {Channel.META_HEARTBEAT: Channel.META, Channel.DATA_HEARTBEAT: Channel.DATA}  # these serve no calls
 _SERVED = (Channel.META, Channel.META_HEARTBEAT, Channel.DATA, Channel.DATA_HEARTBEAT)
 
 
@@ -52,6 +59,37 @@ class PeerGate(Protocol):
         ...
 
 
+class MemberVerifier(Protocol):
+    """What a node knows about its cluster, as far as outgoing connections need it."""
+
+    def introduce(self, target: int) -> Introduction:
+        """Return this node's introduction for a connection to `target`."""
+
+    def confirm(self, target: int, called: Introduction | NodeInfo) -> None:
+        """Raise CallerError unless the node that has responded is `target`."""
+
+
+@dataclass(frozen=True, slots=True)
+class _MemberCheck:
+    """The `PeerCheck` for a member. Release 0.6.0 sends no introduction, and is asked on its `call_port` instead."""
+
+    verifier: MemberVerifier
+    target: int
+    call_port: int
+
+    def introduction(self) -> bytes:
+        return self.verifier.introduce(self.target).encode()
+
+    async def confirm(self, introduction: bytes, call: PortCall) -> None:
+        if introduction:
+            self.verifier.confirm(self.target, Introduction.decode(introduction))
+        else:
+            response = await call(
+                self.call_port, NODE_INFO.name, [_TIMEOUT.pack(PEER_SILENCE_MS_MAX), encode_body(None)]
+            )
+            self.verifier.confirm(self.target, NODE_INFO.decode_response(unwrap_response(response)))
+
+
 class NodePeers:
     """The outgoing connections to other nodes, by node id. Addresses come from meta, or at first from the seed list."""
 
@@ -62,7 +100,10 @@ class NodePeers:
         address_of: Callable[[int], NodeAddress | None],
         connect_timeout_ms: float,
         security: PeerSecurity = NO_SECURITY,
+        verifier: MemberVerifier | None = None,
     ) -> None:
+        """Create no connection yet. A tool has no `verifier`, and talks to whoever responds at an address."""
+        self._verifier = verifier
         self._pool = PeerPool(world, identity, connect_timeout_ms, self._on_port_closed, security)
         self._address_of = address_of
         self._unknown_node = "first start"  # the purpose of connections to nodes whose id is not known
@@ -94,9 +135,22 @@ class NodePeers:
             return None
         cached = self._clients.get((node, channel))
         if cached is None or cached[0] is not address:
-            client = self._pool.peer(address.host, _PORTS[channel](address), channel.value)
+            check = self._check(node, _PORTS[_CALL_CHANNELS.get(channel, channel)](address))
+            client = self._pool.peer(address.host, _PORTS[channel](address), channel.value, check)
             cached = self._clients[node, channel] = address, client
         return cached[1]
+
+    def _check(self, target: int, call_port: int) -> _MemberCheck | None:
+        return None if self._verifier is None else _MemberCheck(self._verifier, target, call_port)
+
+    def problem(self, node: int) -> Finding | None:
+        """Return why there is no connection to a node, if the cause is DNS or the node that responds at its address."""
+        peer = self._peer(node, Channel.META)
+        return None if peer is None else peer.problem()
+
+    async def wait_for_lookups(self, timeout_ms: float) -> bool:
+        """Wait for the connections whose host is being looked up. Return False if there is none."""
+        return await self._pool.wait_for_lookups(timeout_ms)
 
     def send_raft(self, node: int, channel: Channel, batch: bytes) -> bool:
         """Send a batch of Raft messages. Return False if it was dropped, which Raft tolerates."""
@@ -135,7 +189,8 @@ class NodePeers:
         if address is None:
             return PeerTraffic()
         counters = self._pool.traffic({(address.host, port(address)) for port in _PORTS.values()})
-        counters.connected = self._pool.is_connected(address.host, address.meta_port, Channel.META.value)
+        peer = self._peer(node, Channel.META)
+        counters.connected = peer is not None and peer.connected
         return counters
 
     async def call_address(
@@ -144,8 +199,10 @@ class NodePeers:
         """Call the node at an address whose node id is not known yet.
 
         It uses a separate connection, because a connection keeps the identity that was announced when it was opened.
+        Only members are called, except with the methods in `OPEN_TO_NON_MEMBERS`, whose callers check the response.
         """
-        peer = self._pool.peer(address.host, address.meta_port, self._unknown_node)
+        check = None if method.name in OPEN_TO_NON_MEMBERS else self._check(ANY_MEMBER, address.meta_port)
+        peer = self._pool.peer(address.host, address.meta_port, self._unknown_node, check)
         try:
             return method.decode_response(await _call(peer, method.name, encode_body(request), timeout_ms))
         except CallerError as error:
@@ -153,6 +210,9 @@ class NodePeers:
             if error.code != Status.NO_CONNECTION or refusal is None or refusal.code != Status.START_UP_ERROR:
                 raise
             raise refusal from None  # a retry would be refused as well
+        finally:
+            if check is None and self._verifier is not None:
+                peer.renew(UNVERIFIED_AGE_MS_MAX)
 
     async def sweep_forever(self, members: Callable[[], Iterable[NodeAddress]]) -> None:
         """Periodically close idle connections to addresses that no member has had for two sweeps.
@@ -168,6 +228,8 @@ class NodePeers:
                 self._node_by_endpoint.pop((host, port_number), None)
                 self._clients.clear()
                 await self._pool.forget(host, port_number)
+            self._clients.clear()
+            await self._pool.forget_nodes(lambda node: self._address_of(node) is None)
 
     async def close(self) -> None:
         await self._pool.close()
@@ -198,7 +260,7 @@ class PeerPorts:
         world: World,
         calls: Calls,
         on_raft: Callable[[PeerIdentity, memoryview], None],
-        admit: Callable[[PeerIdentity], None],
+        admit: Callable[[PeerIdentity], bytes],
         fault: Callable[[BaseException], None],
         security: PeerSecurity = NO_SECURITY,
         is_member: Callable[[PeerIdentity], bool] = lambda _: True,

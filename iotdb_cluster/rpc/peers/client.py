@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import Callable, Container, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
-from typing import TypeAlias
+from typing import Protocol, TypeAlias
 
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.limits import (
     CONNECT_TIMEOUT_MS,
     FRAME_BYTES_MAX,
@@ -25,9 +26,10 @@ from iotdb_cluster.common.limits import (
     PEER_SILENCE_MS_MAX,
 )
 from iotdb_cluster.rpc.codec.frames import HEAD_BYTES, FramedConnection, ReceiveBudget
-from iotdb_cluster.rpc.codec.idl import node
 from iotdb_cluster.rpc.codec.wire import BINARY, Buffer, MalformedMessage, read_checked
+from iotdb_cluster.rpc.peers.hosts import PeerHost
 from iotdb_cluster.rpc.peers.messages import (
+    Part,
     PeerIdentity,
     Proof,
     call_parts,
@@ -35,6 +37,7 @@ from iotdb_cluster.rpc.peers.messages import (
     hello_message,
     match_success,
     raft_parts,
+    read_introduction,
     read_response,
 )
 from iotdb_cluster.rpc.peers.security import NO_SECURITY, PeerSecurity, client_handshake
@@ -43,7 +46,24 @@ from iotdb_cluster.runtime.world import World
 
 _log = logging.getLogger("iotdb_cluster.rpc.peer_client")
 Body: TypeAlias = bytes | bytearray | memoryview | Sequence[bytes | bytearray | memoryview]
+PortCall: TypeAlias = Callable[[int, str, Sequence[Part]], Awaitable[memoryview]]  # (port, method, body) -> response
 _FIRST_BACKOFF_MS = 20.0
+_CHECK_DNS = "check that name's record, and the name servers of this machine"
+_CHECK_RESPONDER = "check that the host name and the IP address lead to the right node, and that node's settings"
+
+
+class PeerCheck(Protocol):
+    """The test that a new connection has reached the intended node. Nothing else is sent before it has passed."""
+
+    @property
+    def target(self) -> int:
+        """The intended node."""
+
+    def introduction(self) -> bytes:
+        """Return what this node says about itself in its `hello`."""
+
+    async def confirm(self, introduction: bytes, call: PortCall) -> None:
+        """Raise CallerError if the peer's introduction is the wrong one. `call` reaches the same IP address."""
 
 
 @dataclass(slots=True)
@@ -65,6 +85,7 @@ class _OutgoingConnection(FramedConnection):
         super().__init__(FRAME_BYTES_MAX, PEER_OUTPUT_BYTES_MAX, budget)
         self.name = name
         self.calls: dict[int, asyncio.Future[memoryview]] = {}
+        self.introduction = b""  # the peer's, from the handshake
         self.written = False  # since the last check by `PeerClient._check_alive`
         self._on_end = on_end
         self._loop = asyncio.get_running_loop()
@@ -101,7 +122,10 @@ class _OutgoingConnection(FramedConnection):
                 self.calls.pop(message.seqid, None)
                 return  # the caller has timed out
             try:
-                future.set_result(read_response(frame, message))
+                body = read_response(frame, message)
+                if message.name == "hello" and not self.introduction:
+                    self.introduction = read_introduction(frame, message.body)
+                future.set_result(body)
             except CallerError as error:
                 future.set_exception(error)
             del self.calls[message.seqid]  # only now: a malformed response fails the call in `on_close`
@@ -133,30 +157,33 @@ class PeerClient:
     def __init__(
         self,
         world: World,
-        host: str,
+        host: PeerHost,
         port: int,
         identity: PeerIdentity,
         connect_timeout_ms: float = CONNECT_TIMEOUT_MS,
         on_peer_exit: Callable[[], None] = lambda: None,
         security: PeerSecurity = NO_SECURITY,
+        check: PeerCheck | None = None,
     ) -> None:
         """Create the client without connecting.
 
         `on_peer_exit` is called if a connection breaks and the next one is refused, since the process has then ended.
         """
         self.connect_timeout_ms = connect_timeout_ms
-        self.refusal: CallerError | None = None  # the peer's error, if it refused the last attempt
+        self.refusal: CallerError | None = None  # set if either end refused the other in the last attempt
+        self._check = check
         self._security = security
         self._on_peer_exit = on_peer_exit
         self._broke = False  # a connection broke, and no attempt has finished since
-        self.host = host
+        self._host = host
+        self.host = host.name
         self.port = port
-        self.name = f"{format_host_ports(host, port)} ({identity.purpose})"
+        self.name = f"{format_host_ports(host.name, port)} ({identity.purpose})"
         self._world = world
         self.identity = identity  # sent in the next connection's handshake
         self._budget = ReceiveBudget()
         self._stream: _OutgoingConnection | None = None
-        self._connecting: asyncio.Task[_OutgoingConnection] | None = None
+        self.attempt: asyncio.Task[_OutgoingConnection] | None = None
         self._failure = ""
         self._retry_at_ms = 0.0
         self._backoff_ms = 0.0
@@ -187,7 +214,25 @@ class PeerClient:
     @property
     def unused(self) -> bool:
         """Whether there is neither a pending call nor a connection attempt."""
-        return self._connecting is None and (self._stream is None or not self._stream.calls)
+        return self.attempt is None and (self._stream is None or not self._stream.calls)
+
+    def problem(self) -> Finding | None:
+        """Return why there is no connection, if the cause is DNS or the node that responds."""
+        if self._stream is not None:
+            return None
+        if self.refusal is not None:
+            return Finding(True, self._reason(), _CHECK_RESPONDER)
+        return Finding(True, self._reason(), _CHECK_DNS) if self._host.problem else None
+
+    def _reason(self) -> str:
+        return "; ".join(dict.fromkeys(filter(None, (self._failure, self._host.problem)))) or "no response yet"
+
+    def renew(self, age_ms_max: float) -> None:
+        """Replace an idle connection that is older than `age_ms_max`, which looks up the host name again."""
+        stream = self._stream
+        if stream is not None and self.unused and self._world.clock.monotonic_ms() - self._attempt_ms > age_ms_max:
+            stream.transport.abort()
+            stream.on_close(None)
 
     def send(self, batch: bytes | bytearray | memoryview) -> bool:
         """Send a one-way batch; False if it was dropped, for lack of a connection or because the send queue is full."""
@@ -238,7 +283,7 @@ class PeerClient:
                 return await self._wait_connected()
         except TimeoutError:
             raise CallerError(
-                Status.NO_CONNECTION, f"no connection to {self.name} within {timeout_ms:.0f} ms"
+                Status.NO_CONNECTION, f"no connection to {self.name} within {timeout_ms:.0f} ms: {self._reason()}"
             ) from None
 
     async def close(self) -> None:
@@ -246,8 +291,8 @@ class PeerClient:
         self._closed = True
         if self._keepalive_timer is not None:
             self._keepalive_timer.cancel()
-        if self._connecting is not None:
-            await cancel_and_wait(self._connecting)
+        if self.attempt is not None:
+            await cancel_and_wait(self.attempt)
         if self._ping is not None:  # the loop may end before a callback could retrieve its failure
             self._ping.cancel()
         if self._stream is not None:
@@ -261,55 +306,76 @@ class PeerClient:
         if self._closed:
             return None
         now_ms = self._world.clock.monotonic_ms()
-        if self._connecting is None and now_ms >= self._retry_at_ms:
+        if self.attempt is None and now_ms >= self._retry_at_ms:
             self._attempt_ms = now_ms
-            self._connecting = asyncio.get_running_loop().create_task(self._connect(), name=f"connect {self.name}")
-            self._connecting.add_done_callback(self._on_attempt_done)
-        return self._connecting
+            self.attempt = asyncio.get_running_loop().create_task(self._connect(), name=f"connect {self.name}")
+            self.attempt.add_done_callback(self._on_attempt_done)
+        return self.attempt
 
     async def _wait_connected(self) -> _OutgoingConnection:
         """Wait briefly for a connection attempt to succeed. Raises CallerError(NO_CONNECTION) otherwise."""
         attempt = self._connect_if_due()
         if attempt is None:
-            reason = "the node is stopping" if self._closed else self._failure
+            reason = "the node is stopping" if self._closed else self._reason()
             raise CallerError(Status.NO_CONNECTION, f"no connection to {self.name}: {reason}")
         wait_ms = PEER_RECONNECT_WAIT_MS if self._backoff_ms else PEER_CONNECT_WAIT_MS
         remaining_ms = self._attempt_ms + wait_ms - self._world.clock.monotonic_ms()
         await asyncio.wait([attempt], timeout=max(0.0, remaining_ms) / 1000)
-        if not attempt.done():
-            raise CallerError(
-                Status.NO_CONNECTION, f"no connection to {self.name}: {self._failure or 'no response yet'}"
-            )
-        if attempt.cancelled() or attempt.exception() is not None or attempt.result().closed:
-            raise CallerError(Status.NO_CONNECTION, f"no connection to {self.name}: {self._failure or 'closed'}")
+        if not attempt.done() or attempt.cancelled() or attempt.exception() is not None or attempt.result().closed:
+            raise CallerError(Status.NO_CONNECTION, f"no connection to {self.name}: {self._reason()}")
         return attempt.result()
 
     async def _connect(self) -> _OutgoingConnection:
-        stream = await self._open()
+        """Try the host's addresses in turn, until one leads to the intended node."""
+        failures: list[OSError | CallerError] = []
+        for address in await self._host.addresses():
+            try:
+                stream = self._stream = await self._establish(address, self.port, self._check)
+                return stream
+            except (OSError, CallerError) as error:
+                failures.append(error)
+        if not failures:
+            raise OSError(self._host.problem)
+        # A node's refusal says the most, and a closed port shows the peer's exit only if all addresses agree.
+        raise min(failures, key=lambda error: (isinstance(error, OSError), isinstance(error, ConnectionRefusedError)))
+
+    async def _establish(self, address: str, port: int, check: PeerCheck | None) -> _OutgoingConnection:
+        """Connect to an IP address, and complete the handshake and the check."""
+        stream = await self._open(address, port)
         identity = self.identity
+        introduction = b"" if check is None else check.introduction()
 
         def hello(proof: Proof) -> asyncio.Future[memoryview]:
-            return stream.start(lambda seqid: (hello_message(identity, seqid, proof),))[1]
+            return stream.start(lambda seqid: (hello_message(identity, seqid, proof, introduction),))[1]
+
+        async def call(call_port: int, method: str, body: Sequence[Part]) -> memoryview:
+            carrier = stream if call_port == port else await self._establish(address, call_port, None)
+            try:
+                return await carrier.start(partial(call_parts, method, body))[1]
+            finally:
+                if carrier is not stream:
+                    carrier.transport.abort()
 
         try:
             async with asyncio.timeout(PEER_SILENCE_MS_MAX / 1000):
                 await client_handshake(identity, self._security, self._world.random, hello)
+                if check is not None:
+                    await check.confirm(stream.introduction, call)
         except BaseException:
             stream.transport.abort()
             raise
         if stream.closed:
             raise ConnectionError("closed by the peer after the handshake")
-        self._stream = stream
         return stream
 
-    async def _open(self) -> _OutgoingConnection:
+    async def _open(self, address: str, port: int) -> _OutgoingConnection:
         """Open a connection, with TLS if it is configured. While TLS is optional, fall back to plain TCP."""
         connect, tls = self._world.network.connect, self._security.tls
         timeout_ms = min(self.connect_timeout_ms, PEER_CONNECT_MS_MAX)
         if tls is not None:
             stream = _OutgoingConnection(self.name, self._budget, self._on_stream_closed)
             try:
-                await connect(self.host, self.port, lambda: stream, timeout_ms, tls.client_context)
+                await connect(address, port, lambda: stream, timeout_ms, tls.client_context, self.host)
                 return stream
             except (ssl.SSLError, ConnectionResetError, ConnectionAbortedError) as error:
                 if not self._security.optional():
@@ -317,12 +383,12 @@ class PeerClient:
                         Status.NO_CONNECTION, f"TLS handshake failed (check internal_tls_...): {error}"
                     ) from None
         stream = _OutgoingConnection(self.name, self._budget, self._on_stream_closed)
-        await connect(self.host, self.port, lambda: stream, timeout_ms)
+        await connect(address, port, lambda: stream, timeout_ms)
         return stream
 
     def _on_attempt_done(self, attempt: asyncio.Task[_OutgoingConnection]) -> None:
         """Record the outcome of a connection attempt, and start the keepalive or the backoff."""
-        self._connecting = None
+        self.attempt = None
         error = None if attempt.cancelled() else attempt.exception()
         if error is None:
             self._backoff_ms = 0.0
@@ -338,7 +404,7 @@ class PeerClient:
             self._failure = str(error) or type(error).__name__
             if isinstance(error, CallerError) and not isinstance(error, OutcomeUnknown):
                 self.refusal = error
-                if self._failure != previous_failure:
+                if self._failure != previous_failure and error.code != Status.PARTITION_NOT_READY:
                     _log.warning("no connection to %s: %s", self.name, error.message)
         else:
             self._failure = f"{type(error).__name__}: {error}"
@@ -400,80 +466,3 @@ def _ignore_result(ping: asyncio.Future[memoryview]) -> None:
     """Mark the exception as retrieved: any response shows that the peer is alive."""
     if not ping.cancelled():
         ping.exception()
-
-
-class PeerPool:
-    """The connections of a node to its peers: one for each (host, port, purpose)."""
-
-    def __init__(
-        self,
-        world: World,
-        identity: PeerIdentity,
-        connect_timeout_ms: float = CONNECT_TIMEOUT_MS,
-        on_peer_exit: Callable[[str, int], None] = lambda *_: None,
-        security: PeerSecurity = NO_SECURITY,
-    ) -> None:
-        """Create an empty pool. `on_peer_exit(host, port)` is called when a peer's process is found to have ended."""
-        self._connect_timeout_ms = connect_timeout_ms
-        self._on_peer_exit = on_peer_exit
-        self._security = security
-        node()  # reads its IDL file now, not at the first connection
-        self._world = world
-        self._identity = identity
-        self._peers: dict[tuple[str, int, str], PeerClient] = {}
-
-    def set_connect_timeout(self, timeout_ms: float) -> None:
-        """Set the timeout of future connection attempts."""
-        self._connect_timeout_ms = timeout_ms
-        for client in self._peers.values():
-            client.connect_timeout_ms = timeout_ms
-
-    def set_identity(self, identity: PeerIdentity) -> None:
-        """Announce this identity on future connections, once the node has an id; open ones keep the former."""
-        self._identity = identity
-        for (_, _, purpose), client in self._peers.items():
-            client.identity = replace(identity, purpose=purpose)
-
-    def peer(self, host: str, port: int, purpose: str) -> PeerClient:
-        """Return the client for this address and purpose, creating it on first use."""
-        key = (host, port, purpose)
-        client = self._peers.get(key)
-        if client is None:
-            identity = replace(self._identity, purpose=purpose)
-            client = self._peers[key] = PeerClient(
-                self._world,
-                host,
-                port,
-                identity,
-                self._connect_timeout_ms,
-                partial(self._on_peer_exit, host, port),
-                self._security,
-            )
-        return client
-
-    def is_connected(self, host: str, port: int, purpose: str) -> bool:
-        client = self._peers.get((host, port, purpose))
-        return client is not None and client.connected
-
-    def traffic(self, addresses: Container[tuple[str, int]]) -> PeerTraffic:
-        """Return the total traffic to these addresses. The caller must set `connected`."""
-        total = PeerTraffic()
-        for (host, port, _), client in self._peers.items():
-            if (host, port) in addresses:
-                client.add_traffic(total)
-        return total
-
-    def unused(self) -> set[tuple[str, int]]:
-        """Return each (host, port) in the pool that has no pending call or connection attempt."""
-        used = {key[:2] for key, client in self._peers.items() if not client.unused}
-        return {key[:2] for key in self._peers} - used
-
-    async def forget(self, host: str, port: int) -> None:
-        """Close and drop the connections to an address."""
-        for client in [self._peers.pop(key) for key in list(self._peers) if key[:2] == (host, port)]:
-            await client.close()
-
-    async def close(self) -> None:
-        while self._peers:
-            _, client = self._peers.popitem()
-            await client.close()

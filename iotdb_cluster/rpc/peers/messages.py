@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
@@ -52,6 +52,7 @@ class PeerIdentity:
     purpose: str
     cluster: str = ""
     start: int = 0
+    introduction: bytes = field(default=b"", repr=False)  # as received; the `cluster` package interprets it
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +63,7 @@ class Proof:
     proof: bytes = b""
 
 
-def hello_message(identity: PeerIdentity, seqid: int, proof: Proof = Proof()) -> bytes:
+def hello_message(identity: PeerIdentity, seqid: int, proof: Proof = Proof(), introduction: bytes = b"") -> bytes:
     idl = node()
     hello = idl.Hello(
         version=VERSION,
@@ -73,6 +74,7 @@ def hello_message(identity: PeerIdentity, seqid: int, proof: Proof = Proof()) ->
         start=identity.start,
         nonce=proof.nonce or None,
         proof=proof.proof or None,
+        introduction=introduction or None,
     )
     return BINARY.head(MessageKind.CALL, "hello", seqid) + encode(BINARY, idl.NodeService.hello_args(hello))
 
@@ -85,7 +87,22 @@ def read_hello(frame: Buffer, offset: int) -> PeerIdentity:
             Status.INCOMPATIBLE_VERSION,
             f"a peer uses version {hello.version} of the node protocol, this node uses version {VERSION}",
         )
-    return PeerIdentity(hello.node, hello.incarnation, hello.purpose, hello.cluster or "", hello.start or 0)
+    return PeerIdentity(
+        hello.node, hello.incarnation, hello.purpose, hello.cluster or "", hello.start or 0, hello.introduction or b""
+    )
+
+
+def welcome_message(message: MessageHead, body: bytes, introduction: bytes) -> bytes:
+    """Encode the response that accepts a `hello`."""
+    idl = node()
+    response = idl.Answer(code=int(Status.SUCCESS), body=body, introduction=introduction or None)
+    head = BINARY.head(MessageKind.REPLY, message.name, message.seqid)
+    return head + encode(BINARY, idl.NodeService.hello_result(response))
+
+
+def read_introduction(frame: Buffer, offset: int) -> bytes:
+    """Return the introduction in a successful response to a `hello`; empty if it has none."""
+    return decode(BINARY, node().NodeService.hello_result, frame, offset).success.introduction or b""
 
 
 def read_proof(frame: Buffer, offset: int) -> Proof:

@@ -25,6 +25,7 @@ from iotdb_cluster.rpc.peers.messages import (
     read_proof,
     read_raft,
     success_parts,
+    welcome_message,
 )
 from iotdb_cluster.rpc.peers.security import NO_SECURITY, NO_TLS, PeerSecurity, SecretChallenge
 from iotdb_cluster.runtime.tasks import cancel_and_wait
@@ -95,15 +96,22 @@ class _PeerConnection(FramedConnection):
         try:
             identity = read_hello(frame, message.body)
             response = self._authenticate(identity, frame, message)
-            if response is None:
-                return
-            self._server.admit(identity)
         except CallerError as error:
             self.send(failure_body(message, error))
             return
+        if response is None:
+            return
+        try:
+            introduction = self._server.admit(identity)
+        except CallerError as error:
+            if error.code != Status.PARTITION_NOT_READY:
+                self._log_refusal(error)
+            self.send(failure_body(message, error))
+            self.transport.close()
+            return
         self._identity = identity
         self.frame_bytes_max = FRAME_BYTES_MAX
-        self.send(*success_parts(message, response))
+        self.send(welcome_message(message, b"".join(response), introduction or b""))
 
     def _authenticate(self, identity: PeerIdentity, frame: Buffer, message: MessageHead) -> Sequence[bytes] | None:
         """Check a `hello` for TLS and the cluster secret, and return the response body if the peer is accepted.
@@ -185,8 +193,8 @@ class PeerServer:
 
     `methods[name](identity, body)` serves a call. The body is a view that stays valid while it is referenced, and the
     response is bytes or a sequence of pieces. `on_raft(identity, batch)` receives one-way batches in the order in which
-    they were sent, and must not block. `admit(identity)` raises CallerError to refuse a connection. `reads` names the
-    methods that are cancelled when their caller stops waiting.
+    they were sent, and must not block. `admit(identity)` returns this node's introduction, if any, or raises
+    CallerError to refuse a connection. `reads` names the methods that are cancelled when their caller stops waiting.
     """
 
     def __init__(
@@ -194,7 +202,7 @@ class PeerServer:
         world: World,
         methods: Mapping[str, PeerHandler],
         on_raft: Callable[[PeerIdentity, memoryview], None],
-        admit: Callable[[PeerIdentity], None],
+        admit: Callable[[PeerIdentity], bytes | None],
         on_fault: Callable[[Exception], None],
         reads: Container[str] = (),
         security: PeerSecurity = NO_SECURITY,

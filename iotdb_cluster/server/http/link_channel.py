@@ -21,6 +21,7 @@ from iotdb_cluster.runtime.channels import LINK_CONTENT_TYPE, LINK_PATH, RESPONS
 from iotdb_cluster.runtime.sockets import certificate_problem, create_context, unacknowledged_bytes
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import Pool, Workers
+from iotdb_cluster.server.http.resolver import NameResolver
 
 PIECE_BYTES = 64 * KIB  # of a body, encrypted in one turn of the event loop
 CONNECT_S_MAX = 15.0
@@ -55,6 +56,7 @@ class HttpChannel:
         self._url = endpoint.url.rstrip("/") + LINK_PATH
         self._token = base64.b64encode(f"{endpoint.user}:{endpoint.password}".encode()).decode()
         self._session: aiohttp.ClientSession | None = None
+        self._resolver = NameResolver()
         self._sockets: list[socket.socket] = []
         self._moved_bytes = 0  # passed to the connection, or read from it
 
@@ -95,7 +97,9 @@ class HttpChannel:
                 text = f"ca_file={error}; every node of this cluster needs that file"
                 raise ChannelError(text, is_lasting=True) from None
         return aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(ssl=context, keepalive_timeout=IDLE_S_MAX, socket_factory=self._new_socket),
+            connector=aiohttp.TCPConnector(
+                ssl=context, keepalive_timeout=IDLE_S_MAX, socket_factory=self._new_socket, resolver=self._resolver
+            ),
             proxy=self._endpoint.proxy,
             cookie_jar=aiohttp.DummyCookieJar(),
             skip_auto_headers=("Accept", "Accept-Encoding", "User-Agent"),
@@ -121,7 +125,8 @@ class HttpChannel:
         while True:
             await asyncio.sleep(min(PROGRESS_CHECK_S, timeout_s / 4))
             queued_bytes = sum(unacknowledged_bytes(connection.fileno()) for connection in self._open_sockets())
-            if (self._moved_bytes, queued_bytes) != previous and not deadline.expired():
+            is_resolving = self._resolver.pending > 0  # a lookup has its own limit and its own error
+            if (is_resolving or (self._moved_bytes, queued_bytes) != previous) and not deadline.expired():
                 previous = (self._moved_bytes, queued_bytes)
                 deadline.reschedule(asyncio.get_running_loop().time() + timeout_s)
 

@@ -15,6 +15,8 @@ from aiohttp import web
 
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.limits import WEB_METRICS_MS_MAX
+from iotdb_cluster.runtime.names import OWN_NAME_AGE_S_MAX
+from iotdb_cluster.server.http.resolver import NameResolver
 
 FETCH_S_MAX = WEB_METRICS_MS_MAX / 1000 + 1
 DOWN_PAGE = "# HELP iotdb_up 1 while the node serves clients, else 0\n# TYPE iotdb_up gauge\niotdb_up 0.0\n"
@@ -56,7 +58,8 @@ class MachineMetrics:
 
     async def respond(self, request: web.Request) -> web.Response:
         timeout, headers = aiohttp.ClientTimeout(total=FETCH_S_MAX), {"Accept-Encoding": "identity"}
-        async with aiohttp.ClientSession(timeout=timeout, headers=headers) as session:
+        connector = aiohttp.TCPConnector(resolver=NameResolver(OWN_NAME_AGE_S_MAX))
+        async with aiohttp.ClientSession(connector=connector, timeout=timeout, headers=headers) as session:
             pages = await asyncio.gather(*(self._fetch(session, number, request) for number in self.addresses))
         text = await asyncio.to_thread(merge_pages, dict(zip(self.addresses, pages, strict=True)))
         response = web.Response(body=text.encode(), headers={"Content-Type": _CONTENT_TYPE})

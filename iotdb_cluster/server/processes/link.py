@@ -147,6 +147,9 @@ class SupervisedNetwork:
             return _SharedServer(self._link, port, factory, tls)
         return await self._network.listen(host, port, factory, tls)
 
+    async def resolve(self, host: str) -> list[str]:
+        return await self._network.resolve(host)
+
     async def connect(
         self,
         host: str,
@@ -154,8 +157,9 @@ class SupervisedNetwork:
         factory: Callable[[], asyncio.BaseProtocol],
         timeout_ms: float,
         tls: ssl.SSLContext | None = None,
+        server_name: str | None = None,
     ) -> tuple[asyncio.BaseTransport, asyncio.BaseProtocol]:
-        return await self._network.connect(host, port, factory, timeout_ms, tls)
+        return await self._network.connect(host, port, factory, timeout_ms, tls, server_name)
 
     def uses_reserved_descriptor(self, transport: asyncio.BaseTransport) -> bool:
         return self._network.uses_reserved_descriptor(transport)

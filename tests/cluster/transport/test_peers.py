@@ -24,7 +24,7 @@ def test_connections_to_removed_or_moved_peers_close_after_a_delay() -> None:
         peers = NodePeers(world, PeerIdentity(1, b"", ""), members.get, 1_000)
 
         def endpoints() -> set[str]:
-            return {f"{host}:{port}" for host, port, _ in peers._pool._peers}
+            return {f"{host}:{port}" for host, port, *_ in peers._pool._peers}
 
         async def main() -> None:
             sweep = asyncio.create_task(peers.sweep_forever(members.values))
