@@ -33,19 +33,7 @@ class Features(NamedTuple):
     atomic_ttl_rules: bool  # a TTL command that exceeds the rule limit adds none of its rules
     expiry_grace: bool  # shortened TTLs and clock steps erase points only after a grace period
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
-    replica_comparisons: bool  # replicas compare their shards before one of them deletes or replaces the others'
-    receipts: bool  # a schema slot remembers the UPDATE and DELETE statements whose results may have been lost
-    log_positions: bool  # a batch of Raft messages says where its sender's log ends
-    page_filters: bool  # in a chunk file, a Bloom filter follows a page of strings
-    text_patterns: bool  # a table fragment names the text that the strings of its rows must have
-    zone_fragments: bool  # a table fragment can convert times with the time zone rules of its coordinator
-    fenced_widenings: bool  # ALTER COLUMN is refused if a node has started since it was announced
-    mqtt_rule_extensions: bool  # an MQTT rule can name a list, the rest of a topic, and topics to ignore
-    sparse_columns: bool  # an insert stores only the values of a column that is mostly null
-    mqtt_records: bool  # the meta group stores MQTT sessions and digests of retained messages
-    links: bool  # the meta group stores links and sites, and data groups track the changes that links have to send
-    saved_queries: bool  # the catalog has views that are defined by a query
-    device_searches: bool  # a request for a table's devices can name values of a tag that does not lead their paths
+    suspect_windows: bool  # a materialized view records the windows that 0.6.0 may have miscomputed
     link_messages_2: bool  # links and sites can use version 2 of their messages
     column_bindings: bool  # a center records the columns of each site, and counts their renames
     cluster_id: bool  # the meta group stores a random identity of the cluster
@@ -56,19 +44,7 @@ FEATURE_LEVELS: Final = {
     "atomic_ttl_rules": 6,
     "expiry_grace": 7,
     "line_sources": 6,
-    "replica_comparisons": 8,
-    "receipts": 8,
-    "log_positions": 8,
-    "page_filters": 8,
-    "text_patterns": 8,
-    "zone_fragments": 8,
-    "fenced_widenings": 8,
-    "mqtt_rule_extensions": 8,
-    "sparse_columns": 8,
-    "mqtt_records": 8,
-    "links": 8,
-    "saved_queries": 8,
-    "device_searches": 8,
+    "suspect_windows": 9,
     "link_messages_2": 9,
     "column_bindings": 9,
     "cluster_id": 9,
