@@ -103,7 +103,7 @@ class DeclaredTable:
         columns = columns_by_sent_name(self._record, table)
         declared = tuple(DeclaredColumn(name, column.type, column.category) for name, column in columns.items())
         self.key = TableKey(self.name, node.world.random.getrandbits(KEY_BITS))
-        edge_table = f"{node.meta.state.nodes[0].incarnation:x}/{table.id}"
+        edge_table = f"{cluster_id}/{table.id}" if (cluster_id := node.meta.state.cluster.id) else ""
         origin = f"{link.identity}/{table.id}/{self._record.breaks}"
         return Declaration(self.key, origin, declared, edge_table=edge_table)
 
