@@ -156,6 +156,11 @@ class SchemaLookup:
             if existing is None:
                 missing.append(f"{device}.{name}")
                 reason = reason or errors.get(name)
+            elif existing.stored_type is kind.stored_type and is_table_path(database.path):
+                # A table's values are already converted to the type of their column. The steps of a correction, and
+                # the series that they create, record only how that type is stored.
+                kept.append(index)
+                casts[index] = kind
             elif accepts_type(existing, kind, dialect) or (
                 options.widens and accepts_type(existing, kind, CURRENT_DIALECT)
             ):

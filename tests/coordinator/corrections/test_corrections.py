@@ -166,6 +166,22 @@ def test_values_of_every_type_can_be_set_and_cleared(sql: SqlSession) -> None:
 
 
 @pytest.mark.parametrize(
+    ("kind", "template"),
+    [("DATE", "'2024-02-0{}'"), ("TIMESTAMP", "'2024-02-0{}T00:00:00Z'"), ("BLOB", "X'ff0{}'"), ("STRING", "'é{}'")],
+)
+@pytest.mark.parametrize("writes", [("INSERT", "UPDATE", "INSERT"), ("UPDATE", "INSERT", "UPDATE")], ids="-".join)
+def test_update_and_insert_alternate_on_a_type_that_is_stored_as_another(
+    sql: SqlSession, kind: str, template: str, writes: tuple[str, ...]
+) -> None:
+    sql(f"CREATE TABLE one (v {kind})")
+    sql("INSERT INTO one(time) VALUES (1)")
+    for number, write in enumerate(writes, 1):
+        value = template.format(number)
+        sql(f"INSERT INTO one VALUES (1, {value})" if write == "INSERT" else f"UPDATE one SET v = {value}")
+        assert sql(f"SELECT time FROM one WHERE v = {value}") == [(1,)]
+
+
+@pytest.mark.parametrize(
     ("statement", "code"),
     [
         ("UPDATE m SET n = 1 / (7 - n)", 751),  # fails only in the last part
