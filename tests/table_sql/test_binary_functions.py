@@ -44,6 +44,11 @@ def test_functions_of_bytes(call):
     assert results("BLOB", BLOBS, call) == list(map(OF_BYTES[call], BLOBS))
 
 
+@pytest.mark.parametrize("call", OF_BYTES)
+def test_functions_of_a_column_with_only_nulls(call):
+    assert results("BLOB", [None], call) == [None]
+
+
 @pytest.mark.parametrize(
     ("name", "digests"),
     [

@@ -241,6 +241,8 @@ def _exact_numeric(operations: pa.ChunkedArray, left: pa.ChunkedArray, right: pa
 
 def _convert_bytes(names: pa.ChunkedArray, data: pa.ChunkedArray, keys: pa.ChunkedArray) -> pa.Array:
     """Apply one of `BYTE_CODECS` to a vector. DuckDB calls this as a SQL function."""
+    if not len(names):  # DuckDB leaves out the rows with a null
+        return data.combine_chunks()
     with _current_connection.get().keeping_errors():
         try:
             results = list(map(BYTE_CODECS[names[0].as_py()], data.to_pylist(), keys.to_pylist()))
