@@ -251,6 +251,8 @@ class InvariantChecker:
         run = NODE_RUN.get()
         if run is None or self._simulation.nodes[run.name].run is not run:
             return  # a crashed node's last callbacks do not reach the network
+        if run.name not in self._running:
+            return  # a node of another cluster
         self._vouched[run.name, group.id, group.replica].record(group.replica, message)
         if message.type in FROM_LEADER:
             self._check_leader(run.name, group, message.term)

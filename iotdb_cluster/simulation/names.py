@@ -9,7 +9,8 @@ from typing import Final
 
 from iotdb_cluster.runtime.names import LookupFailed
 
-UNANSWERED_MS: Final = 30_000.0  # until the resolver gives up
+RETRY_MS: Final = 5_000.0  # until the resolver repeats an unanswered query
+ATTEMPTS: Final = 8
 _FIRST_ADDRESS: Final = IPv4Address("198.18.0.1")
 
 
@@ -49,8 +50,11 @@ class SimulatedNames:
     async def resolve(self, host: str) -> list[str]:
         """Return the address that a host's record had when the lookup began. Raises LookupFailed."""
         address = self._record(host)
-        if host in self.unanswered:
-            await asyncio.sleep(UNANSWERED_MS / 1000)
+        for _ in range(ATTEMPTS):
+            if host not in self.unanswered:
+                break
+            await asyncio.sleep(RETRY_MS / 1000)
+        else:
             raise LookupFailed.unanswered(host)
         if self.delay_ms:
             await asyncio.sleep(self.delay_ms / 1000)

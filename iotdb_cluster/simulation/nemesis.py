@@ -468,6 +468,13 @@ class Nemesis:
             if not self._simulation.is_running(name):
                 self._start(name)
 
+    def keep_down(self, names: Sequence[str]) -> None:
+        """Undo all faults, crash these nodes, and start all others."""
+        self.clear_faults(but=names)
+        for name in names:
+            if self._simulation.is_running(name):
+                self.injectors["crash"](name, ())
+
     def leave_out(self, names: Sequence[str], manner: str) -> None:
         """Heal all nodes except these, which stay faulty in the given `manner` (of `LEFT_OUT` or `LEFT_SICK`)."""
         self.clear_faults(but=names)

@@ -63,11 +63,11 @@ class Rollback:
         simulation.run_until(WITNESSED_MS)
         down = [victim]
         if plan.is_cold_start:
-            self._keep_down([self._behind])
+            self._nemesis.keep_down([self._behind])
             simulation.run(self._progress.check_all([name for name in self._names if name != self._behind]))
-            self._keep_down(self._names)
+            self._nemesis.keep_down(self._names)
             down.append(self._ahead)
-        self._keep_down(down)
+        self._nemesis.keep_down(down)
         if kind != "wipe":  # a wiped node must be refused even by peers that have not opened their replicas yet
             simulation.run_until(PORTS_OPEN_MS)
         current = take_image(self._disk)
@@ -83,7 +83,7 @@ class Rollback:
 
     def _earlier_image(self, kind: str) -> DiskImage:
         if kind == "cold copy":
-            self._keep_down([self._victim])
+            self._nemesis.keep_down([self._victim])
         image = take_image(self._disk) if kind in ("cold copy", "snapshot") else {}
         self._start_all()
         return image
@@ -97,15 +97,8 @@ class Rollback:
             if not (path.startswith(f"{LOG}/segment-") and path >= first_lost)
         }
 
-    def _keep_down(self, names: Sequence[str]) -> None:
-        """Crash these nodes, and start all others."""
-        self._nemesis.clear_faults(but=names)
-        for name in names:
-            if self._simulation.is_running(name):
-                self._nemesis.injectors["crash"](name, ())
-
     def _start_all(self) -> None:
-        self._keep_down(())
+        self._nemesis.keep_down(())
         self._simulation.run(until_serving(self._simulation.world("client"), self._names), SERVES_AGAIN_MS)
 
     def _check_refused(self, refusal: type[Exception]) -> None:

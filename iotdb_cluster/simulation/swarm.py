@@ -25,6 +25,7 @@ from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.schema.inference import InferenceRules
+from iotdb_cluster.simulation.address_faults import AddressFault, draw_address_fault
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.final_checks import check_no_leaks, has_leaders
 from iotdb_cluster.simulation.fleet import FleetClients
@@ -287,8 +288,10 @@ class Swarm:
         serving = [name for name in self.names if name != nemesis.corrupt_node]
         nemesis.clear_faults(but=[name for name in self.names if name not in serving])
         simulation.run(until_serving(world, serving), SERVES_AGAIN_MS)
-        if faults and len(serving) == len(self.names) and (rollback := draw_rollback(self.seed)):
-            Rollback(simulation, nemesis, progress, self.names).run(rollback)
+        if faults and len(serving) == len(self.names):
+            if rollback := draw_rollback(self.seed):
+                Rollback(simulation, nemesis, progress, self.names).run(rollback)
+            AddressFault(simulation, nemesis, progress, self.names).run(draw_address_fault(self.seed))
         simulation.run(progress.check_all(serving))
         simulation.run_until(max(0.0, RUN_MIN_MS - simulation.now_ms))
         self.clients.hurry = True
