@@ -93,15 +93,16 @@ class TableStatements:
 
     async def batch(self, session: Session, statements: Sequence[str]) -> list[CallerError | None]:
         """Execute the statements in order, also after a failure; queries are refused."""
-        outcomes: list[CallerError | None] = []
-        for text in statements:
+
+        async def run(text: str) -> CallerError | None:
             call = StatementCall(session, text, zone_info(session.zone), FETCH_ROWS_DEFAULT, 0, self._next_query_id())
             try:
                 await (self.execute if session.tables else self._executors.tree.execute)(call, "update")
-                outcomes.append(None)
             except CallerError as error:
-                outcomes.append(most_severe(error.parts) or error)
-        return outcomes
+                return most_severe(error.parts) or error
+            return None
+
+        return await self._executors.devices.batches.execute(session, statements, run)
 
     async def execute(self, call: StatementCall, kind: StatementKind) -> ResultSet | Completion | None:
         """Parse and execute a table statement. `kind` restricts it to a query or an update, or allows both."""

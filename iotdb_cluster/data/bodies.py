@@ -61,6 +61,7 @@ class EntryKind(IntEnum):
     CLAIM_LINK_CHANGES = 50
     RELEASE_LINK_CHANGES = 51
     FORGET_LINK_TRACKERS = 52
+    FIND_RECEIPTS = 53
 
 
 class EntryBody(msgspec.Struct, frozen=True):

@@ -55,7 +55,7 @@ from iotdb_cluster.data.correction_entries import (
 )
 from iotdb_cluster.data.link_tracking import ClaimLinkChanges, ForgetLinkTrackers, ReleaseLinkChanges, SparedRows
 from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots, Slot
-from iotdb_cluster.data.receipt_entries import OpenReceipt, SettleReceipts
+from iotdb_cluster.data.receipt_entries import FindReceipts, OpenReceipt, SettleReceipts
 from iotdb_cluster.schema import (
     PathPattern,
     SeriesChange,
@@ -401,7 +401,7 @@ _BODIES: Final[dict[EntryKind, type[EntryBody]]] = {
         *(BeginCleanup, MarkShards, CloseShards, RemoveDevices, EndCleanup),
         *(BeginStatement, StageSteps, AbortStatement, RunStep),
         *(BeginCorrection, StageRows, StepWritten, ForgetCorrections, RestoreCorrection),
-        *(OpenReceipt, SettleReceipts),
+        *(OpenReceipt, FindReceipts, SettleReceipts),
         *(ClaimChanges, ReleaseChanges, ClaimLinkChanges, ReleaseLinkChanges, ForgetLinkTrackers),
         *(
             DropDatabaseEntry,

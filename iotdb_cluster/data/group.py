@@ -109,8 +109,8 @@ from iotdb_cluster.data.moves import (
     runs_of,
 )
 from iotdb_cluster.data.outcomes import DONE, EntryResult, NotReady, StaleRequest
-from iotdb_cluster.data.receipt_entries import OpenReceipt, SettleReceipts
-from iotdb_cluster.data.receipts import open_receipt, settle_receipts
+from iotdb_cluster.data.receipt_entries import FindReceipts, OpenReceipt, SettleReceipts
+from iotdb_cluster.data.receipts import find_receipts, open_receipt, settle_receipts
 from iotdb_cluster.data.schema_slot import (
     add_intent,
     alter,
@@ -155,6 +155,7 @@ _STATEMENT_KINDS = (
     *(EntryKind.BEGIN_STATEMENT, EntryKind.STAGE_STEPS, EntryKind.ABORT_STATEMENT, EntryKind.RUN_STEP),
     *(EntryKind.BEGIN_CORRECTION, EntryKind.STAGE_ROWS, EntryKind.STEP_WRITTEN),
     *(EntryKind.FORGET_CORRECTIONS, EntryKind.RESTORE_CORRECTION, EntryKind.OPEN_RECEIPT, EntryKind.SETTLE_RECEIPTS),
+    EntryKind.FIND_RECEIPTS,
 )
 _LINK_KINDS = (EntryKind.CLAIM_LINK_CHANGES, EntryKind.RELEASE_LINK_CHANGES, EntryKind.FORGET_LINK_TRACKERS)
 _CLEANUP_KINDS = (
@@ -798,6 +799,8 @@ class DataGroup:
                 restore_correction(self._schema(header), header, body)
             case OpenReceipt():
                 return open_receipt(self._schema(header), header, body)
+            case FindReceipts():
+                return find_receipts(self._schema(header), body)
             case SettleReceipts():
                 settle_receipts(self._schema(header), body)
             case RunStep():

@@ -12,6 +12,17 @@ import msgspec
 from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind
 
 
+class BatchProgress(msgspec.Struct, frozen=True):
+    """How far the execution of a batch has come. Since cluster level 9."""
+
+    key: str  # equal for the same statements of the same user
+    execution: Count  # a random id, which the resends of the batch take over
+    received_ms: int
+    attempt: Count = 0  # the number of those resends
+    done: Count = 0  # the number of statements that have ended
+    failures: tuple[tuple[Count, Count, Count, str], ...] = ()  # the first ones: position, both status codes, message
+
+
 class Receipt(msgspec.Struct, frozen=True):
     """The record of a table statement whose result may not have reached its client.
 
@@ -26,6 +37,7 @@ class Receipt(msgspec.Struct, frozen=True):
     received_ms: int
     is_committed: bool = False
     is_sent: bool = False
+    batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET  # before this statement; kept even if that is aborted
 
 
 class OpenReceipt(EntryBody, frozen=True):
@@ -37,6 +49,13 @@ class OpenReceipt(EntryBody, frozen=True):
     kind: ClassVar = EntryKind.OPEN_RECEIPT
     receipt: Receipt
     replaces: Count = 0
+
+
+class FindReceipts(EntryBody, frozen=True):
+    """An entry whose result is the receipts of the batches with a key. Since cluster level 9."""
+
+    kind: ClassVar = EntryKind.FIND_RECEIPTS
+    batch: str
 
 
 class SettleReceipts(EntryBody, frozen=True):

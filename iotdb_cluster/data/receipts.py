@@ -9,7 +9,7 @@ from msgspec import structs
 
 from iotdb_cluster.common.limits import RECEIPTS_MAX
 from iotdb_cluster.data.entries import EntryHeader
-from iotdb_cluster.data.receipt_entries import OpenReceipt, SettleReceipts
+from iotdb_cluster.data.receipt_entries import FindReceipts, OpenReceipt, SettleReceipts
 from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.data.statements import own_statement
 
@@ -26,6 +26,12 @@ def open_receipt(state: DatabaseState, header: EntryHeader, body: OpenReceipt) -
         del receipts[oldest.token]
     earlier = [item for item in receipts.values() if item.key == new.key and item.token != new.token]
     return msgspec.to_builtins([receipt for receipt in earlier if receipt.is_committed])
+
+
+def find_receipts(state: DatabaseState, body: FindReceipts) -> Any:
+    return msgspec.to_builtins(
+        [item for item in state.receipts.values() if item.batch and item.batch.key == body.batch]
+    )
 
 
 def settle_receipts(state: DatabaseState, body: SettleReceipts) -> None:

@@ -250,7 +250,9 @@ class DatabaseState:
     def end_statement(self, number: int) -> None:
         """Dequeue a statement, or let it write the committed steps of its correction first."""
         self.receipts = {
-            token: item for token, item in self.receipts.items() if item.is_committed or item.number != number
+            token: item
+            for token, item in self.receipts.items()
+            if item.is_committed or item.batch or item.number != number
         }
         if (correction := self.corrections.get(number)) is not None:
             correction.staged = []

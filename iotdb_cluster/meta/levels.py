@@ -37,6 +37,8 @@ class Features(NamedTuple):
     link_messages_2: bool  # links and sites can use version 2 of their messages
     column_bindings: bool  # a center records the columns of each site, and counts their renames
     cluster_id: bool  # the meta group stores a random identity of the cluster
+    shard_spills: bool  # the changes to a corrupt shard can leave the log, and replicas salvage it together
+    batch_receipts: bool  # a receipt records the progress of its batch, from which a resend continues
 
 
 FEATURE_LEVELS: Final = {
@@ -48,6 +50,8 @@ FEATURE_LEVELS: Final = {
     "link_messages_2": 9,
     "column_bindings": 9,
     "cluster_id": 9,
+    "shard_spills": 9,
+    "batch_receipts": 9,
 }
 
 

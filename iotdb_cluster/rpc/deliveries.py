@@ -22,11 +22,12 @@ class Delivery:
     `is_in_transit` returns whether the client's machine has yet to acknowledge some data of the connection.
     """
 
-    __slots__ = ("_on_sent", "closed_ms", "is_in_transit", "state")
+    __slots__ = ("_on_sent", "closed_ms", "is_idle", "is_in_transit", "state")
 
     def __init__(self, is_in_transit: Callable[[], bool] = bool) -> None:
         self.state = DeliveryState.UNSENT
         self.is_in_transit = is_in_transit
+        self.is_idle = False  # the connection has outlasted the response, so a later reset does not show its loss
         self.closed_ms = 0.0  # by the monotonic clock; set once the response is ABANDONED
         self._on_sent: list[Callable[[], None]] = []
 
@@ -48,7 +49,7 @@ class Delivery:
             self.is_in_transit = bool  # releases the connection
 
     def mark_closed(self, now_ms: float) -> None:
-        """Record that the connection was closed in an orderly way."""
+        """Record that the connection was closed in an orderly way, or has failed while it was idle."""
         if self.state is DeliveryState.SENT:
             self.state = DeliveryState.ABANDONED
             self.closed_ms = now_ms

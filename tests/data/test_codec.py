@@ -70,7 +70,7 @@ from iotdb_cluster.data.link_tracking import (
     TrackedTable,
 )
 from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots
-from iotdb_cluster.data.receipt_entries import OpenReceipt, Receipt, SettleReceipts
+from iotdb_cluster.data.receipt_entries import FindReceipts, OpenReceipt, Receipt, SettleReceipts
 from iotdb_cluster.schema import PathPattern, SeriesChange, SeriesSpec
 from tests.data.decoding import decode
 
@@ -197,6 +197,7 @@ BODIES: list[EntryBody] = [
     ForgetCorrections(),
     RestoreCorrection(CorrectionSource("cd", "WHERE t > 1", True, "UTC", 9), None),
     OpenReceipt(Receipt(2**62, 3, "ab", 7, 9, is_committed=True), replaces=5),
+    FindReceipts("ab"),
     SettleReceipts((2**62,), (5, 6)),
     SetAttributes("r", {"1": {"root.$1.va": "é", "root.$1.vb": None}}),
     BeginCleanup(3, (-1, 4), bytes(range(8))),

@@ -1,10 +1,11 @@
-"""The call that asks a coordinator whether the results of its statements have reached their clients."""
+"""The calls that ask a coordinator whether the results of its statements have reached their clients."""
 
 from __future__ import annotations
 
 from enum import Enum
 
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod
+from iotdb_cluster.data.receipt_entries import BatchProgress
 
 
 class ResultFate(Enum):
@@ -23,4 +24,22 @@ class TraceResults(PeerMessage, frozen=True):
     age_ms: float
 
 
+class TraceBatches(PeerMessage, frozen=True):
+    """A request about the batches with this key, on behalf of an equal one that arrived `age_ms` ago."""
+
+    key: str
+    age_ms: float
+
+
+class TracedBatch(PeerMessage, frozen=True):
+    """How far an attempt to execute a batch has come, and what has become of its response."""
+
+    progress: BatchProgress
+    fate: ResultFate
+    is_running: bool
+
+
+TRACE_BATCHES = PeerMethod(
+    "trace batches", TraceBatches, list[TracedBatch], read=True, needs=lambda features: features.batch_receipts
+)
 TRACE_RESULTS = PeerMethod("trace results", TraceResults, list[ResultFate], read=True)

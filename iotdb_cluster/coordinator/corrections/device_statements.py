@@ -17,6 +17,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.buffered_result import BufferedResult, PagedResult
+from iotdb_cluster.coordinator.corrections.batches import BatchGuard
 from iotdb_cluster.coordinator.corrections.execution import CorrectionStatements
 from iotdb_cluster.coordinator.corrections.resends import ResendGuard
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
@@ -86,6 +87,7 @@ class DeviceStatements:
         self._changes = changes
         self._queue = StatementQueue(services.node, services.catalog, changes)
         self._resends = ResendGuard(services.node, services.catalog)
+        self.batches = BatchGuard(services.node, services.catalog, changes, self._resends)
         self._queries = queries
         self._corrections = CorrectionStatements(
             services.node, services.catalog, changes, self._queue, queries, privileges

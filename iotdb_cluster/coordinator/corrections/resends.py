@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
 
-from msgspec import structs
+from msgspec import UNSET, structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import TRACE_RESULTS, Deadline, ResultFate, TraceResults
-from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.cluster.transport import TRACE_RESULTS, ResultFate, TraceResults
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.packing import convert_json
+from iotdb_cluster.coordinator.corrections.batch_attempts import BatchAttempt, BatchAttempts
+from iotdb_cluster.coordinator.corrections.issued_receipts import (
+    RECONNECT_MS_MAX,
+    TRACE_TIMEOUT_MS,
+    IssuedReceipt,
+    IssuedReceipts,
+)
 from iotdb_cluster.coordinator.corrections.statement_queue import TurnCheck, not_executed
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
@@ -30,67 +36,8 @@ from iotdb_cluster.tables.writes.corrections import RowCorrection
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.resends")
 
-ISSUED_MAX = 10_000
-RECONNECT_MS_MAX = 3_000  # from the end of a driver's connection to the arrival of the statement that it resends
-SETTLE_MS_MAX = 1_000  # the longest wait for a statement to end, and for the client's machine to acknowledge its result
-POLL_MS = 2
-
-
-TRACE_TIMEOUT_MS = SETTLE_MS_MAX + 2_000  # a coordinator that takes longer counts as dead
-
-
-@dataclass(slots=True)
-class IssuedReceipt:
-    """A statement that this node coordinates. `has_result` is None while it runs, and False after an error."""
-
-    token: int
-    delivery: Delivery
-    has_result: bool | None = None
-
-    @property
-    def is_in_transit(self) -> bool:
-        return self.delivery.state is DeliveryState.SENT and self.delivery.is_in_transit()
-
-    def fate(self, arrival_ms: float) -> ResultFate:
-        """Return the fate of the result, as seen by an equal statement that arrived at this monotonic time."""
-        state = self.delivery.state
-        if self.has_result is False or state is DeliveryState.LOST or self.is_in_transit:
-            return ResultFate.LOST
-        if state is DeliveryState.ABANDONED:  # a proxy has dropped the response, or a program has not logged out
-            is_prompt = arrival_ms - self.delivery.closed_ms <= RECONNECT_MS_MAX
-            return ResultFate.LOST if is_prompt else ResultFate.RECEIVED
-        return ResultFate.RECEIVED if state is DeliveryState.RECEIVED else ResultFate.PENDING
-
-
-class IssuedReceipts:
-    """The receipts that this process has issued, by token."""
-
-    def __init__(self, node: NodeContext) -> None:
-        self._node = node
-        self._issued: OrderedDict[int, IssuedReceipt] = OrderedDict()
-        node.calls.serve(TRACE_RESULTS, self._trace)
-
-    def issue(self, delivery: Delivery) -> IssuedReceipt:
-        issued = IssuedReceipt(1 + self._node.world.random.getrandbits(62), delivery)
-        self._issued[issued.token] = issued
-        if len(self._issued) > ISSUED_MAX:
-            self._issued.popitem(last=False)
-        return issued
-
-    def shares_response(self, token: int, delivery: Delivery) -> bool:
-        """Return whether a receipt is that of an earlier statement in the batch with this response."""
-        return token in self._issued and self._issued[token].delivery is delivery
-
-    async def _trace(self, request: TraceResults, _: Deadline) -> list[ResultFate]:
-        arrival_ms = self._node.world.clock.monotonic_ms() - request.age_ms
-        receipts = list(map(self._issued.get, request.tokens))
-        # A connection can break without either end noticing. Only the missing acknowledgement of a response shows it.
-        patience = self._node.deadline(SETTLE_MS_MAX)
-        while any(item.has_result is None or item.is_in_transit for item in receipts if item is not None):
-            if patience.passed:
-                break
-            await asyncio.sleep(POLL_MS / 1000)
-        return [ResultFate.UNKNOWN if item is None else item.fate(arrival_ms) for item in receipts]
+IDLE_MS = 100  # a client that keeps its connection this long after a response has arrived is taken to have read it
+IDLE_CHECKS_MAX = RECONNECT_MS_MAX // IDLE_MS
 
 
 @dataclass(slots=True)
@@ -110,8 +57,8 @@ class _Attempt:
 def _already_applied(lost: Receipt) -> CallerError:
     return semantic_error(
         f"this statement has already been applied, at {time_text(lost.received_ms, 'ms')}, but its result may not have "
-        "reached the client. It was not applied again, because drivers resend such a statement by themselves. To apply "
-        "it a second time, run it once more"
+        "reached the client. Later writes may have replaced its values. It was not applied again, because drivers "
+        "resend such a statement by themselves. To apply it a second time, run it once more"
     )
 
 
@@ -122,6 +69,7 @@ class ResendGuard:
         self._node = node
         self._catalog = catalog
         self._issued = IssuedReceipts(node)
+        self.batches = BatchAttempts(node)
 
     @contextmanager
     def protect(self, session: Session, correction: RowCorrection, storage: DatabaseRef) -> Iterator[TurnCheck]:
@@ -137,7 +85,8 @@ class ResendGuard:
             # After any other error, the client cannot tell whether the statement took effect.
             issued.has_result = has_result or attempt.is_refused
             if issued.has_result and attempt.has_receipt:
-                delivery.when_sent(lambda: self._record_sent(attempt))
+                body = SettleReceipts((attempt.issued.token,), tuple(attempt.received))
+                delivery.when_sent(partial(self.record_sent, delivery, storage, body))
             if session.delivery is None:  # the caller is in this process
                 delivery.mark_sent()
                 delivery.mark_received()
@@ -148,6 +97,9 @@ class ResendGuard:
         statement_key = await node.world.workers.run(lambda: attempt.correction.key, pool=Pool.SHORT)
         key = sha256(f"{statement_key} {attempt.user}".encode()).hexdigest()
         receipt = Receipt(token, node.id, key, number, node.world.clock.wall_ms())
+        if (batch := self.batches.running.get(attempt.issued.delivery)) is not None:
+            await self._check_in_batch(attempt, batch, receipt)
+            return
         earlier = await self._open(attempt, OpenReceipt(receipt))
         attempt.has_receipt = True
         earlier = [item for item in earlier if not self._issued.shares_response(item.token, attempt.issued.delivery)]
@@ -155,11 +107,40 @@ class ResendGuard:
             raise not_executed("its client has disconnected, and an equal statement has been applied")
         fates = await self._fates(earlier, node.world.clock.monotonic_ms() - attempt.arrival_ms)
         attempt.received = [item.token for item in earlier if fates[item.token] is ResultFate.RECEIVED]
-        if (lost := next((item for item in earlier if fates[item.token] is ResultFate.LOST), None)) is not None:
+        if (lost := next((item for item in earlier if fates[item.token] is ResultFate.LOST), None)) is None:
+            return
+        # Any write may have superseded the first execution, so only a statement that must not run twice is refused.
+        if await node.world.workers.run(lambda: attempt.correction.is_repeatable, pool=Pool.SHORT):
+            attempt.received += [lost.token] if lost.batch is UNSET else []
+        else:
             inherited = structs.replace(receipt, received_ms=lost.received_ms, is_committed=True)
             await self._open(attempt, OpenReceipt(inherited, replaces=lost.token))
             attempt.is_refused = True
             raise _already_applied(lost)
+
+    async def _check_in_batch(self, attempt: _Attempt, batch: BatchAttempt, receipt: Receipt) -> None:
+        """Open a receipt with a batch's progress. Raises CallerError if a concurrent attempt has overtaken it."""
+        progress = batch.progress
+        batch.has_corrected = True
+        batch.receipts.setdefault(attempt.storage, []).append(receipt.token)
+        earlier = await self._open(attempt, OpenReceipt(structs.replace(receipt, batch=progress)))
+        concurrent = [
+            item
+            for item in earlier
+            if item.batch is not UNSET
+            and (item.batch.key, item.batch.done) == (progress.key, progress.done)
+            and item.batch.execution not in batch.unrelated
+        ]
+        if not concurrent:
+            return
+        fates = await self._fates(concurrent, self._node.world.clock.monotonic_ms() - attempt.arrival_ms)
+        is_same = any(item.batch and item.batch.execution == progress.execution for item in concurrent)
+        if is_same or ResultFate.LOST in fates.values() or attempt.issued.delivery.state is DeliveryState.LOST:
+            batch.is_overtaken = True
+            raise OutcomeUnknown(
+                "the batch has stopped here, because an equal batch was running at the same time and one of them has "
+                "lost its client. Its earlier statements may have run twice: check the rows before you repeat it"
+            )
 
     async def _open(self, attempt: _Attempt, body: OpenReceipt) -> list[Receipt]:
         deadline = self._node.write_deadline()
@@ -184,13 +165,23 @@ class ResendGuard:
         await asyncio.gather(*map(trace, sorted({item.node for item in receipts})))
         return fates
 
-    def _record_sent(self, attempt: _Attempt) -> None:
-        self._node.tasks.start(self._settle(attempt))
+    def record_sent(self, delivery: Delivery, storage: DatabaseRef, body: SettleReceipts) -> None:
+        """Log in the background that a response was sent, and watch for its connection to become idle."""
+        self._node.tasks.start(self._settle(storage, body))
+        self._node.tasks.start(_watch_until_idle(delivery))
 
-    async def _settle(self, attempt: _Attempt) -> None:
-        body = SettleReceipts((attempt.issued.token,), tuple(attempt.received))
-        deadline = self._node.write_deadline()
+    async def _settle(self, storage: DatabaseRef, body: SettleReceipts) -> None:
         try:
-            await self._catalog.propose_at_schema_slot(attempt.storage, body, deadline)
+            await self._catalog.propose_at_schema_slot(storage, body, self._node.write_deadline())
         except CallerError as error:  # while this node runs, other coordinators ask it instead
-            logger.debug("a result for %s was not recorded as sent: %s", attempt.storage.path, error.message)
+            logger.debug("a result for %s was not recorded as sent: %s", storage.path, error.message)
+
+
+async def _watch_until_idle(delivery: Delivery) -> None:
+    for _ in range(IDLE_CHECKS_MAX):
+        await asyncio.sleep(IDLE_MS / 1000)
+        if delivery.state is not DeliveryState.SENT:
+            return
+        if not delivery.is_in_transit():
+            delivery.is_idle = True
+            return

@@ -218,7 +218,7 @@ class _Connection(FramedConnection):
         self._wake()
 
     def on_close(self, error: Exception | None) -> None:
-        if self._delivery is not None and error is not None:
+        if self._delivery is not None and error is not None and not self._delivery.is_idle:
             self._delivery.mark_broken()
         elif self._delivery is not None:
             self._delivery.mark_closed(self._service.world.clock.monotonic_ms())

@@ -6,9 +6,10 @@ A correction is an UPDATE of fields, or a DELETE whose condition is not a set of
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from hashlib import sha256
+from itertools import pairwise
 
 import numpy as np
 
@@ -21,6 +22,7 @@ from iotdb_cluster.tables.parsing.lexer import STRING, TOKEN
 SAMPLES_MAX = 65_536
 _WRITTEN_AS_STRINGS = (ClientType.DATE, ClientType.TIMESTAMP)
 _STRING = re.compile(STRING)
+_BEFORE_OPERAND = frozenset({"and", "or", "not", "in", "between", "when", "then", "else", "cast"})  # not functions
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +53,13 @@ class RowCorrection:
         return sha256(repr(list(_tokens(self.clauses))).encode()).hexdigest()
 
     @property
+    def is_repeatable(self) -> bool:
+        """Whether a second execution is certain to change nothing, unless the rows were written in between."""
+        assigned = [column.name for column, _ in self.assignments]
+        values = (text for _, text in self.assignments)
+        return is_independent(self.where or "", ()) and all(is_independent(value, assigned) for value in values)
+
+    @property
     def query(self) -> str:
         """The query that returns the time, the tags and the new values of each selected row."""
         table = self.table
@@ -60,6 +69,17 @@ class RowCorrection:
             value = f"CAST({text} AS {field.type.name})" if is_date else f"({text})"
             columns.append(f'{value} AS "new value {number + 1}"')
         return select_from(table, ", ".join(columns), self.where)
+
+
+def is_independent(expression: str, columns: Collection[str]) -> bool:
+    """Return whether an expression is certain to depend only on its row, and there on none of these columns."""
+    names = {spelling.lower() for name in columns for spelling in (name, quote_name(name), f'"{name}"', f"`{name}`")}
+    for token, following in pairwise([*_tokens(expression), ""]):
+        is_call = following == "(" and (token[-1].isalnum() or token[-1] in '_"`') and token not in _BEFORE_OPERAND
+        starts_query = token == "select" or (token == "(" and following in ("table", "from", "with"))
+        if is_call or starts_query or token in names:
+            return False
+    return True
 
 
 def select_from(table: Table, columns: str, where: str | None) -> str:

@@ -34,6 +34,7 @@ from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.data.change_tracking import ChangeTracker, TrackedSource
 from iotdb_cluster.data.link_tracking import TableChanges, TrackedTable
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
+from iotdb_cluster.data.receipt_entries import BatchProgress
 from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
 from iotdb_cluster.query.metadata.schema_reads import FindSeries
 from iotdb_cluster.rpc.published_messages import RejectedTopic, RuleCounts
@@ -85,6 +86,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("purge columns", '{"group":3,"database":"plant","table":7}', m.PurgeColumns(3, "plant", 7)),
     ("announce widening", '{"database":"plant","table":"m","column":"n","type":4}', m.Widening("plant", "m", "n", 4)),
     ("trace results", '{"tokens":[5,6],"age_ms":1.5}', receipts.TraceResults([5, 6], 1.5)),
+    ("trace batches", '{"key":"ab","age_ms":1.5}', receipts.TraceBatches("ab", 1.5)),
     ("insert compared", b"entry", b"entry"),
     ("shard survey", '{"group":3,"storage_group":7}', m.DatabaseRequest(3, 7)),
     ("shard devices", '{"group":3,"storage_group":7,"shard":9}', m.ShardRequest(3, 7, 9)),
@@ -305,6 +307,12 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
     ("purge columns", "null", None),
     ("announce widening", "null", None),
     ("trace results", '["received","pending","lost","unknown"]', list(receipts.ResultFate)),
+    (
+        "trace batches",
+        '[{"progress":{"key":"ab","execution":5,"received_ms":9,"attempt":1,"done":2,"failures":[[0,400,7,"no"]]},'
+        '"fate":"lost","is_running":false}]',
+        [receipts.TracedBatch(BatchProgress("ab", 5, 9, 1, 2, ((0, 400, 7, "no"),)), receipts.ResultFate.LOST, False)],
+    ),
     *((name, "[4,9]", [4, 9]) for name in ("insert compared", "shard devices", "empty shards")),
     (
         "shard survey",

@@ -9,10 +9,15 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.common.errors import OutcomeUnknown
+from iotdb_cluster.common.limits import STATEMENT_LEASE_MS
 from iotdb_cluster.coordinator.corrections import receipt_expiry
+from iotdb_cluster.coordinator.corrections.batches import BatchGuard
+from iotdb_cluster.coordinator.corrections.execution import CorrectionParts
 from iotdb_cluster.coordinator.corrections.reads import CorrectionReads
 from iotdb_cluster.coordinator.corrections.resends import RECONNECT_MS_MAX
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
+from iotdb_cluster.coordinator.table_queries.inserts import TableInserts
+from iotdb_cluster.rpc.clients.service import _Connection
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
 from iotdb_cluster.simulation.tables.clients import small_steps
@@ -27,7 +32,8 @@ REFUSED = 701
 
 @pytest.fixture(scope="module")
 def trial() -> Iterator[Trial]:
-    with small_steps(), Trial(1) as cluster:
+    # A resend must outlast the lease of a crashed coordinator, which starts again with a new leader.
+    with small_steps(), Trial(1, write_timeout_ms=2 * STATEMENT_LEASE_MS) as cluster:
         yield cluster
 
 
@@ -84,14 +90,20 @@ def paused_after(owner: type, method: str) -> Iterator[Callable[[], bool]]:
 
 @contextmanager
 def interrupted(
-    trial: Trial, statement: str = INCREMENT, owner: type = StatementQueue, method: str = "wait_until_complete"
+    trial: Trial,
+    statement: str | list[str] = INCREMENT,
+    owner: type = StatementQueue,
+    method: str = "wait_until_complete",
 ) -> Iterator[SimulatedClient]:
     """Run the block while node 1 is executing a statement. By default it is complete, but has no response yet."""
     client = connect(trial, 1)
 
     async def execute() -> None:
         with suppress(OutcomeUnknown):
-            await client.status_of(statement)
+            if isinstance(statement, str):
+                await client.status_of(statement)
+            else:
+                await client.call("executeBatchStatement", statements=statement)
 
     with paused_after(owner, method) as is_waiting:
         trial.simulation.spawn(execute())
@@ -204,6 +216,97 @@ def test_a_client_that_hangs_up_after_the_response_counts_as_resending_only_at_o
     trial.simulation.run_until(pause_ms)
     assert send(trial, connect(trial, 2)) == code
     assert values(sql) == {1 + (code == APPLIED)}
+
+
+@pytest.mark.parametrize(
+    ("idle_ms", "pause_ms", "code"), [(0, 5_000, REFUSED), (500, 0, REFUSED), (500, 5_000, APPLIED)]
+)
+def test_a_reset_of_an_idle_connection_counts_as_a_loss_only_at_once(
+    trial: Trial, sql: SqlSession, idle_ms: int, pause_ms: int, code: int
+) -> None:
+    client = connect(trial, 1)
+    assert send(trial, client) == APPLIED
+    trial.simulation.run_until(idle_ms)
+    on_close = _Connection.on_close
+    with patch.object(_Connection, "on_close", lambda self, _: on_close(self, ConnectionResetError())):
+        disconnect(trial, client)
+    trial.simulation.run_until(pause_ms)
+    assert send(trial, connect(trial, 2)) == code
+    assert values(sql) == {1 + (code == APPLIED)}
+
+
+@pytest.mark.parametrize(
+    "other", ["UPDATE plant.m SET trail = 'down'", "INSERT INTO plant.m VALUES (0, 'd0', 'down', 0)"]
+)
+def test_a_superseded_statement_that_can_be_repeated_is_applied(trial: Trial, sql: SqlSession, other: str) -> None:
+    up = "UPDATE plant.m SET trail = 'up' WHERE trail NOT IN ('up')"
+    for statement in (up, other, up):
+        client = connect(trial, 1)
+        assert send(trial, client, statement) == APPLIED
+        disconnect(trial, client)
+    assert sql("SELECT DISTINCT trail FROM m") == [("up",)]
+
+
+@pytest.mark.parametrize(
+    "clauses", ['v = "V" + 1', "v = m.v + 1", "v = 1 WHERE time = (SELECT min(time) FROM plant.m WHERE v = 0)"]
+)
+def test_a_statement_that_reads_what_it_writes_is_refused(trial: Trial, sql: SqlSession, clauses: str) -> None:
+    lose_result(trial, f"UPDATE plant.m SET {clauses}")
+    assert send(trial, connect(trial, 2), f"UPDATE plant.m SET {clauses}") == REFUSED
+    assert max(values(sql)) == 1
+
+
+BATCH = [
+    "USE plant",
+    "INSERT INTO m VALUES (1, 'new', '', 5000), (2, 'new', '', -7000)",
+    "INSERT INTO missing VALUES (1)",
+    "UPDATE m SET v = v / 1000 + v % 1000 + 1",
+    "DELETE FROM m WHERE v < 0",
+    "INSERT INTO m VALUES (3, 'new', '', 40)",
+    "UPDATE m SET v = v * 2",
+]
+
+
+def batch_codes(status: Any) -> list[int]:
+    return [part.code for part in status.subStatus]
+
+
+@pytest.mark.parametrize(
+    ("fault", "owner", "method", "done"),
+    [
+        ("disconnect", BatchGuard, "_run", 7),
+        ("disconnect", TableInserts, "execute", 7),
+        ("disconnect", BatchGuard, "_tables", 0),
+        ("crash", BatchGuard, "_run", 7),
+        ("crash", StatementQueue, "wait_until_complete", 4),
+        ("crash", CorrectionParts, "commit", 3),
+    ],
+)
+def test_a_resent_batch_executes_each_statement_once(
+    trial: Trial, sql: SqlSession, fault: str, owner: type, method: str, done: int
+) -> None:
+    second = connect(trial, 2)
+    with interrupted(trial, BATCH, owner, method) as client:
+        if fault == "crash":
+            trial.crash_and_restart(1, 0)
+            trial.until_serving()
+        disconnect(trial, client)
+        resend = trial.simulation.spawn(second.call("executeBatchStatement", statements=BATCH))
+        trial.simulation.run_until(1_500)
+    trial.until(resend.done)
+    assert values(sql) == {2, 12, 80}
+    repeated = batch_codes(trial.run(second.call("executeBatchStatement", statements=BATCH)))
+    assert values(sql) == {6, 12, 80}
+    assert [position for position, code in enumerate(repeated) if code != APPLIED] == [2]
+    expected = [REFUSED if 0 < position < done and code == APPLIED else code for position, code in enumerate(repeated)]
+    assert batch_codes(resend.result()) == expected
+
+
+def test_a_lost_statement_is_not_left_out_of_another_batch(trial: Trial, sql: SqlSession) -> None:
+    lose_result(trial)
+    batch = ["INSERT INTO plant.m VALUES (1, 'new', '', 10)", INCREMENT]
+    assert trial.run(connect(trial, 2).call("executeBatchStatement", statements=batch)).code == APPLIED
+    assert values(sql) == {2, 11}
 
 
 def test_a_statement_that_timed_out_can_be_repeated_safely(trial: Trial, sql: SqlSession) -> None:
