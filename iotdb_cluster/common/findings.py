@@ -6,6 +6,8 @@ from typing import NamedTuple
 
 import msgspec
 
+NO_INTACT_COPY = "no replica has an intact copy"  # ends the description of such a shard in `nodetool groups`
+
 
 class Finding(NamedTuple):
     """A problem or a piece of advice.
@@ -30,6 +32,14 @@ class Finding(NamedTuple):
 
     def at(self, node: str) -> LocatedFinding:
         return LocatedFinding(self.wrong, node, self.what, self.do)
+
+
+class OutlierFinding(NamedTuple):
+    """A finding about the node whose copy of `shard` differs from a majority's. Several nodes may report it."""
+
+    node: int
+    shard: tuple[int, int]
+    finding: Finding
 
 
 class LocatedFinding(msgspec.Struct, frozen=True):

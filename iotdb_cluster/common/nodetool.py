@@ -11,7 +11,7 @@ from typing import Annotated, Any, ClassVar, Generic, NewType, Self, TypeAlias, 
 
 from msgspec import UNSET, Meta, Struct, UnsetType, field
 
-from iotdb_cluster.common.findings import Finding, LocatedFinding
+from iotdb_cluster.common.findings import Finding, LocatedFinding, OutlierFinding
 
 ResponseT = TypeVar("ResponseT", bound=Struct)
 Relayed = NewType("Relayed", dict[str, object])  # another node's response, which may have fields of a newer release
@@ -558,6 +558,7 @@ class CheckupReport(Struct, frozen=True, rename={"findings": "line_findings"}):
     findings: Sequence[Finding] = ()
     zone_rules: str = ""  # the version of its time zone rules; 0.5.0 reports none
     scrubbed_ms: int = 0  # the Unix time at which its last complete pass of scrubbing ended; 0 if there was none
+    outliers: Sequence[OutlierFinding] | UnsetType = UNSET
 
 
 class MemberCheckup(Struct):

@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
 
+from msgspec import UNSET
+
 from iotdb_cluster.auth import GroupedPrivilege
 from iotdb_cluster.cluster.config import comparable_values
 from iotdb_cluster.cluster.maintenance import Maintenance
@@ -104,10 +106,12 @@ class Checkup:
                 *_rule_findings(node, self._published),
                 *correction_findings(node),
                 *self._maintenance.comparison.findings(),
+                *(finding for machine in node.machines.values() for finding in machine.damage.findings()),
                 *self._maintenance.scrubber.findings(),
             ],
             zone_rules=await node.world.workers.run(load_all_rules, pool=Pool.SHORT),
             scrubbed_ms=self._maintenance.scrubber.progress.completed_ms,
+            outliers=self._maintenance.comparison.outliers() or UNSET,
         )
 
     async def _sync_ms(self) -> float | None:

@@ -237,9 +237,13 @@ class StatusCommands:
     def _corrupt_shards(self, group: RaftGroup) -> list[str]:
         """Describe each corrupt shard of this node's replica by its database, time range and cause."""
         machine = self._node.machines.get(group.id)
-        corrupt = {} if machine is None else machine.data.corrupt_shards()
-        names = DisplayNames(self._node.meta.state.tables.all_tables() if corrupt else ())
-        return [f"{describe_shard(self._node, shard, names)}: {reason}" for shard, reason in sorted(corrupt.items())]
+        if machine is None or not (corrupt := machine.data.corrupt_shards()):
+            return []
+        names = DisplayNames(self._node.meta.state.tables.all_tables())
+        return [
+            f"{describe_shard(self._node, shard, names)}: {reason}; {machine.damage.obstacle(shard)}".removesuffix("; ")
+            for shard, reason in sorted(corrupt.items())
+        ]
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 

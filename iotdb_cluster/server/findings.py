@@ -10,7 +10,7 @@ from msgspec import UNSET
 
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.addresses import parse_host_ports
-from iotdb_cluster.common.findings import Finding, LocatedFinding
+from iotdb_cluster.common.findings import NO_INTACT_COPY, Finding, LocatedFinding
 from iotdb_cluster.common.limits import GIB, MIB
 
 OPEN_FILES_RECOMMENDED, OPEN_FILES_MIN = 65_535, 4_096
@@ -31,6 +31,9 @@ def findings(checkup: nodetool.ClusterCheckup, groups: nodetool.Groups) -> list[
     results += [finding.at(row.node) for row in checkup.nodes for finding in _node_findings(row, running)]
     for processes in _by_machine(reports):
         results += [finding.at(next(iter(processes))) for finding in _machine_findings(processes)]
+    addresses = {row.id: row.node for row in checkup.nodes}
+    outliers = {(item.node, item.shard): item for _, report in reports for item in report.outliers or ()}
+    results += [item.finding.at(addresses.get(item.node, "")) for item in outliers.values()]
     results += group_findings(groups)
     results += checkup.replication.findings if checkup.replication else ()
     of_cluster = [
@@ -122,8 +125,16 @@ def group_findings(groups: nodetool.Groups) -> Iterator[LocatedFinding]:
         yield LocatedFinding(True, "", f"group {group} has no leader: its data cannot be read or written", action)
     for row in present:
         for text in row.corrupt:
-            action = "it is repaired from other replicas within minutes; if not, replace the node: its disk is failing"
-            if sum(other.group == row.group for other in present) == 1:
+            action = (
+                "it is repaired within minutes if another replica is intact; if not, start any stopped replica, and "
+                "see docs/recovery.md, A lost data file"
+            )
+            if text.endswith(NO_INTACT_COPY):
+                action = (
+                    "do not replace the node; put back the file, or accept the loss: see docs/recovery.md, "
+                    "A lost data file"
+                )
+            elif sum(other.group == row.group for other in present) == 1:
                 action = "start the group's other replicas; if it has none, see docs/recovery.md, A lost data file"
             yield LocatedFinding(True, row.node, f"corrupt data, group {row.group}: {text}", action)
 

@@ -48,6 +48,7 @@ from iotdb_cluster.storage.maintenance.shared_jobs import (
     SharedCompactionJob,
     sparse_flush_jobs,
 )
+from iotdb_cluster.storage.maintenance.spill_job import SpillJob
 from iotdb_cluster.storage.maintenance.survey import SURVEY_SHARDS_MAX, CompactionSurvey, SurveyTarget, unsurveyed_files
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.latest_cache import LatestCache
@@ -56,11 +57,13 @@ from iotdb_cluster.storage.row_keys import RowKeys
 from iotdb_cluster.storage.shards.backlog import CompactionBacklog
 from iotdb_cluster.storage.shards.copies import PinnedShard, RepairedShard
 from iotdb_cluster.storage.shards.loading import ShardLoader
+from iotdb_cluster.storage.shards.remains import OUTVOTED, StoredShard
 from iotdb_cluster.storage.shards.shard import SealedMemtable, Shard, active_tombstones
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
+from iotdb_cluster.storage.shards.spill import SpillDirectory
 from iotdb_cluster.storage.shared.files import SharedFiles
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
-from iotdb_cluster.storage.tombstones import Tombstone
+from iotdb_cluster.storage.tombstones import ALL_SERIES, Tombstone
 from iotdb_cluster.storage.types import (
     NO_POSITION,
     ExpectedShard,
@@ -96,6 +99,7 @@ class Store:
         self.missing: set[ShardId] = set()  # the corrupt shards of which no manifest was found at startup
         self.compaction_paused: set[ShardId] = set()  # shards that are being copied, for which no compaction starts
         self._shards: dict[ShardId, Shard] = {}
+        self._spills = SpillDirectory(files, directory)
         self._bytes = 0
         self._pinned = 0
         self._next_directory: dict[ShardId, int] = {}
@@ -138,7 +142,8 @@ class Store:
             files.sync_directory(directory)  # makes the unsynced renames of an earlier process durable
             names = files.list(directory)
         store.shared = SharedFiles.open(files, directory, store.cache)
-        stored = store._loader.load_all(names, expected)
+        spills, spill_paths = store._spills.load(expected)
+        stored = store._loader.load_all(names, expected, spills)
         store.corrupt = stored.corrupt
         store._next_directory = stored.next_directory
         for shard in stored.shards:
@@ -146,9 +151,13 @@ class Store:
         for shard_id, expected_shard in expected.items():
             if store._reach_generation(shard_id, expected_shard.generation) is None:
                 store._open_missing(shard_id, expected_shard)
+        for shard_id, spill in spills.items():
+            if shard_id in store.corrupt and store._shards[shard_id].required == spill.state.flushed:
+                store._shards[shard_id].spill = spill
+                spill_paths.remove(spill.directory)
         if store.shared.corruption:
             store.shared.quarantine_manifest()
-        store._leftovers = [*stored.leftovers, *store.shared.unused_files()]
+        store._leftovers = [*stored.leftovers, *spill_paths, *store.shared.unused_files()]
         store._remove_leftovers()
         return store
 
@@ -279,6 +288,8 @@ class Store:
         begin = (epoch, 0)
         shard = self._reach_generation(shard_id, generation)
         if shard is not None and (shard_id in self.corrupt or shard.opened >= begin or shard.generation > generation):
+            if shard_id in self.corrupt and shard.generation <= generation:
+                shard.required = max(shard.required, begin)
             return
         self.drop_outdated(shard_id, begin, generation)
         directory = self._new_directory(shard_id, generation)
@@ -405,6 +416,31 @@ class Store:
                     # Without a manifest, the next start would not find the shard.
                     data = manifest_bytes(ManifestState())
                     replace_atomically(self.files, path, f"{shard.directory}/{MANIFEST_NEW}", data)
+
+    def spill(self, shards: Iterable[ShardId]) -> list[SpillJob]:
+        """Freeze the memtables of corrupt shards, and return the jobs that write them to the shards' spills.
+
+        None of the shards may be in repair, because its copy may lack these changes.
+        """
+        jobs = []
+        for shard in map(self._shard, sorted(shards)):
+            check(shard.id not in self._repairing, "shard %s is spilled during its repair", shard.id)
+            if not shard.active.is_empty:
+                shard.seal()
+            if shard.sealed:
+                begin = max(shard.flushed, shard.required)
+                shard.spill = shard.spill or self._spills.new_spill(shard.id, shard.generation, begin)
+                jobs.append(SpillJob(self, shard, shard.spill, self._release))
+        return jobs
+
+    def stored_shard(self, shard_id: ShardId, pinned: PinnedShard | None = None) -> StoredShard:
+        """Return where the files of a corrupt shard are, or those of an intact one that is `pinned`."""
+        shard = self._shard(shard_id)
+        if pinned is not None:
+            return StoredShard(shard.directory, Manifest.read(shard.directory, pinned.manifest), pinned.flushed, None)
+        state = ManifestState() if self.corrupt[shard_id].startswith(OUTVOTED) else self.shared.states.get(shard.name)
+        required = max(shard.flushed, shard.required) if shard.spill is None else shard.spill.state.opened
+        return StoredShard(shard.directory, state, required, shard.spill)
 
     def replace_with_empty(self, shard_id: ShardId) -> None:
         """Give up the points of a corrupt shard. Call this before the log is replayed, which adds the later ones."""
@@ -577,7 +613,7 @@ class Store:
 
     def delete_rows(self, shard_id: ShardId, epoch: int, index: int, measurement: str | None, rows: RowKeys) -> None:
         """Delete the existing points of one measurement, or of all, in these rows. Paths must not be quoted."""
-        pattern = "(?s:.*)" if measurement is None else rf"(?s:.*\.{re.escape(measurement)})"
+        pattern = ALL_SERIES if measurement is None else rf"(?s:.*\.{re.escape(measurement)})"
         self._add_tombstone(shard_id, epoch, index, pattern, rows.times.item(0), rows.times.item(-1), rows)
 
     def expire(self, shard_id: ShardId, epoch: int, index: int, before: int) -> None:
@@ -1011,7 +1047,7 @@ class Store:
         for path in paths:
             with disk_faults(path):
                 if self.files.exists(path):
-                    is_directory = posixpath.dirname(path) == self.directory
+                    is_directory = posixpath.dirname(path) in (self.directory, self._spills.path)
                     (self.files.remove_tree if is_directory else self.files.remove)(path)
         return len(paths)
 
@@ -1034,8 +1070,9 @@ class Store:
             with disk_faults(path):
                 if self.files.exists(path):
                     self.files.remove(path)
-        for shard in ready:
-            with disk_faults(shard.directory):
-                if self.files.exists(shard.directory):
-                    self.files.remove_tree(shard.directory)
+        spills = [shard.spill.directory for shard in ready if shard.spill is not None]
+        for directory in [*(shard.directory for shard in ready), *spills]:
+            with disk_faults(directory):
+                if self.files.exists(directory):
+                    self.files.remove_tree(directory)
         return len(paths) + len(ready)

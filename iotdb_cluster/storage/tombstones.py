@@ -18,6 +18,7 @@ from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.storage.row_keys import RowKeys
 from iotdb_cluster.storage.types import Position
 
+ALL_SERIES = "(?s:.*)"
 _TOKEN = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|\(\?s:|.", re.DOTALL)  # one token of a regular expression
 _LITERAL = re.compile(r"\\[^A-Za-z0-9]|[^][\\.^$*+?{}|()]")
 
@@ -98,7 +99,7 @@ class Tombstone:
 
     def covers_each(self, devices: Iterable[str], measurement: str) -> BoolArray:
         """Return a mask of the devices whose series with this measurement matches the tombstone's pattern."""
-        pattern = _compile("(?s:.*)" if self.pattern is None else self.pattern)
+        pattern = _compile(ALL_SERIES if self.pattern is None else self.pattern)
         paths = map(add, devices, repeat(f".{measurement}"))
         return np.fromiter(map(bool, map(pattern.fullmatch, paths)), np.bool_)
 

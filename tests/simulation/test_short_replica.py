@@ -75,6 +75,28 @@ def test_difference_without_a_majority_is_reported_and_nothing_is_deleted() -> N
         assert not doctor(trial, "replicas differ")
 
 
+@pytest.mark.parametrize("comparing", [(3,), (1, 2), (1, 2, 3)])
+def test_doctor_names_the_replica_that_has_lost_a_deletion(
+    comparing: tuple[int, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with filled(**NO_CLEANUP) as (trial, sql, group, shard):
+        monkeypatch.setattr(trial.machines(3)[group].data.store, "delete", lambda *_: None)
+        sql("DELETE FROM m WHERE time = 1")
+        trial.simulation.run_until(500)
+        for node in comparing:
+            trial.nodes[node].maintenance.comparison.suspect(group, [shard])
+        trial.simulation.run_until(6_000)
+        (finding,) = doctor(trial, "replicas differ")
+        assert finding.wrong
+        assert finding.node.startswith(node_name(3))
+        assert finding.what.endswith(f"has 4 points in group {group}, but 2 on node 1, 2 on node 2")
+        assert not trial.machines(3)[group].data.store.is_confirmed(shard)
+        monkeypatch.undo()
+        sql("DELETE FROM m WHERE time = 1")
+        trial.simulation.run_until(6_000)
+        assert not doctor(trial, "replicas differ")
+
+
 def test_cleanup_waits_for_a_stopped_replica() -> None:
     with filled() as (trial, sql, group, shard):
         trial.crash(3)

@@ -34,6 +34,7 @@ from iotdb_cluster.raft import ConfState, RaftSnapshot
 from iotdb_cluster.runtime.tasks import completes_within, gather_all
 from iotdb_cluster.runtime.world import World, disk_is_full
 from iotdb_cluster.storage import AnyFlushJob, PinnedShard, ShardId, Store
+from iotdb_cluster.storage.maintenance.spill_job import SpillJob
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -89,7 +90,7 @@ class DiskWork:
         return waited_ms if self._running and waited_ms >= STALL_MS else 0.0
 
 
-def _is_small(job: AnyFlushJob) -> bool:
+def _is_small(job: AnyFlushJob | SpillJob) -> bool:
     return job.bytes <= SMALL_FLUSH_BYTES
 
 
@@ -99,6 +100,7 @@ class _GroupStatus:
 
     checkpointed_ms: float  # time of the last checkpoint, or when the group was first seen
     not_before_ms: float = 0.0  # no flush until then, because the disk was full
+    spilled_ms: float = -math.inf  # when `spill_if_due` last began a checkpoint
     bytes: int = 0  # size of the group's memtables in the last round
     changed_ms: float = 0.0  # when that size last changed
     low_water: int = 0  # all members have the entries up to this index
@@ -309,7 +311,7 @@ class Checkpointer:
     def _slowest_to_replay(self) -> int | None:
         """Return the group with the most entries to replay, or None if a restart would be quick enough.
 
-        Groups with a corrupt shard do not count, because their flushes may not end in a checkpoint.
+        Groups with a corrupt shard do not count; see `_must_spill`.
         """
         entry_counts = {
             group_id: self._unpublished_entries(group_id)
@@ -401,20 +403,70 @@ class Checkpointer:
     async def _checkpoint(self, machine: DataMachine) -> None:
         data, members, members_known = machine.data, machine.members, machine.members_known
         members_index = machine.members_index
-        is_repairing = data.store.is_repairing
+        corrupt = set(data.store.corrupt)
+        is_spilling = bool(corrupt) and self._must_spill(data)
+        repairs = data.store.repairs_finished if is_spilling else 0
         checkpoint = data.freeze()
-        await self._flush(checkpoint.jobs)  # comes first, so that cancellation leaves no sealed memtable without a job
-        if data.store.corrupt and not machine.is_only_voter:
+        spills = data.store.spill(corrupt) if is_spilling else []
+        try:  # flushing comes first, so that cancellation leaves no sealed memtable without a job
+            await self._flush(checkpoint.jobs)
+            await self._flush(spills)
+        finally:
+            for job in spills:
+                job.abort()
+        if data.store.corrupt:
             await self.disk_work.run(data.store.persist_corruption)
-        elif data.store.corrupt:  # newer writes to the corrupt shards are only in the log, which must keep them
-            return
-        if is_repairing:  # the same holds for a shard of which a copy was being fetched when this checkpoint began
+        # No other replica is known to stay intact, so the log keeps a corrupt shard's changes until they are spilled.
+        if (corrupt or data.store.corrupt) and not is_spilling:
             return
         await self._wait_for_stored_members(data.number, members_index)
+        if is_spilling and data.store.repairs_finished != repairs:  # the repaired shard may have taken memtables over
+            return
         await self.disk_work.run(data.publisher(checkpoint))
         if machine.data is data:  # otherwise a received snapshot has replaced the replica
             machine.checkpointed = (checkpoint.index, members) if members_known else None
         await self.disk_work.run(data.store.collect_garbage)
+
+    def _must_spill(self, data: DataGroup) -> bool:
+        """Return whether the changes to a group's corrupt shards hold too much log or memory, and can be spilled.
+
+        Most shards are repaired long before that.
+        """
+        if data.store.is_repairing or not self._node.meta.state.features.shard_spills:
+            return False
+        held_bytes = sum(map(data.store.shard_memory, list(data.store.corrupt)))
+        bytes_max = min(IDLE_FLUSH_BYTES_MIN, self._node.settings.memtable_flush_bytes)
+        memory_is_low = self.memory_bytes() > BUDGET_SHARE * self._node.memory.memtables.allowed_bytes
+        if held_bytes > (0 if memory_is_low else bytes_max):
+            return True
+        return data.applied - data.published > (0 if self._usage_of(data.number) > 1 else REPLAY_ENTRIES_MAX)
+
+    async def spill_if_due(self, data: DataGroup) -> None:
+        """Write a checkpoint if a group must spill. Call this between attempts to repair, which prevent that."""
+        if data.number not in self._node.machines:
+            return
+        since_ms = self._node.world.clock.monotonic_ms() - self._status(data.number).spilled_ms
+        if data.store.corrupt and since_ms > PINNED_PAUSE_MS and self._must_spill(data):
+            self._status(data.number).spilled_ms += since_ms
+            await self.checkpoint(data.number)
+
+    async def spill(self, group_id: int, shard: ShardId) -> None:
+        """Write the memtables of a corrupt shard to its spill, without a checkpoint. Raises CallerError."""
+        store = self._node.machines[group_id].data.store
+
+        def check_corrupt() -> None:
+            is_replaced = self._node.machines[group_id].data.store is not store
+            if is_replaced or shard not in store.corrupt or store.is_repairing:
+                raise CallerError(Status.PARTITION_NOT_READY, f"shard {shard} is being repaired or dropped")
+
+        async def write() -> None:
+            await self._flush(store.spill([shard]))
+
+        async with self._status(group_id).lock:
+            check_corrupt()
+            if not await self._try_flush(group_id, write()):
+                raise CallerError(Status.WRITE_PROCESS_REJECT, DISK_FULL_MESSAGE)
+            check_corrupt()
 
     async def _wait_for_stored_members(self, group_id: int, members_index: int) -> None:
         """Wait until the log has stored a group's members as of `members_index`.
@@ -425,12 +477,12 @@ class Checkpointer:
         if members_index > (0 if group is None else group.log.configured):
             await submit_and_wait(self._node.log)
 
-    async def _flush(self, jobs: list[AnyFlushJob]) -> None:
+    async def _flush(self, jobs: list[AnyFlushJob] | list[SpillJob]) -> None:
         """Run flush jobs. Small ones run concurrently, because they mostly wait for the disk to sync.
 
         Empties `jobs`, so that each job's memtables are freed as soon as the job is done.
         """
-        waiting = deque(jobs)
+        waiting = deque[AnyFlushJob | SpillJob](jobs)
         jobs.clear()
         try:
             while waiting:
@@ -442,7 +494,7 @@ class Checkpointer:
             for job in waiting:
                 job.abort()
 
-    async def _run_job(self, job: AnyFlushJob) -> None:
+    async def _run_job(self, job: AnyFlushJob | SpillJob) -> None:
         began_ms, size = self._node.world.clock.monotonic_ms(), job.bytes
         self._flushing += 1
         try:
@@ -546,6 +598,8 @@ class Checkpointer:
             is_stale |= checkpointed is not None and member != 0 and not _is_member(checkpointed[1], member)
             if (is_stale or fresh) and not await self._try_flush(group_id, self._checkpoint(machine)):
                 raise CallerError(Status.WRITE_PROCESS_REJECT, DISK_FULL_MESSAGE)
+            for reason in list(machine.data.store.corrupt.values()):
+                raise CorruptData(reason)
             if fresh and machine.data.published < applied:
                 raise CallerError(
                     Status.WRITE_PROCESS_REJECT, f"this node's replica of group {group_id} is being repaired, try again"
@@ -595,6 +649,9 @@ class Checkpointer:
         step = 1
         if usage > LOG_USAGE_MAX:
             index = published
+        elif self._node.machines[group.id].data.store.corrupt:
+            # This replica can send no snapshot, and a salvage loses less if it finds old entries.
+            index = min(published, status.low_water) if usage > 1 else 0
         elif usage > 1:
             index = min(published, status.reachable_low_water)
         elif self._blocks_shrinking(group.id):

@@ -73,11 +73,11 @@ class Scrubber:
                 True, f"scrubbing cannot repair this: {reason}", "see docs/recovery.md, Damage found by scrubbing"
             )
         if progress.last_repair and now_ms - progress.last_repair_ms < self._node.settings.scrub_interval_ms:
-            remedy = "it is repaired automatically; check the disk, and replace it if this recurs"
+            remedy = "check the disk; the damage is repaired, unless it is also reported as corrupt data"
             yield Finding(False, f"scrubbing found damage: {progress.last_repair}", remedy)
 
     def _record_repair(self, reason: str) -> None:
-        logger.warning("scrubbing repairs damage: %s", reason)
+        logger.warning("scrubbing found damage: %s", reason)
         self.repairs += 1
         self.progress = replace(self.progress, last_repair=reason, last_repair_ms=self._node.world.clock.wall_ms())
 

@@ -207,7 +207,8 @@ class ShardRecovery:
             pinned = PinnedGroup(data.store, {shard: None}, {})
             return await read_pinned(self._node.world.workers, pinned, hashes)
         except CorruptData as error:
-            if not self._node.machines[group.id].is_only_voter:
-                raise NotReady(f"shard {key_text(request.shard)} is corrupt and being repaired: {error}") from None
+            machine = self._node.machines[group.id]
+            if shard in machine.damage.accepted or not machine.is_only_voter:
+                raise NotReady(f"shard {key_text(request.shard)} is corrupt and not repaired yet: {error}") from None
             logger.error("group %d: cannot recover the devices of corrupt shard %s: %s", group.id, shard, error)
             return []  # no copy is readable, and waiting would block the database's writes forever

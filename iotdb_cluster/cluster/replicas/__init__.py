@@ -22,7 +22,8 @@ from iotdb_cluster.cluster.replicas.comparison import (
     describe_shard,
 )
 from iotdb_cluster.cluster.replicas.context import NodeContext
-from iotdb_cluster.cluster.replicas.data_replica import NO_COPY_REMEDY, DataMachine
+from iotdb_cluster.cluster.replicas.damage import NO_COPY_REMEDY
+from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery
 from iotdb_cluster.cluster.replicas.gossip import Gossip, LowWaterMarks, Vitals
 from iotdb_cluster.cluster.replicas.health import Health

@@ -1,14 +1,15 @@
 """Compares this node's shards with those of the other replicas. See docs/design/damage.md.
 
 The other replicas count a shard's points first, and this one afterwards, at a later log index. Unless points were
-deleted in between, a lower count here proves that the replicas differ, even while the shard is being written.
+deleted in between, a lower count here proves that the replicas differ, even while the shard is being written. A
+higher count proves it only if the shard has not changed in between.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -30,7 +31,7 @@ from iotdb_cluster.cluster.transport import (
 )
 from iotdb_cluster.cluster.transport.messages import ConfirmedIndex
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
-from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.findings import Finding, OutlierFinding
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.group import DataGroup
@@ -41,6 +42,7 @@ from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import Pool, is_file_damage
 from iotdb_cluster.storage import ShardId, ShardReader, Store
 from iotdb_cluster.storage.read.point_count import count_points
+from iotdb_cluster.storage.shards.remains import OUTVOTED
 from iotdb_cluster.tables.display import DisplayNames
 
 logger = logging.getLogger(__name__)
@@ -56,20 +58,25 @@ LEADER_SEARCH_MS = 1_000  # a group without a leader serves no strong read eithe
 RECHECK_MS = 5_000  # interval between comparisons of suspect shards
 FINDINGS_MAX = 20
 REPAIR_SHOWN_MS = 86_400_000  # how long `doctor` mentions a shard that was repaired because it lacked points
-_REMEDY = "stop the node whose disk lost or restored files, and replace it; see docs/recovery.md, Replicas differ"
+_REMEDY = "find the node whose disk lost or restored files, and replace it; see docs/recovery.md, Replicas differ"
+_OUTLIER_REMEDY = (
+    "it has probably lost a deletion: stop and replace it, unless the other nodes have lost files; see "
+    "docs/recovery.md, Replicas differ"
+)
 
 
 @dataclass(frozen=True, slots=True)
 class _Difference:
-    """A shard that has fewer points here than elsewhere. `outvoted_ms` is when a majority had it repaired.
+    """A shard whose number of points differs between replicas. `outvoted_ms` is when a majority had it repaired.
 
-    It blocks only while the node with more points responds. Without that node, a group may need a snapshot from this
+    It blocks only while the node that differs responds. Without that node, a group may need a snapshot from this
     one to regain its quorum.
     """
 
     text: str
     outvoted_ms: float | None
     is_blocking: bool
+    outlier: int = 0  # the node that has more points than a majority, if any; `text` is then about its replica
 
 
 def describe_shard(node: NodeContext, shard: ShardId, names: DisplayNames | None = None) -> str:
@@ -169,7 +176,9 @@ class ReplicaComparison:
     def _check_differences(self, group_id: int, shards: Iterable[ShardId]) -> None:
         for shard in shards:
             if (difference := self._differences.get((group_id, shard))) is not None and difference.is_blocking:
-                text = f"the replicas differ: on node {self._node.id}, {difference.text}; {_REMEDY}"
+                text = (
+                    f"the replicas differ: on node {difference.outlier or self._node.id}, {difference.text}; {_REMEDY}"
+                )
                 raise CallerError(Status.QUERY_PROCESS_ERROR, text)
 
     async def ask_followers(
@@ -235,12 +244,21 @@ class ReplicaComparison:
 
     def findings(self) -> Iterator[Finding]:
         """Yield findings for the shards that have or had fewer points than elsewhere."""
-        differences = sorted(self._differences.values(), key=lambda difference: difference.outvoted_ms is not None)
+        differences = [difference for difference in self._differences.values() if not difference.outlier]
+        differences.sort(key=lambda difference: difference.outvoted_ms is not None)
         for difference in differences[:FINDINGS_MAX]:
             if difference.outvoted_ms is None:
                 yield Finding(True, f"replicas differ: {difference.text}", _REMEDY)
             else:
                 yield Finding(False, f"repaired from the other replicas: {difference.text}", "check this node's disk")
+
+    def outliers(self) -> list[OutlierFinding]:
+        """Return findings about the nodes, possibly this one, that have more points in a shard than a majority."""
+        return [
+            OutlierFinding(item.outlier, shard, Finding(True, f"replicas differ: {item.text}", _OUTLIER_REMEDY))
+            for (_, shard), item in self._differences.items()
+            if item.outlier
+        ][:FINDINGS_MAX]
 
     # --- one batch ----------------------------------------------------------------------------------------------------
 
@@ -258,7 +276,7 @@ class ReplicaComparison:
         silent.update(voter for voter in others if voter not in responses)
         if not responses:
             for shard in filter(data.store.is_readable, shards):
-                self._judge(group, data.store, shard, 0, {})
+                self._judge(group, data.store, shard, 0, {}, {})
             return
         try:
             await wait_until_current(node.driver, [group_id], node.patient_deadline(CATCH_UP_MS))
@@ -278,15 +296,33 @@ class ReplicaComparison:
                 if (theirs := response.counts[number]) is not None
                 and (theirs <= count or deletions.get(shard.database_id, 0) <= response.index)
             }
-            self._judge(group, data.store, shard, count, counts)
+            changed_index = data.store.position(shard)[1]
+            smaller = {
+                voter: theirs
+                for voter, theirs in counts.items()
+                if theirs < count and changed_index <= responses[voter].index
+            }
+            self._judge(group, data.store, shard, count, counts, smaller)
 
-    def _judge(self, group: RaftGroup, store: Store, shard: ShardId, count: int, counts: Mapping[int, int]) -> None:
-        """Confirm a shard with `count` points, or record a difference, given the counts of other nodes."""
+    def _judge(
+        self,
+        group: RaftGroup,
+        store: Store,
+        shard: ShardId,
+        count: int,
+        counts: Mapping[int, int],
+        smaller: Mapping[int, int],
+    ) -> None:
+        """Confirm a shard with `count` points, or record a difference, given the counts of other nodes.
+
+        `smaller` are the lower counts that no write explains. Surplus points stay, since they may be the only copy.
+        """
         node, voters = self._node, len(group.raw.configuration.voters)
         larger = {voter: theirs for voter, theirs in counts.items() if theirs > count}
-        has_majority = 2 * (1 + len(counts) - len(larger)) > voters
+        has_surplus = 2 * max(Counter(smaller.values()).values(), default=0) > voters
+        has_majority = 2 * (1 + len(counts) - len(larger)) > voters and not has_surplus
         earlier = self._differences.get((group.id, shard))
-        if not larger:
+        if not larger and not has_surplus:
             if has_majority:
                 store.set_confirmed(shard, True)
             if earlier is not None and earlier.outvoted_ms is None:
@@ -297,16 +333,25 @@ class ReplicaComparison:
         database = node.meta.state.database(shard.database_id)
         if database is None or database.dropping:  # its files may be deleted before the drop is applied
             return
-        elsewhere = ", ".join(f"{theirs} on node {voter}" for voter, theirs in sorted(larger.items()))
-        text = f"{describe_shard(node, shard)} has {count} points in group {group.id}, but {elsewhere}"
+        outlier = node.id if has_surplus else 0
+        subject_count = count
+        compared = smaller if has_surplus else larger
+        if 2 * (1 + len(counts) - len(larger) - len(smaller)) > voters:
+            outlier = min(larger)
+            subject_count = larger[outlier]
+            compared = {node.id: count} | {voter: theirs for voter, theirs in counts.items() if voter not in larger}
+        elsewhere = ", ".join(f"{theirs} on node {voter}" for voter, theirs in sorted(compared.items()))
+        text = f"{describe_shard(node, shard)} has {subject_count} points in group {group.id}, but {elsewhere}"
         is_outvoted = 2 * len(larger) > voters
         if earlier is None or is_outvoted:
-            logger.error("the replicas differ: %s", text)
+            logger.error("the replicas differ: on node %d, %s", outlier or node.id, text)
         outvoted_ms = node.world.clock.monotonic_ms() if is_outvoted else None
-        self._differences[group.id, shard] = _Difference(text, outvoted_ms, is_blocking=not is_outvoted)
+        self._differences[group.id, shard] = _Difference(
+            text, outvoted_ms, is_blocking=not is_outvoted, outlier=outlier
+        )
         store.set_confirmed(shard, has_majority)
         if is_outvoted:
-            store.mark_corrupt(shard, f"it has {count} points, but {elsewhere}")
+            store.mark_corrupt(shard, f"{OUTVOTED}{count} points, but {elsewhere}")
 
     async def _collect_counts(self, nodes: Sequence[int], request: CountPoints, enough: int) -> dict[int, PointCounts]:
         """Return the responses by node. Once there are `enough`, the others get a short time to follow."""

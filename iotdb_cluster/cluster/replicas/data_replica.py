@@ -6,12 +6,11 @@ import asyncio
 from collections.abc import Callable
 
 from iotdb_cluster.cluster.multiraft import ApplyOutcome
+from iotdb_cluster.cluster.replicas.damage import ReplicaDamage
 from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.data.entries import has_points
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.raft import ConfState, Entries, EntryType, RaftSnapshot, SnapshotNotReady
-
-NO_COPY_REMEDY = "Put back the file, or restore a backup: see docs/recovery.md, A lost data file"
 
 
 class DataMachine:
@@ -30,6 +29,7 @@ class DataMachine:
         self.candidate: DataGroup | None = None  # opened from a received snapshot; installing it replaces `data`
         self.replaced: list[DataGroup] = []  # earlier values of `data`, removed once they have no readers
         self.write_delays_ms: dict[int, float] = {}  # by slot: delay in ms of its writes, so that a move can keep up
+        self.damage = ReplicaDamage()
         self._candidate_term = 0
         self._on_change = on_change
         self._delete_waiters: dict[tuple[int, int], list[asyncio.Future[None]]] = {}

@@ -323,6 +323,8 @@ class Replicas:
         data.replay_end = view.last_index()
         data.meta_epoch_of = self._slot_epoch
         machine = DataMachine(data, self._changed)
+        if self._settings.accepts_log_loss:
+            machine.damage.accepted.update(data.store.corrupt)
         machine.configured(view.initial_state()[1], view.configured)
         if view.generation < record.generation and self._recovery is not None:
             self._machines[record.id] = machine
@@ -380,10 +382,7 @@ class Replicas:
         path = live_directory(files, base, compacted_index)
         make_durable_directories(files, path)
         with advising_on_lost_files(self._node):
-            data = DataGroup.open(record.id, files, path, log_start=compacted_index)
-        if self._settings.accepts_log_loss and len(record.replicas) == 1:
-            _give_up_corrupt_shards(data)
-        return data
+            return DataGroup.open(record.id, files, path, log_start=compacted_index)
 
     async def _skip_to_checkpoint(self, view: ReplicaLog, replica: int, data: DataGroup) -> None:
         """Restart the log after the latest checkpoint, following an accepted loss of entries that it includes."""
@@ -536,16 +535,6 @@ class Replicas:
         if group.raw.commit - group.applied > self._settings.unapplied_entries_max:
             return True
         return self._admission.declines_appends(group, payloads)
-
-
-def _give_up_corrupt_shards(data: DataGroup) -> None:
-    """Durably empty the corrupt shards of a replica that has just been opened, following an accepted loss."""
-    lost = {shard: reason for shard, reason in data.store.corrupt.items() if shard in data.shards()}
-    for shard, reason in sorted(lost.items()):
-        logger.warning("group %d: after an accepted loss, shard %s starts empty: %s", data.number, shard, reason)
-        data.store.replace_with_empty(shard)
-    if lost:
-        data.checkpoint_now()
 
 
 async def _poll_until(reached: Callable[[], bool]) -> None:

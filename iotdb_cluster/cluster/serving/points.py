@@ -19,6 +19,7 @@ from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.cluster.transport.messages import ReadPoints
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
+from iotdb_cluster.common.findings import NO_INTACT_COPY
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, CURSORS_MAX
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.outcomes import NotReady
@@ -239,17 +240,23 @@ class PointServing:
 
 def read_error(node: NodeContext, group_id: int, error: SystemFault) -> CallerError:
     """Return the error for a read of a corrupt or unreadable file. It is retryable if another replica has a copy."""
-    is_only_copy = node.machines[group_id].is_only_voter
+    machine = node.machines[group_id]
+    is_only_copy = machine.is_only_voter
     if not isinstance(error, CorruptData):
         logger.warning("group %d: a read failed: %s", group_id, error)
         text = f"a file cannot be read on node {node.id}: {error}. Check its disk, and try again"
         return CallerError(Status.INTERNAL_SERVER_ERROR, text) if is_only_copy else NotReady(text)
     logger.warning("group %d: a read found corrupt data: %s", group_id, error)
-    if is_only_copy:
-        text = f"a file is corrupt, and there is no other copy: {error}. {NO_COPY_REMEDY}"
+    damage = machine.damage
+    shards = [shard for shard, reason in list(machine.data.store.corrupt.items()) if reason == str(error)]
+    obstacles = set(map(damage.obstacle, shards))
+    if damage.accepted.isdisjoint(shards) and (is_only_copy or obstacles == {NO_INTACT_COPY}):
+        obstacle = "there is no other copy" if is_only_copy else NO_INTACT_COPY
+        text = f"a file is corrupt, and {obstacle}: {error}. {NO_COPY_REMEDY}"
         return CallerError(Status.INTERNAL_SERVER_ERROR, text)
+    obstacle = min(obstacles, default="") or "its repair has not finished"
     return NotReady(
-        f"group {group_id}: a file of this replica is corrupt and being repaired from another replica: try again"
+        f"group {group_id}: a file on node {node.id} is corrupt, and {obstacle}: try again, or run `iotdb doctor`"
     )
 
 

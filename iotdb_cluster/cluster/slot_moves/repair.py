@@ -3,14 +3,15 @@
 A replica with a corrupt shard keeps applying entries in memory, but rejects reads of the shard. If it is the leader, it
 transfers leadership to an intact member. It records its applied index, has another replica flush the shard at least
 that far, and fetches the manifest and files into a separate directory. Once these are durable they replace the corrupt
-shard; later writes are still in memory.
+shard; later writes are still in memory. If no replica is intact, the shard stays corrupt until its files are put back
+or it is salvaged.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from functools import partial
 
@@ -18,6 +19,7 @@ from iotdb_cluster.cluster.maintenance import Checkpointer
 from iotdb_cluster.cluster.multiraft import Channel, RaftGroup
 from iotdb_cluster.cluster.replicas import (
     NO_COPY_REMEDY,
+    DataMachine,
     Health,
     NodeContext,
     ReplicaComparison,
@@ -25,6 +27,7 @@ from iotdb_cluster.cluster.replicas import (
     wait_until_applied,
 )
 from iotdb_cluster.cluster.slot_moves.file_copy import ChecksumMismatch, CopyServer, FileFetcher, listed_files
+from iotdb_cluster.cluster.slot_moves.salvage import ShardSalvage
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import (
     CORRUPT_SHARDS,
@@ -36,16 +39,18 @@ from iotdb_cluster.cluster.transport.messages import (
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.runtime.tasks import watched
+from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import make_durable_directories
 from iotdb_cluster.storage import ShardId
 
 logger = logging.getLogger("iotdb_cluster.cluster.migration.repair")
 
 ROUND_MS = 300
-RETRY_MS = 2_000  # interval between attempts to repair a shard
-NO_COPY_REPORT_MS = 600_000  # interval between the log messages about a shard that cannot be repaired
+RETRY_MS = 2_000  # interval between attempts to repair the shards of a group
 OPEN_TIMEOUT_MS = 30_000
+CATCH_UP_MS = 10_000  # how long the source of a copy may take to apply the requested index
 REQUEST_TIMEOUT_MS = 2_000
+SHARDS_PER_TURN = 100
 
 
 @dataclass(eq=False, repr=False)
@@ -60,7 +65,8 @@ class ShardRepair:
     _health: Health
 
     def __post_init__(self) -> None:
-        self._tried_ms: dict[tuple[int, ShardId], float] = {}
+        self._due_ms: dict[int, float] = {}  # by group with corrupt shards: the time of the next attempt
+        self._salvage = ShardSalvage(self._node, self._copies, self._fetcher, self._checkpointer)
         self._node.calls.serve(MIRROR_OPEN, self._handle_open)
         self._node.calls.serve(CORRUPT_SHARDS, self._handle_corrupt_shards)
 
@@ -69,29 +75,23 @@ class ShardRepair:
         while True:
             await asyncio.sleep(ROUND_MS / 1000)
             now = self._node.world.clock.monotonic_ms()
-            for key in [key for key in self._tried_ms if not self._is_corrupt(*key)]:
-                del self._tried_ms[key]
+            self._due_ms = {group_id: due_ms for group_id, due_ms in self._due_ms.items() if due_ms > now}
             for group_id, machine in list(self._node.machines.items()):
                 data = machine.data
                 group = self._node.driver.groups.get(group_id)
                 if group is None:
                     continue
                 data.replay_end = min(data.replay_end, group.log.last_index())  # a leader can shorten the log
-                corrupt = data.corrupt_shards()
-                if not corrupt:
+                machine.damage.retain(data.store.corrupt)
+                if not data.corrupt_shards():
                     continue
                 await self._node.world.workers.run(data.store.persist_corruption)
                 if self._node.driver.groups.get(group_id) is not group:
                     continue
                 if group.leads:
                     await self._transfer_leadership(group)
-                for shard in sorted(corrupt):
-                    if shard in data.store.corrupt and now - self._tried_ms.get((group_id, shard), -1e18) >= RETRY_MS:
-                        self._tried_ms[group_id, shard] = now
-                        await self._repair(group, data, shard)
-
-    def _is_corrupt(self, group_id: int, shard: ShardId) -> bool:
-        return group_id in self._node.machines and shard in self._node.machines[group_id].data.store.corrupt
+                if group_id not in self._due_ms:
+                    await self._repair_group(group, machine)
 
     # --- leadership ---------------------------------------------------------------------------------------------------
 
@@ -122,16 +122,65 @@ class ShardRepair:
 
     # --- the corrupt replica ------------------------------------------------------------------------------------------
 
-    async def _repair(self, group: RaftGroup, data: DataGroup, shard: ShardId) -> None:
+    async def _repair_group(self, group: RaftGroup, machine: DataMachine) -> None:
+        """Make one attempt for each corrupt shard of a replica, and record which cannot be repaired."""
+        node = self._node
+        data, damage = machine.data, machine.damage
+        others = sorted(set(group.nodes.values()) - {node.id})
+        deadline = node.patient_deadline(REQUEST_TIMEOUT_MS)
+        responses = await node.calls.collect_responses(others, CORRUPT_SHARDS, GroupRequest(group.id), deadline)
+        corrupt_by_node = {other: set(shards) for other, shards in responses.items()}
+        turn = TurnBudget(SHARDS_PER_TURN)
+        for shard, reason in sorted(data.corrupt_shards().items()):
+            await turn.spend()
+            if group.closed or machine.data is not data:
+                return
+            holders = [other for other in others if shard not in corrupt_by_node.get(other, ())]
+            sources = [other for other in holders if other in responses]
+            if sources:
+                await self._repair(group, data, shard, sources)
+            if shard in damage.accepted and shard in data.store.corrupt:
+                await self._try_salvage(group, data, shard, corrupt_by_node)
+            if shard not in data.store.corrupt:
+                continue
+            if damage.unrepaired.get(shard) != holders:
+                damage.unrepaired[shard] = holders
+                remedy = "Start any stopped replica" if holders else NO_COPY_REMEDY
+                logger.error(
+                    "group %d: shard %s is corrupt, and %s: %s. %s",
+                    group.id,
+                    shard,
+                    damage.obstacle(shard),
+                    reason,
+                    remedy,
+                )
+            if sources:
+                await self._checkpointer.spill_if_due(data)
+        if data.store.corrupt and machine.data is data:
+            await self._checkpointer.spill_if_due(data)
+            # Replicas that try to salvage a shard at the same time refuse each other.
+            self._due_ms[group.id] = node.world.clock.monotonic_ms() + RETRY_MS * node.world.random.uniform(0.5, 1)
+
+    async def _try_salvage(
+        self, group: RaftGroup, data: DataGroup, shard: ShardId, corrupt_by_node: Mapping[int, set[tuple[int, int]]]
+    ) -> None:
+        """Salvage a shard if all other replicas respond, except those of nodes that were declared dead."""
+        members = filter(None, map(self._node.meta.state.node, sorted(set(group.nodes.values()) - {self._node.id})))
+        others = [member.id for member in members if not member.dead]
+        if not corrupt_by_node.keys() >= set(others):
+            return
+        others.sort(key=lambda other: shard in corrupt_by_node[other])  # an intact replica refuses at no cost
+        try:
+            await self._salvage.salvage(group, data, shard, others)
+        except (CallerError, OSError, SystemFault) as error:
+            logger.warning("group %d: shard %s cannot be salvaged yet: %s", group.id, shard, error)
+        else:
+            data.needs_checkpoint = True
+            await self._checkpointer.collect_garbage(group.id)
+
+    async def _repair(self, group: RaftGroup, data: DataGroup, shard: ShardId, others: Collection[int]) -> None:
         reason = data.store.corrupt.get(shard)
         if reason is None:  # the shard was dropped while another one was fetched
-            return
-        others = [node for node in group.nodes.values() if node != self._node.id]
-        if not others:
-            self._tried_ms[group.id, shard] += NO_COPY_REPORT_MS
-            logger.error(
-                "group %d: shard %s is corrupt and has no other copy: %s. %s", group.id, shard, reason, NO_COPY_REMEDY
-            )
             return
         logger.warning("group %d: shard %s is corrupt, fetching a copy: %s", group.id, shard, reason)
         candidates = set(others)
@@ -204,7 +253,8 @@ class ShardRepair:
         """Flush a shard at least up to the requested log index, and offer its files and manifest for copying."""
         group = local_replica(self._node.driver, request.group)
         shard = ShardId(*request.shard)
-        await wait_until_applied(self._node.driver, group, request.index, deadline)
+        patience = deadline.within(self._node.calls.patience_ms(CATCH_UP_MS))
+        await wait_until_applied(self._node.driver, group, request.index, patience)
         await self._comparison.confirm(group.id, [shard])
         data = self._node.machines[group.id].data
         if shard not in data.store.shards() or shard in data.store.corrupt:

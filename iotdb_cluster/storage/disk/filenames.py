@@ -19,6 +19,7 @@ from iotdb_cluster.storage.types import ShardId
 
 GENERATION_SHIFT = 32
 ABSENT = "absent"
+KEEP_OUTDATED = "keep-outdated"  # created by an operator; see docs/recovery.md
 MANIFEST_CORRUPT = "manifest.damaged"
 MANIFEST = "manifest"
 MANIFEST_COPY = "manifest.copy"

@@ -19,6 +19,7 @@ from iotdb_cluster.storage.disk.durable import disk_faults, open_listed_file
 from iotdb_cluster.storage.disk.filenames import ABSENT, GENERATION_SHIFT, MANIFEST, directory_number, parse_shard_name
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
 from iotdb_cluster.storage.shards.shard import Shard
+from iotdb_cluster.storage.shards.spill import Spill
 from iotdb_cluster.storage.shared.files import SharedFiles
 from iotdb_cluster.storage.types import NO_POSITION, ExpectedShard, Position, ShardId
 
@@ -46,7 +47,9 @@ class ShardLoader:
         self._shared = shared
         self._cache = cache
 
-    def load_all(self, names: Iterable[str], expected: Mapping[ShardId, ExpectedShard]) -> StoredShards:
+    def load_all(
+        self, names: Iterable[str], expected: Mapping[ShardId, ExpectedShard], spills: Mapping[ShardId, Spill]
+    ) -> StoredShards:
         """Load the shards of the directories with these names, and those of the shared manifest."""
         stored = StoredShards()
         listed = set(names)
@@ -60,7 +63,7 @@ class ShardLoader:
             leftovers = [name for name in shard_names if name in listed and not self._has_manifest(name)]
             usable = [name for name in shard_names if name not in leftovers or name in self._shared.states]
             if usable:
-                self._load_newest(stored, shard_id, usable, expected.get(shard_id))
+                self._load_newest(stored, shard_id, usable, expected.get(shard_id), spills.get(shard_id))
             is_missing = not usable and shard_id in expected
             if is_missing or shard_id in stored.corrupt:
                 stored.leftovers += [f"{self._directory}/{name}" for name in leftovers]
@@ -84,7 +87,12 @@ class ShardLoader:
                     self._files.remove_tree(path)
 
     def _load_newest(
-        self, stored: StoredShards, shard_id: ShardId, names: list[str], expected: ExpectedShard | None
+        self,
+        stored: StoredShards,
+        shard_id: ShardId,
+        names: list[str],
+        expected: ExpectedShard | None,
+        spill: Spill | None,
     ) -> None:
         """Load a shard from its newest directory. It has older ones if a repair was interrupted."""
         *older, newest = sorted(names, key=directory_number)
@@ -99,12 +107,28 @@ class ShardLoader:
             with disk_faults(path):
                 if self._files.exists(f"{path}/{ABSENT}"):
                     raise CorruptData(read_file(self._files, f"{path}/{ABSENT}").decode(errors="replace"))
-            shard = self.load(shard_id, path, required)
+            if spill is None or required == NO_POSITION:
+                shard = self.load(shard_id, path, required)
+            else:
+                shard = self._with_spill(self.load(shard_id, path, spill.state.opened), spill)
         except SystemFault as error:
             stored.corrupt[shard_id] = str(error)
             shard = Shard(shard_id, path, None, ManifestState())
             shard.required = required
         stored.shards.append(shard)
+
+    def _with_spill(self, shard: Shard, spill: Spill) -> Shard:
+        """Durably add the spilled changes to a shard whose files were put back, and return the result."""
+        if shard.flushed >= spill.state.flushed:
+            return shard
+        state = spill.append_to(self._files, shard.directory, shard.state)
+        merged = Shard(shard.id, shard.directory, Manifest.create(self._files, shard.directory, state), state)
+        self._shared.supersede(shard.name)
+        added = [info for number, info in state.files.items() if number not in shard.state.files]
+        merged.files = [*shard.files, *(ChunkFile(self._files, info, self._cache) for info in added)]
+        merged.sort_files()
+        merged.prune_tombstones()
+        return merged
 
     def load(self, shard_id: ShardId, path: str, required: Position = NO_POSITION) -> Shard:
         """Load a shard, and delete the files that its manifest does not list.

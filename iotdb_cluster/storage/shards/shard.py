@@ -15,6 +15,7 @@ from iotdb_cluster.storage.disk.filenames import GENERATION_SHIFT, directory_num
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.shards.backlog import CompactionBacklog
+from iotdb_cluster.storage.shards.spill import Spill
 from iotdb_cluster.storage.shared.parts import ShardFile
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import NO_POSITION, FileInfo, MergeRequest, Position, ShardId
@@ -107,6 +108,7 @@ class Shard:
         self.opened = state.opened
         self.flushed = state.flushed
         self.required = NO_POSITION  # if its files are corrupt or missing: the position that they had reached
+        self.spill: Spill | None = None  # if it is corrupt: the last changes up to `required`
         self.position = state.flushed
         self.is_new = manifest is None  # cleared by the first seal
         self.sequence = 0
