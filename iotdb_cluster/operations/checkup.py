@@ -20,7 +20,7 @@ from iotdb_cluster.common.errors import CallerError, SystemFault
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, KIB
 from iotdb_cluster.common.wording import count_of
-from iotdb_cluster.common.zone_rules import load_all_rules
+from iotdb_cluster.common.zone_rules import load_all_rules, local_region_name
 from iotdb_cluster.coordinator.corrections.findings import correction_findings
 from iotdb_cluster.meta import MetaState, NodeRecord
 from iotdb_cluster.operations.link_health import check_links
@@ -110,6 +110,7 @@ class Checkup:
                 *self._maintenance.scrubber.findings(),
             ],
             zone_rules=await node.world.workers.run(load_all_rules, pool=Pool.SHORT),
+            local_zone=local_region_name(),
             scrubbed_ms=self._maintenance.scrubber.progress.completed_ms,
             outliers=self._maintenance.comparison.outliers() or UNSET,
         )
@@ -183,6 +184,10 @@ def _rule_findings(node: NodeContext, published: PublishedMessages) -> Iterator[
             description = f"the MQTT rule '{counts.name}' has ignored {count_of(counts.ignored, 'messages')}"
             remedy = "check its options 'fields' and 'ignore' with PREVIEW MQTT RULE"
             yield Finding(False, f"{description} and stored none", remedy)
+        if counts.diverted:
+            description = f"{count_of(counts.diverted, 'messages')} of the MQTT rule '{counts.name}' used columns"
+            remedy = "query those columns too, or choose the types: docs/mqtt-rules.md, Columns and types"
+            yield Finding(False, f"{description} with a suffix; for example, {counts.last_diversion}", remedy)
         if counts.replaced:
             description = f"{count_of(counts.replaced, 'messages')} of the MQTT rule '{counts.name}' replaced values"
             remedy = "unless they are corrections, add a tag or send finer times; SHOW MQTT RULES has an example"

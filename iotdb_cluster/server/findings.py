@@ -200,6 +200,10 @@ def _difference_findings(reports: _Reports) -> Iterator[Finding]:
         description = f"time zone rules differ, so local times can depend on the queried node: {_format_values(rules)}"
         action = "install the same version of the Python package tzdata on all nodes, and restart them one at a time"
         yield Finding(True, description, action)
+    zones = _nodes_by_value({row.node: report.local_zone for row, report in reports if report.local_zone})
+    if len(zones) > 1:
+        description = f"the zone 'localtime' depends on the queried node: {_format_values(zones)}"
+        yield Finding(False, description, "give all machines the same time zone, or name a region in queries")
     keys = sorted({key for _, report in reports for key in report.settings})
     for key in keys:
         # During an upgrade, older nodes do not report new keys.
