@@ -56,6 +56,19 @@ class LinkedTable(msgspec.Struct, frozen=True):
     databases: tuple[int, ...] = ()
 
 
+class TableCopy(msgspec.Struct, frozen=True):
+    """What an edge knows about the center's copy of one table. Times are in the edge's precision. Since level 9."""
+
+    table: int
+    sources: tuple[str, ...] = ()  # of a materialized view
+    source_breaks: int = 0  # how often one of them was lost
+    history: str = ""  # changes when the edge may have gone back to older values
+    outdated_before: int = INT64_MIN  # the center's horizon when `history` began; later values of the edge are right
+    overwrites: int = 0  # the number of OVERWRITE statements; after each, all rows are compared
+    kept_deletes: Intervals = ()  # where a horizon has protected rows that the edge deleted
+    kept_values: Intervals = ()  # where it has protected values that differ from the edge's
+
+
 class Link(msgspec.Struct, frozen=True):
     """An edge's link to a center.
 
@@ -86,6 +99,10 @@ class Link(msgspec.Struct, frozen=True):
     tables: tuple[LinkedTable, ...] = ()
     gaps: tuple[tuple[int, Intervals], ...] = ()
     last_older_table: int = 0
+    copies: tuple[TableCopy, ...] | UnsetType = UNSET  # in the order of their table ids
+
+    def copy_of(self, table_id: int) -> TableCopy:
+        return next((copy for copy in self.copies or () if copy.table == table_id), TableCopy(table_id))
 
     def __repr__(self) -> str:
         return f"Link({self.name!r})"  # without the password
@@ -108,6 +125,7 @@ class SiteTable(msgspec.Struct, frozen=True):
     approved: int = 0
     held: int = 0
     held_until: int = INT64_MIN
+    is_unproven: bool | UnsetType = UNSET  # the edge cannot say whether its deletes selected all `held` rows
 
 
 class ColumnBindings(msgspec.Struct, frozen=True):

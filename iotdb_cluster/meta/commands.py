@@ -508,6 +508,40 @@ class AcceptLinkGaps(_Command, tag="accept_link_gaps"):
     name: str
 
 
+class RecordViewSources(_Command, tag="record_view_sources"):
+    """Record on what a linked materialized view depends. The loss of an earlier source is a break. Since level 9."""
+
+    link: int
+    table: int
+    sources: tuple[str, ...]
+
+
+class RecordTableHistory(_Command, tag="record_table_history"):
+    """Record the center's horizon for a linked table, if its `history` is new. Since level 9."""
+
+    link: int
+    table: int
+    history: str
+    horizon: int
+
+
+class RecordKeptRows(_Command, tag="record_kept_rows"):
+    """Record where a center keeps deleted rows or other values, replacing the `verified` times. Since level 9."""
+
+    link: int
+    table: int
+    deletes: Intervals
+    values: Intervals
+    verified: Intervals
+
+
+class OverwriteCopy(_Command, tag="overwrite_copy"):
+    """Let all values of a linked table replace the center's, also those before a break. Since level 9."""
+
+    link: int
+    table: int
+
+
 class CreateSite(_Command, tag="create_site"):
     site: Site
     if_not_exists: bool
@@ -566,6 +600,10 @@ class ChargeDeletes(_Command, tag="charge_deletes"):
     newest: int
     horizon: int
     day: int
+
+
+class ChargeUnprovenDeletes(ChargeDeletes, tag="charge_unproven_deletes"):
+    """Like `ChargeDeletes`, for rows that no delete may have selected. They always need approval. Since level 9."""
 
 
 class RecordSiteContact(_Command, tag="record_site_contact"):
@@ -749,8 +787,10 @@ GraceCommand: TypeAlias = AdvanceGrace | EndGrace | RecordErasure | RestoreErasu
 ContinuousCommand: TypeAlias = CreateContinuousQuery | DropContinuousQuery | EndWindow
 TemplateCommand: TypeAlias = CreateTemplate | ExtendTemplate | DropTemplate | AssignTemplate
 DefinitionCommand: TypeAlias = ChangeTables | ContinuousCommand | TemplateCommand | CreateMqttRule | DropMqttRule
+CopyCommand: TypeAlias = RecordViewSources | RecordTableHistory | RecordKeptRows | OverwriteCopy
 LinkCommand: TypeAlias = (
     CreateLink
+    | CopyCommand
     | DropLink
     | AlterLink
     | PauseLink
@@ -770,9 +810,18 @@ SiteCommand: TypeAlias = (
     | RecordSiteSource
     | BindSiteColumns
     | ChargeDeletes
+    | ChargeUnprovenDeletes
     | RecordSiteContact
 )
-SenderCommand: TypeAlias = OfferConnection | ConfirmConnection | RecordLinkedTable | RecordLinkProgress
+SenderCommand: TypeAlias = (
+    RecordViewSources
+    | RecordTableHistory
+    | RecordKeptRows
+    | OfferConnection
+    | ConfirmConnection
+    | RecordLinkedTable
+    | RecordLinkProgress
+)
 ReceiverCommand: TypeAlias = AcceptConnection | RecordSiteSource | BindSiteColumns | ChargeDeletes | RecordSiteContact
 ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand  # frequent, and in no cache
 FullRestoreCommand: TypeAlias = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore

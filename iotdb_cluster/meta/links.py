@@ -14,6 +14,7 @@ from iotdb_cluster.common.time_ranges import coarsen, unite
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.named_records import NamedRecords
 from iotdb_cluster.meta.table_catalog import TableCatalog
+from iotdb_cluster.meta.table_copies import with_copy, without_kept_rows
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error, unknown_database
 
@@ -87,7 +88,7 @@ class Links(NamedRecords[Link]):
                     raise semantic_error(f"the link '{name}' has no password: {advice}")
                 self._store(replace(self.named(name), pause=reason))
             case commands.AcceptLinkGaps(name):
-                self._store(replace(self.named(name), gaps=()))
+                self._store(replace(without_kept_rows(self.named(name)), gaps=()))
             case commands.ConfirmConnection(link_id, connection):
                 current = self.by_id(link_id)
                 if current is None or current.offered != connection.token:
@@ -143,7 +144,8 @@ def _with_progress(
     | commands.RetireIdentity
     | commands.RecordLinkedTable
     | commands.RecordLinkProgress
-    | commands.RecordLinkGap,
+    | commands.RecordLinkGap
+    | commands.CopyCommand,
     catalog: TableCatalog,
 ) -> Link:
     """Return a link as a command of its sender changes it."""
@@ -163,6 +165,8 @@ def _with_progress(
             gaps = dict(link.gaps)
             gaps[table_id] = coarsen(unite([gaps.get(table_id, ()), ranges]), GAPS_MAX)
             return replace(link, gaps=tuple(sorted(gaps.items())))
+        case _:
+            return with_copy(link, command, {item.id for item in linked_tables(catalog, link)})
 
 
 def _with_table(link: Link, table: LinkedTable, catalog: TableCatalog) -> Link:

@@ -179,7 +179,9 @@ class Sites(NamedRecords[Site]):
         needed = max(command.rows, command.announced)
         # Deletes that are held wait for a decision, also on the next day.
         allowed = 0 if table.held and needed >= table.held else max(0, site.deletes_per_day - table.removed)
-        if needed > table.approved + allowed:
+        is_unproven = isinstance(command, commands.ChargeUnprovenDeletes)
+        table = replace(table, is_unproven=is_unproven or msgspec.UNSET)
+        if needed > table.approved + (0 if is_unproven else allowed):
             self._store_table(site, replace(table, held=needed, held_until=max(table.held_until, command.newest)))
             return False
         approved = min(table.approved, command.rows)

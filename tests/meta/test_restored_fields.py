@@ -43,7 +43,8 @@ from tests.support.meta_model import apply
 RESTORED = {
     "MetaState": "_databases auth ttl_rules templates continuous tables mqtt_rules links sites",
     "Links": "_by_name",
-    "Link": "name database selected url user options created_ms complete_until_ms verified_ms tables gaps",
+    "Link": "name database selected url user options created_ms complete_until_ms verified_ms tables gaps copies",
+    "TableCopy": "table sources source_breaks history outdated_before overwrites kept_deletes kept_values",
     "LinkOptions": "interval_ms max_rate since ca_file proxy",
     "LinkedTable": "id name columns breaks center_version databases",
     "Sites": "_by_name",
@@ -51,7 +52,7 @@ RESTORED = {
     "bindings",
     "ColumnBindings": "table_id edge_table site_tag tags contested renames",
     "SiteReport": "interval_ms complete_until_ms problems",
-    "SiteTable": "name source horizon day removed approved held held_until",
+    "SiteTable": "name source horizon day removed approved held held_until is_unproven",
     "MqttRules": "_by_name",
     "MqttRule": "name topic database table time time_unit time_zone tags fields max_columns created_ms "
     "list_path ignored",
@@ -115,7 +116,7 @@ SITE_COMMANDS = (
     commands.ChargeDeletes("north", "b", "pumps", 10, 10, 60, 50, 9),
     commands.ChargeDeletes("north", "b", "pumps", 10, 200_000, 60, 50, 9),
     commands.DecideDeletes("north", True, 70),
-    commands.ChargeDeletes("north", "b", "pumps", 10, 400_000, 60, 50, 9),
+    commands.ChargeUnprovenDeletes("north", "b", "pumps", 10, 400_000, 60, 50, 9),
     commands.RecordSiteContact("north", "b", 80, SiteReport(1_000, 75, ("a problem",))),
 )
 DATABASES = ("root.plant", "root.fleet")
@@ -163,6 +164,11 @@ def populated() -> MetaState:
         commands.RecordLinkedTable(link_id, LinkedTable(1, "pumps", ((1, "flow"),), 1, "version", (7,))),
         commands.RecordLinkProgress(link_id, 5, 6),
         commands.RecordLinkGap(link_id, 1, ((1, 2),)),
+        commands.RecordViewSources(link_id, 1, ("table 2",)),
+        commands.RecordViewSources(link_id, 1, ("table 3",)),
+        commands.OverwriteCopy(link_id, 1),
+        commands.RecordTableHistory(link_id, 1, "a/0", 50),
+        commands.RecordKeptRows(link_id, 1, ((3, 4),), ((5, 6),), ()),
     ):
         apply(state, command)
     return state

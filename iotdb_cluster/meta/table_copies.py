@@ -1,0 +1,45 @@
+"""Applies the commands that change what an edge knows about the center's copy of a table."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.link_records import Link, TableCopy
+from iotdb_cluster.common.time_ranges import Intervals, coarsen, subtract, unite
+from iotdb_cluster.meta import commands
+
+KEPT_RANGES_MAX = 64  # per table and kind; beyond that, the closest ones are merged
+
+
+def _updated(ranges: Intervals, removed: Intervals, added: Intervals) -> Intervals:
+    return coarsen(unite([subtract(ranges, removed), added]), KEPT_RANGES_MAX)
+
+
+def changed_copy(copy: TableCopy, command: commands.CopyCommand) -> TableCopy:
+    match command:
+        case commands.RecordViewSources(sources=sources):
+            is_break = not set(copy.sources) <= set(sources)
+            return replace(copy, sources=sources, source_breaks=copy.source_breaks + is_break)
+        case commands.RecordTableHistory(history=history, horizon=horizon):
+            return copy if history == copy.history else replace(copy, history=history, outdated_before=horizon)
+        case commands.RecordKeptRows(verified=verified):
+            deletes = _updated(copy.kept_deletes, verified, command.deletes)
+            return replace(copy, kept_deletes=deletes, kept_values=_updated(copy.kept_values, verified, command.values))
+        case commands.OverwriteCopy():
+            return replace(copy, outdated_before=INT64_MIN, overwrites=copy.overwrites + 1, kept_values=())
+
+
+def with_copy(link: Link, command: commands.CopyCommand, tables: Collection[int]) -> Link:
+    """Apply a command to a link, and forget the copies of all but these `tables`."""
+    copies = {copy.table: copy for copy in link.copies or ()}
+    copies[command.table] = changed_copy(link.copy_of(command.table), command)
+    return replace(link, copies=tuple(copies[key] for key in sorted(copies) if key in tables) or UNSET)
+
+
+def without_kept_rows(link: Link) -> Link:
+    copies = tuple(replace(copy, kept_deletes=(), kept_values=()) for copy in link.copies or ())
+    return replace(link, copies=copies or UNSET)
