@@ -22,6 +22,7 @@ VERSION_1: Final = 1  # of release 0.6.0; `Hello` and its response always have i
 VERSION_2: Final = 2  # of release 0.7.0
 VERSION: Final = VERSION_2  # the highest that this release speaks
 BATCHES_MAX: Final = 256
+BUNDLED_REQUESTS_MAX: Final = 64
 DECLARATIONS_MAX: Final = 256
 COLUMNS_MAX: Final = 65_535
 PROBLEMS_MAX: Final = 8
@@ -138,6 +139,12 @@ class Announce(_Request, frozen=True, tag=6):
     horizon: Int64
 
 
+class Bundle(_Request, frozen=True, tag=7):
+    """Carries the requests of several tables, whose tokens are ignored. The response is `Bundled`. Since version 2."""
+
+    requests: Annotated[tuple[Compare | Repair, ...], msgspec.Meta(min_length=1, max_length=BUNDLED_REQUESTS_MAX)]
+
+
 # --- responses --------------------------------------------------------------------------------------------------------
 
 
@@ -151,6 +158,7 @@ class Reason(IntEnum):
     UNDECLARED = 5  # declare the table again, and repeat the request
     UNKNOWN_DEVICES = 6  # repeat the request with all tags
     BUSY = 7  # repeat the comparison later
+    LOST_ROWS = 8  # since version 2: no table is known to be complete; connect again, and declare all of them
 
 
 class Refusal(_Message, frozen=True, tag=1):
@@ -165,6 +173,7 @@ class Welcome(_Message, frozen=True, tag=2):
     connection: Connection
     precision: Precision
     settle_ms: Count
+    now_ms: Count | None = None  # the center's wall clock; since version 2
 
 
 class Declared(_Message, frozen=True, tag=3):
@@ -187,6 +196,7 @@ class Appended(_Message, frozen=True, tag=4):
     """Confirms that all batches are durable, except those of the `refused` tables."""
 
     refused: dict[str, Refusal]
+    now_ms: Count | None = None  # the center's wall clock; since version 2
 
 
 class Checksums(_Message, frozen=True, tag=5):
@@ -218,9 +228,17 @@ class Decision(_Message, frozen=True, tag=8):
     horizon: Int64
 
 
+class Bundled(_Message, frozen=True, tag=10):
+    """The responses to the first requests of a `Bundle`. The center has not looked at the others."""
+
+    responses: tuple[Response, ...]
+
+
 TableRequest: TypeAlias = Compare | Repair | Announce
-Request: TypeAlias = Hello | Declare | Append | TableRequest
-Response: TypeAlias = Refusal | Welcome | Declarations | Appended | Checksums | Oversized | Repaired | Decision
+Request: TypeAlias = Hello | Declare | Append | TableRequest | Bundle
+Response: TypeAlias = (
+    Refusal | Welcome | Declarations | Appended | Checksums | Oversized | Repaired | Decision | Bundled
+)
 
 _REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)
 _RESPONSES: Final[msgspec.msgpack.Decoder[Response]] = msgspec.msgpack.Decoder(Response)
@@ -249,7 +267,15 @@ def decode_request(body: bytes) -> Request:
         request = _REQUESTS.decode(_payload(body))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise MalformedMessage(str(error)) from None
+    _check_request(request)
+    return request
+
+
+def _check_request(request: Request) -> None:
     match request:
+        case Bundle(requests=requests):
+            for bundled in requests:
+                _check_request(bundled)
         case Hello(previous=Connection(number)) if not 0 < number <= _CONNECTION_NUMBER_MAX:
             raise MalformedMessage(f"{number} is not the number of a connection")
         case Append(report=SiteReport() as report) if not _is_valid_report(report):
@@ -259,7 +285,6 @@ def decode_request(body: bytes) -> Request:
                 raise MalformedMessage("its slice is empty")
             if intersect([piece.within, ((piece.low, piece.high),)]) != piece.within:
                 raise MalformedMessage("the ranges of its slice are out of order")
-    return request
 
 
 def _is_valid_report(report: SiteReport) -> bool:

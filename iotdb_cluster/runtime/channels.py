@@ -22,6 +22,10 @@ class ChannelError(Exception):
         self.is_lasting = is_lasting
 
 
+class RequestTooLarge(ChannelError):
+    """A request has failed, but a smaller one may succeed. The error `is_lasting` if a proxy has refused the size."""
+
+
 @dataclass(frozen=True, slots=True)
 class Endpoint:
     """The address of a center and a site's login. Without a `ca_file`, the system's authorities are trusted."""

@@ -14,6 +14,7 @@ from iotdb_cluster.simulation.links.wan import SentRequest
 from tests.support.linked_clusters import PASSWORD, LinkedClusters
 
 RECORDINGS = Path(__file__).parent / "link-messages"
+REQUEST_KINDS = {1: 6, 2: 7}  # by version
 FIELDS = "b BOOLEAN, i INT32, l INT64, f FLOAT, d DOUBLE, t TEXT, s STRING, x BLOB, day DATE, at TIMESTAMP"
 COLUMNS = "time, unit, model, b, i, l, f, d, t, s, CAST(x AS STRING), day, at"
 
@@ -25,6 +26,12 @@ def replay(requests: list[bytes]) -> tuple[list[bytes], list[list[object]]]:
         node = pair.center.members[0]
         responses = [pair.run(pair.wan.deliver(SentRequest(endpoint, node, body))) for body in requests]
         return responses, list(map(list, pair.center(f"SELECT {COLUMNS} FROM samples ORDER BY 1, 2")))
+
+
+def without_time(body: bytes) -> messages.Response:
+    """Decode a response, and keep only whether it states the center's time."""
+    response = messages.decode_response(body)
+    return msgspec.structs.replace(response, now_ms=1) if getattr(response, "now_ms", None) else response
 
 
 def values(times: range) -> str:
@@ -40,6 +47,8 @@ def record() -> None:
     with LinkedClusters() as pair:
         pair.edge(f"CREATE TABLE samples (unit TAG, model ATTRIBUTE, {FIELDS})")
         pair.edge(f"INSERT INTO samples VALUES {values(range(600))}")
+        pair.edge("CREATE TABLE other (unit TAG, v INT32)")  # the requests of two tables are bundled
+        pair.edge("INSERT INTO other VALUES (1, 'u1', 1)")
         pair.link()
         for statement in (
             f"INSERT INTO samples VALUES {values(range(600, 610))}",
@@ -60,11 +69,11 @@ def record() -> None:
 @pytest.mark.parametrize("version", range(1, messages.VERSION + 1))
 def test_a_center_answers_a_recorded_edge_as_before_and_stores_its_rows(version: int) -> None:
     requests, recorded_responses, edge_rows = msgspec.msgpack.decode((RECORDINGS / f"{version}.msgpack").read_bytes())
-    assert len({type(messages.decode_request(body)) for body in requests}) == 6
+    assert len({type(messages.decode_request(body)) for body in requests}) == REQUEST_KINDS[version]
     responses, rows = replay(requests)
     assert len(rows) == 110
     assert rows == edge_rows
-    assert list(map(messages.decode_response, responses)) == list(map(messages.decode_response, recorded_responses))
+    assert list(map(without_time, responses)) == list(map(without_time, recorded_responses))
 
 
 if __name__ == "__main__":

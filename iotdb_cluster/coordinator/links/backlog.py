@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 
 from msgspec import structs
 
@@ -21,11 +22,14 @@ from iotdb_cluster.coordinator.links.removal import Removal
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.data.link_tracking import TableChanges
 from iotdb_cluster.links.messages import DECLARATIONS_MAX, Declaration, Reason
+from iotdb_cluster.runtime.channels import RequestTooLarge
 from iotdb_cluster.runtime.world import Clock
 
 logger = logging.getLogger(__name__)
 
 DECLARED_COLUMNS = 10_000  # from which no more tables are added to a request
+DECLARED_COLUMN_BYTES = 24  # the estimated size of a column in a request
+URGENT_STEPS_MAX = 3  # in a row, while a table has less urgent work too
 RETRY_MS = 1_000
 STOPPED_RETRY_MS = 10_000
 QUIET_FAILURES_MAX = 5  # in a row, before a temporary error is reported
@@ -36,7 +40,7 @@ _UNKNOWN_ATTRIBUTES = TableChanges(attribute_history=True)
 
 
 class TableBacklog:
-    """The work of one table on one connection. After a failure, it rests until `retry_ms`."""
+    """The work of one table for one sender. After a failure, it rests until `retry_ms`."""
 
     def __init__(
         self,
@@ -64,6 +68,7 @@ class TableBacklog:
         self._were_attributes_equal = True
         self._may_have_new_devices = False
         self._unproven_claims = 0
+        self._steps = 0
         self._failures = 0
         self.retry_ms = 0.0
 
@@ -76,6 +81,8 @@ class TableBacklog:
         if self.is_complete:  # the error, if any, was that of a verification
             self.progress.error = None
         changes = delivered | undelivered
+        if changes.history:
+            self._link_progress.clear_completeness([self.progress])
         if self.declared.tracked.is_buffered and not self._unproven_claims:
             written = undelivered.changed
         else:
@@ -125,13 +132,21 @@ class TableBacklog:
         due_ms = self._early_attributes_ms if self._has_rows_to_compare else self._attributes_due_ms
         if self._has_attributes_to_compare and (self._attribute_slices or now_ms >= due_ms):
             return self._compare_attributes
+        steps: list[Callable[[], Awaitable[Compared | None]]] = []
         if self._changed:
-            return lambda: self._comparer.step(self.declared, self._changed, Mode(overwrites=True))
+            steps.append(partial(self._comparer.step, self.declared, self._changed, Mode(overwrites=True)))
         if self._removal.has_work:
-            return self._removal.step
+            steps.append(self._removal.step)
         if self._history:
-            return lambda: self._comparer.step(self.declared, self._history, Mode(self.declared.has_only_new_rows))
-        return None
+            steps.append(
+                partial(self._comparer.step, self.declared, self._history, Mode(self.declared.has_only_new_rows))
+            )
+        if len(steps) < 2:
+            return next(iter(steps), None)
+        # On a slow line, each round may bring new changes before those of the last one are compared.
+        turn, position = divmod(self._steps, URGENT_STEPS_MAX + 1)
+        self._steps += 1
+        return steps[0] if position < URGENT_STEPS_MAX else steps[1 + turn % (len(steps) - 1)]
 
     async def _declare(self) -> None:
         await self.declared.declare()
@@ -219,15 +234,24 @@ class TableBacklog:
 async def declare_tables(node: NodeContext, connection: CenterConnection, tables: Iterable[TableBacklog]) -> None:
     """Declare those of some tables that are due for it, in few round trips."""
     waiting = [table for table in tables if table.awaits_declaration]
+    count_max = DECLARATIONS_MAX
     while waiting:
+        columns_max = min(DECLARED_COLUMNS, connection.sizes.preferred_bytes // DECLARED_COLUMN_BYTES)
         declarations: dict[TableBacklog, Declaration] = {}
         columns = 0
-        while waiting and len(declarations) < DECLARATIONS_MAX and columns < DECLARED_COLUMNS:
+        while waiting and len(declarations) < count_max and columns < columns_max:
             table = waiting.pop()
             columns += len(table.declared.table.columns)
             with table.recording_failures():
                 declarations[table] = await table.declared.declaration()
-        outcomes = await send_declarations(node, connection, list(declarations.values())) if declarations else ()
+        try:
+            outcomes = await send_declarations(node, connection, list(declarations.values())) if declarations else ()
+        except RequestTooLarge:
+            if len(declarations) == 1:
+                raise
+            count_max = len(declarations) // 2
+            waiting.extend(declarations)
+            continue
         for table, outcome in zip(declarations, outcomes, strict=True):
             with table.recording_failures():
                 await table.declared.accept(outcome)

@@ -25,6 +25,16 @@ class Claims:
         self._kept: dict[int, TableChanges] | None = None
         self.tables: list[TrackedTable] | None = None  # None before the first claim
         self.members_changed = -1  # what `members_changed` of the meta state was at the latest claim
+        self.is_latest = False  # False once another claim may have taken changes that this sender has not seen
+
+    def record_other_claim(self) -> None:
+        self.is_latest = False
+
+    def unreleased(self) -> list[dict[int, TableChanges]] | None:
+        """Return the claimed changes, in several parts by table id, or None if they are not known."""
+        if not self.is_latest:
+            return None
+        return [claim.tables for claim in self._by_group.values()] if self._kept is None else [self._kept]
 
     async def claim(
         self, tracked: list[TrackedTable], members_changed: int, repeats_all: bool
@@ -34,6 +44,9 @@ class Claims:
             await self._send_rows()  # starts the buffers, so that only the first claim has to be compared
         earlier = self._by_group
         claims = await self._trackers.claim(tracked)
+        self._by_group = claims
+        self._kept = None
+        self.is_latest = True
         # A buffered row that is sent after a comparison would revive a row that this claim has deleted.
         while self._is_behind(claims):
             await self._send_rows()
@@ -46,8 +59,6 @@ class Claims:
             changes = delivered if is_unbroken and is_same_owner else undelivered
             for key, item in (claim.new if is_known else claim.tables).items():
                 changes[key] = changes.get(key, TableChanges()) | item
-        self._by_group = claims
-        self._kept = None
         self.tables = tracked
         self.members_changed = members_changed
         return delivered, undelivered

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from itertools import takewhile
@@ -12,6 +13,7 @@ from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import Array, BoolArray
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, MIB
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, intersect, subtract, unite
 from iotdb_cluster.coordinator.links.connection import CenterConnection, SliceTooLarge, TableRefused
@@ -21,8 +23,8 @@ from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.links.checksums import cell_checksums, cells_of
 from iotdb_cluster.links.messages import Checksums, Compare, Reason, Repair, Repaired
 from iotdb_cluster.links.rows import LinkRows, TableMapping
-from iotdb_cluster.links.slices import JOINED_RANGES_MAX, Extent, Grid, Slice, divide, grid_for
-from iotdb_cluster.runtime.channels import ChannelError
+from iotdb_cluster.links.slices import CELL_ROWS_MIN, JOINED_RANGES_MAX, Extent, Grid, Slice, divide, grid_for
+from iotdb_cluster.runtime.channels import ChannelError, RequestTooLarge
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -30,10 +32,10 @@ SLICE_BYTES_MAX = 12 * MIB  # in memory
 SMALL_SLICE_CELLS = 250_000  # after a slice with fewer, the next one spans twice as many partitions
 PARTITIONS_MAX = 32
 JOINED_RANGE_BYTES = 256 * KIB  # reading this much between short ranges costs about as much as a slice of their own
-REQUEST_MS = 1_000  # the target for sending the rows of a slice, during which new rows wait
-REQUEST_BYTES_MIN = 16 * KIB
-REQUEST_BYTES_FIRST = 256 * KIB
-REQUEST_GROWTH = 4
+DIVIDED_PIECES_MAX = 4  # dividing in small steps leaves the later slices large if the line turns out to be faster
+FIRST_COMPRESSION = 0.25  # the assumed size on the wire per size in memory
+MEASURED_BYTES_MIN = 512  # a smaller page says little about the compression
+CHECKSUM_BYTES = 8
 ALL_ATTRIBUTES = Slice(0, 0, of_attributes=True)
 
 
@@ -47,6 +49,7 @@ class SliceQueue:
     ranges: Intervals = ()
     slices: list[Slice] = field(default_factory=list)
     partitions: int = 1
+    absent: set[Slice] = field(default_factory=set)  # slices of which the center had no rows, so checksums save nothing
 
     def __bool__(self) -> bool:
         return bool(self.ranges or self.slices)
@@ -78,13 +81,13 @@ class Compared(NamedTuple):
 
 
 class Comparer:
-    """Compares the slices of all tables of one connection, and sizes them for its speed."""
+    """Compares the slices of all tables of one sender, and sizes them for its line."""
 
     def __init__(self, node: NodeContext, connection: CenterConnection, store: TableRowStore) -> None:
         self._node = node
         self._connection = connection
         self._store = store
-        self._request_bytes = float(min(REQUEST_BYTES_FIRST, connection.link().options.max_rate or INT64_MAX))
+        self.read_bytes = 0  # the total memory of the slices so far
         self._compression: dict[int, float] = {}  # by table id: the latest size on the wire per size in memory
 
     async def step(self, table: DeclaredTable, queue: SliceQueue, mode: Mode) -> Compared | None:
@@ -99,10 +102,10 @@ class Comparer:
         if not queue.slices:
             return None
         try:
-            outcome = await self._compare(table, mapping, queue.slices[-1], mode)
+            outcome = await self._compare(table, mapping, queue.slices[-1], mode, queue.absent)
         except SliceTooLarge as oversized:
             outcome = _smaller_slices(queue.slices[-1], oversized.extent)
-        queue.slices.pop()
+        queue.absent.discard(queue.slices.pop())
         if is_new:  # a slice has a fixed cost in queries and round trips, which a small partition does not repay
             cells = outcome.rows * len(mapping.columns) if isinstance(outcome, Compared) else SMALL_SLICE_CELLS
             queue.partitions = min(PARTITIONS_MAX, 2 * queue.partitions) if cells < SMALL_SLICE_CELLS else 1
@@ -136,7 +139,7 @@ class Comparer:
         queue.ranges = subtract(queue.ranges, ((low, high),))
 
     async def _compare(
-        self, table: DeclaredTable, mapping: TableMapping, piece: Slice, mode: Mode
+        self, table: DeclaredTable, mapping: TableMapping, piece: Slice, mode: Mode, absent: set[Slice]
     ) -> Compared | list[Slice]:
         node = self._node
         bytes_max = min(SLICE_BYTES_MAX, JOINED_RANGE_BYTES * len(piece.within) or SLICE_BYTES_MAX)
@@ -144,16 +147,20 @@ class Comparer:
         await table.confirm_read()
         if isinstance(rows, Extent):
             raise SliceTooLarge(rows)
+        self.read_bytes += rows.nbytes
         # This must follow the read, because expiry may have erased rows during it.
         complete_from = INT64_MIN if piece.of_attributes else table.first_complete()
         counts_surplus = mode.counts_surplus and complete_from <= piece.high
         if not (len(rows) or counts_surplus):
             return Compared(piece, 0, Repaired(), 0)
         version = self._connection.version
-        grid, checksums = await node.world.workers.run(_checksums, mapping, piece, rows, version, pool=Pool.LONG)
+        cells_max = self._connection.sizes.preferred_bytes // CHECKSUM_BYTES
+        grid, checksums = await node.world.workers.run(
+            _checksums, mapping, piece, rows, cells_max, version, pool=Pool.LONG
+        )
         total = checksums.sum(keepdims=True).tobytes()
         question = Compare(self._connection.token, table.key, piece, grid, total)
-        response, size = await self._connection.request(question, Checksums)
+        response, size = (Checksums(b""), 0) if piece in absent else await self._connection.request(question, Checksums)
         if response.cells is None:
             return Compared(piece, len(rows), Repaired(), size)
         if len(response.cells) not in (0, checksums.nbytes):
@@ -166,7 +173,11 @@ class Comparer:
         bounds = mode.overwrites, complete_from if counts_surplus else None, mode.announced
         request = Repair(self._connection.token, table.key, piece, grid, cells, None, *bounds)
         outcome = await self._repair(table, mapping, request, rows, differs)
-        return outcome._replace(size=outcome.size + size) if isinstance(outcome, Compared) else outcome
+        if isinstance(outcome, Compared):
+            return outcome._replace(size=outcome.size + size)
+        if not (response.cells or mode.counts_surplus):  # surplus rows could appear in cells that are not sent
+            absent.update(outcome)
+        return outcome
 
     async def _repair(
         self, table: DeclaredTable, mapping: TableMapping, request: Repair, rows: LinkRows, differs: BoolArray
@@ -175,27 +186,45 @@ class Comparer:
         workers = self._node.world.workers
         piece = request.piece
         sent = await workers.run(_rows_in_cells, mapping, rows, request.grid, differs, pool=Pool.LONG)
-        pieces = sent.nbytes * self._compression.get(table.table.id, 1 / REQUEST_GROWTH) / self._request_bytes
-        if pieces > REQUEST_GROWTH:
-            first, last = request.grid.first, request.grid.last
-            # Dividing in small steps leaves the later slices large if the link turns out to be faster.
-            extent = Extent(REQUEST_GROWTH, len(rows), rows.device_count, first, last, float(last - first))
-            if smaller := divide(piece, extent):
-                return smaller
+        sizes = self._connection.sizes
+        size = int(sent.nbytes * self._compression.get(table.table.id, FIRST_COMPRESSION))
+        if size > sizes.preferred_bytes and (smaller := self._divide_for_line(request, rows, size)):
+            return smaller
         encoded = await workers.run(table.encoder.encode, mapping, sent, pool=Pool.LONG) if len(sent) else None
-        timer = self._node.deadline(REQUEST_MS)
+        size = len(encoded or b"")
+        if size >= MEASURED_BYTES_MIN:
+            self._compression[table.table.id] = size / max(1, sent.nbytes)
+        # Discarding a page costs the encoder its dictionary, so a moderate excess is tolerated.
+        is_too_large = size > min(2 * sizes.preferred_bytes, sizes.limit_bytes)
+        if is_too_large and (smaller := self._divide_for_line(request, rows, size)):
+            table.encoder.reset()
+            return smaller
         try:
             response, size = await self._connection.request(structs.replace(request, rows=encoded), Repaired)
         except TableRefused as refused:
             if refused.reason is not Reason.BUSY:
                 table.encoder.reset()
             raise
-        if encoded is not None and len(encoded) > self._request_bytes / REQUEST_GROWTH:
-            self._compression[table.table.id] = len(encoded) / max(1, sent.nbytes)
-            measured = len(encoded) * min(REQUEST_GROWTH, REQUEST_MS / max(1.0, timer.elapsed_ms))
-            is_slow = timer.passed
-            self._request_bytes = max(REQUEST_BYTES_MIN, measured if is_slow else max(measured, self._request_bytes))
+        except RequestTooLarge as error:
+            table.encoder.reset()
+            if smaller := self._divide_for_line(request, rows, size):
+                return smaller
+            text = f"cannot send a row of {size} bytes at time {request.grid.first}: {error}"
+            raise (
+                semantic_error(text) if error.is_lasting else CallerError(Status.STORAGE_GROUP_NOT_READY, text)
+            ) from None
         return Compared(piece, len(rows), response, size, was_equal=False)
+
+    def _divide_for_line(self, request: Repair, rows: LinkRows, size: int) -> list[Slice]:
+        """Divide the slice of a request whose `size` is too large. Return an empty list if it has only one row."""
+        piece = request.piece
+        if len(piece.within) > 1:
+            halves = piece.within[: len(piece.within) // 2], piece.within[len(piece.within) // 2 :]
+            return [structs.replace(piece, low=half[0][0], high=half[-1][1], within=half) for half in halves]
+        pieces = min(DIVIDED_PIECES_MAX, math.ceil(size / self._connection.sizes.preferred_bytes))
+        first, last = request.grid.first, request.grid.last
+        extent = Extent(pieces, len(rows), rows.device_count, first, last, float(last - first))
+        return divide(structs.replace(piece, within=()), extent)
 
 
 def _smaller_slices(piece: Slice, extent: Extent) -> list[Slice]:
@@ -205,9 +234,9 @@ def _smaller_slices(piece: Slice, extent: Extent) -> list[Slice]:
     return smaller
 
 
-def _checksums(mapping: TableMapping, piece: Slice, rows: LinkRows, version: int) -> tuple[Grid, Array]:
+def _checksums(mapping: TableMapping, piece: Slice, rows: LinkRows, cells_max: int, version: int) -> tuple[Grid, Array]:
     first, last = (int(rows.times.min()), int(rows.times.max())) if len(rows) else (piece.low, piece.low)
-    grid = grid_for(len(rows), rows.device_count, first, last)
+    grid = grid_for(min(len(rows), cells_max * CELL_ROWS_MIN), rows.device_count, first, last)
     return grid, cell_checksums(mapping, rows, grid, version).astype("<u8")
 
 

@@ -17,7 +17,7 @@ from iotdb_cluster.coordinator.links.trackers import BufferedRows, LinkTrackers
 from iotdb_cluster.links.blocks import OutdatedBlocks, rows_of_blocks
 from iotdb_cluster.links.messages import BATCHES_MAX, Append, Appended, Batch, Reason
 from iotdb_cluster.links.pages import ROWS_BYTES_MAX
-from iotdb_cluster.runtime.channels import REQUEST_BYTES_MAX
+from iotdb_cluster.runtime.channels import RequestTooLarge
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.world import Pool
 
@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 KEEP_MS = 120_000  # beyond the link's interval, for which groups buffer rows that the sender does not read
 ATTEMPTS_MAX = 3  # per batch; after that, its rows are compared
 REQUEST_BYTES = 4 * MIB  # unless it has a single batch
-BATCH_BYTES_MAX = REQUEST_BYTES_MAX - MIB
+BATCH_HEADER_BYTES = 16  # besides the name of its table
 
 
 class NewRows:
@@ -77,8 +77,7 @@ class NewRows:
     async def check_declarations(self) -> None:
         """Ask whether the center still has each table as it was declared. Without new rows, nothing else would."""
         tables = self._current_tables().values()
-        for request in _requests({table: (b"", 0) for table in tables if table.declared.mapping is not None}):
-            await self._append(request)
+        await self._send_batches({table: (b"", 0) for table in tables if table.declared.mapping is not None})
 
     async def _send_blocks(self, responses: Sequence[BufferedRows]) -> None:
         unsent: dict[TableBacklog, list[Block]] = {}
@@ -90,8 +89,7 @@ class NewRows:
         for _ in range(ATTEMPTS_MAX):
             await declare_tables(self._node, self._connection, unsent)
             batches = {table: batch for table, blocks in unsent.items() if (batch := await self._encode(table, blocks))}
-            repeated = [table for request in _requests(batches) for table in await self._append(request)]
-            unsent = {table: unsent[table] for table in repeated}
+            unsent = {table: unsent[table] for table in await self._send_batches(batches)}
         for table in unsent:
             table.skip_rows()
 
@@ -103,9 +101,33 @@ class NewRows:
             return await self._node.world.workers.run(_encode, declared, blocks, since, pool=Pool.SHORT)
         except (CallerError, OutdatedBlocks, _NotSendable) as error:  # the comparison reports what is lasting
             logger.debug("new rows of %s are left to a comparison: %r", declared.table.full_name, error)
-            declared.encoder.reset()
-            table.skip_rows()
+            _leave_to_comparison(table)
             return None
+
+    async def _send_batches(self, batches: Mapping[TableBacklog, tuple[bytes, int]]) -> list[TableBacklog]:
+        """Send batches in requests that the line can carry, and return the tables that have to be sent again."""
+        sizes = self._connection.sizes
+        unsent = dict(batches)
+        repeated = []
+        count_max = BATCHES_MAX
+        while unsent:
+            request = _first_batches(unsent, count_max, min(REQUEST_BYTES, sizes.limit_bytes))
+            first, (data, _) = next(iter(request.items()))
+            try:
+                if len(data) > sizes.limit_bytes:
+                    _leave_to_comparison(first)
+                else:
+                    repeated += await self._append(request)
+            except RequestTooLarge:
+                if len(request) > 1:
+                    count_max = len(request) // 2
+                    continue
+                if not data:
+                    raise
+                _leave_to_comparison(first)
+            for table in request:
+                del unsent[table]
+        return repeated
 
     async def _append(self, batches: Mapping[TableBacklog, tuple[bytes, int]]) -> list[TableBacklog]:
         """Send batches in one request, and return the tables whose rows have to be encoded and sent again."""
@@ -129,7 +151,13 @@ class NewRows:
 
 
 class _NotSendable(Exception):
-    """Raised for rows of a table that is stopped, or that do not fit in a request."""
+    """Raised for rows of a table that is stopped, or that do not fit in a page."""
+
+
+def _leave_to_comparison(table: TableBacklog) -> None:
+    """Give up a table's batch. A comparison will send its rows, in slices of any size."""
+    table.declared.encoder.reset()
+    table.skip_rows()
 
 
 def _encode(declared: DeclaredTable, blocks: Sequence[Block], since: int) -> tuple[bytes, int] | None:
@@ -138,9 +166,9 @@ def _encode(declared: DeclaredTable, blocks: Sequence[Block], since: int) -> tup
     rows = rows_of_blocks(declared.mapping, blocks, since)
     if rows is None:
         return None
-    if rows.nbytes > ROWS_BYTES_MAX or len(data := declared.encoder.encode(declared.mapping, rows)) > BATCH_BYTES_MAX:
+    if rows.nbytes > ROWS_BYTES_MAX:
         raise _NotSendable
-    return data, len(rows)
+    return declared.encoder.encode(declared.mapping, rows), len(rows)
 
 
 def _chunks(responses: Sequence[BufferedRows]) -> Iterator[Sequence[BufferedRows]]:
@@ -149,15 +177,15 @@ def _chunks(responses: Sequence[BufferedRows]) -> Iterator[Sequence[BufferedRows
     yield [response for response in responses if not response.has_more]
 
 
-def _requests(batches: Mapping[TableBacklog, tuple[bytes, int]]) -> Iterator[dict[TableBacklog, tuple[bytes, int]]]:
+def _first_batches(
+    batches: Mapping[TableBacklog, tuple[bytes, int]], count_max: int, bytes_max: int
+) -> dict[TableBacklog, tuple[bytes, int]]:
+    """Return the first batch, and as many further ones as fit in the same request."""
     request: dict[TableBacklog, tuple[bytes, int]] = {}
     size = 0
     for table, batch in batches.items():
-        if request and (size + len(batch[0]) > REQUEST_BYTES or len(request) == BATCHES_MAX):
-            yield request
-            request = {}
-            size = 0
+        size += len(batch[0]) + len(table.declared.name) + BATCH_HEADER_BYTES
+        if request and (size > bytes_max or len(request) == count_max):
+            break
         request[table] = batch
-        size += len(batch[0])
-    if request:
-        yield request
+    return request

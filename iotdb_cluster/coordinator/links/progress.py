@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import logging
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from iotdb_cluster.cluster.transport.link_messages import LinkedTableStatus, LinkState, LinkStatus, TableVerification
 from iotdb_cluster.common.link_records import Link
 from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.tables.catalog import Table
+
+logger = logging.getLogger(__name__)
 
 _WORST_FIRST = (LinkState.FAILING, LinkState.HELD, LinkState.CATCHING_UP)
 
@@ -64,9 +67,27 @@ class LinkProgress:
     def table(self, table_id: int) -> TableProgress:
         return self.tables.setdefault(table_id, TableProgress(self.complete_until_ms))
 
-    @property
-    def is_round_awaited(self) -> bool:
-        return any(waiter.round > self.rounds for waiter in self.waiters.values())
+    def is_awaited_after(self, round_number: int) -> bool:
+        """Return whether a statement needs a later round than this one."""
+        return any(waiter.round > round_number for waiter in self.waiters.values())
+
+    def record_connection(self) -> None:
+        """Record that the center has accepted a connection."""
+        if not self.is_connected:
+            logger.info("link %s is connected to %s", self.link.name, self.link.url)
+            for table in self.tables.values():
+                table.is_catching_up = True  # until the sender has checked what the center still has
+        self.is_connected = True
+        self.error = None
+        self.is_error_lasting = False
+
+    def clear_completeness(self, tables: Iterable[TableProgress]) -> None:
+        """Record that the center may lack rows of any age in these tables."""
+        self.complete_until_ms = None
+        for table in tables:
+            table.complete_until_ms = None
+            table.complete_round = 0
+            table.is_catching_up = True
 
     def status(self, link: Link, tables: Sequence[Table]) -> LinkStatus:
         """Return the status of a link and its present `tables`, and of those that were dropped."""

@@ -7,6 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from msgspec import structs
+
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.link_messages import SITE_CONTACTS, SiteContact
 from iotdb_cluster.common.errors import CallerError, Status
@@ -30,6 +32,7 @@ logger = logging.getLogger(__name__)
 CONTACT_RECORD_MS = 60_000  # between the records of a site's contacts in the meta group
 PROBLEMS_RECORD_MS = 5_000  # the same if its problems have changed
 INLINE_REQUEST_BYTES_MAX = MIB
+BUNDLE_MS = 2_000  # after this, the remaining requests of a bundle have to be sent again
 _UNKNOWN_EDGE = (
     "the center has since had a connection of this site that this edge does not know: this edge was rolled back, "
     "copied or replaced"
@@ -97,11 +100,30 @@ class SiteReceiver:
             module = await self._services.load("site_tables")
             self._tables = self._tables or module.SiteTables(self._services, self._writes, self._count_rows)
         current = self._connected(site.name, request.token)
-        response = await self._tables.respond(current, request, version)
+        if isinstance(request, messages.Bundle):
+            response = await self._respond_to_bundle(self._tables, current, request, version)
+        else:
+            response = await self._tables.respond(current, request, version)
         # An edge releases what is acknowledged, so a connection that was replaced meanwhile must get no such response.
         site = current()
         await self._record_contact(site, request, size)
+        if isinstance(response, messages.Appended) and _asks_for_time(request):
+            return structs.replace(response, now_ms=self._stated_time_ms(version))
         return response
+
+    async def _respond_to_bundle(
+        self, tables: SiteTables, current: Callable[[], Site], bundle: messages.Bundle, version: int
+    ) -> Response:
+        patience = self._node.deadline(BUNDLE_MS)
+        responses = []
+        for request in bundle.requests:
+            responses.append(await tables.respond(current, structs.replace(request, token=bundle.token), version))
+            if patience.passed:
+                break
+        return messages.Bundled(tuple(responses))
+
+    def _stated_time_ms(self, version: int) -> int | None:
+        return self._node.world.clock.wall_ms() if version >= messages.VERSION_2 else None
 
     def _connected(self, name: str, token: str) -> Callable[[], Site]:
         """Return a function that returns the site's present record, or raises once the connection is replaced."""
@@ -129,7 +151,8 @@ class SiteReceiver:
         if connection is None:
             return Refusal(Reason.UNAVAILABLE, "the center has closed this connection")
         settle_ms = await self._writes.delay_ms(site.name, connection.number) if connection.number > 1 else 0
-        return Welcome(min(hello.version, highest_version(node)), connection, precision, settle_ms)
+        version = min(hello.version, highest_version(node))
+        return Welcome(version, connection, precision, settle_ms, self._stated_time_ms(version))
 
     def _traffic_of(self, site: Site) -> _Traffic:
         traffic = self._traffic.get(site.name)
@@ -166,6 +189,13 @@ class SiteReceiver:
 
     async def _serve_contacts(self, _request: None, _deadline: Deadline) -> list[SiteContact]:
         return self.contacts()
+
+
+def _asks_for_time(request: Request) -> bool:
+    """Return whether the response states the center's time. The frequent ones to plain rows stay small."""
+    return isinstance(request, messages.Append) and (
+        request.report is not None or not any(batch.rows for batch in request.batches)
+    )
 
 
 def _encoded_refusal(reason: Reason, message: str) -> bytes:

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Mapping
-from functools import reduce
+from collections.abc import Iterator, Mapping
+from functools import partial, reduce
+from itertools import islice
 from operator import or_
 
-from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.limits import INT64_MAX, MIB
 from iotdb_cluster.common.time_ranges import Intervals, unite
 from iotdb_cluster.coordinator.links.backlog import TableBacklog, declare_tables
+from iotdb_cluster.coordinator.links.bundles import Step
 from iotdb_cluster.coordinator.links.claims import Claims
 from iotdb_cluster.coordinator.links.comparison import Comparer
 from iotdb_cluster.coordinator.links.connection import CenterConnection
@@ -25,6 +27,7 @@ from iotdb_cluster.coordinator.links.tables import TableRowStore
 from iotdb_cluster.coordinator.links.trackers import LinkTrackers
 from iotdb_cluster.coordinator.links.verification import Verification
 from iotdb_cluster.data.link_tracking import TableChanges, TrackedTable
+from iotdb_cluster.links.messages import BUNDLED_REQUESTS_MAX, VERSION_2
 from iotdb_cluster.links.schemas import table_names
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.links import linked_tables
@@ -41,16 +44,16 @@ RENEWAL_MS = 3_600_000  # between connections, so that a rollback of either end 
 BUSY_RENEWAL_MS = 120_000  # the same while rows are sent, ...
 BUSY_RENEWAL_INTERVALS = 30  # ... unless this many intervals are longer
 PUBLISH_MS = 200  # between updates of the status during comparisons
+BUNDLED_BYTES_MAX = 2 * MIB  # of slices in memory, from which no more tables join a bundle
+BUNDLED_BYTES_PER_SENT = 4  # the same, as a multiple of the preferred size of a request
 VERIFICATION_MS = 86_400_000
 VERIFIED_SPAN_MS = 7 * 86_400_000
 
 
 class Sender:
-    """Sends the changes of a link until its connection fails. A new sender starts from the trackers alone."""
+    """Sends the changes of a link. It outlasts a cut line. A new sender starts from the trackers alone."""
 
-    def __init__(
-        self, services: LinkServices, progress: LinkProgress, connection: CenterConnection, settle_ms: int
-    ) -> None:
+    def __init__(self, services: LinkServices, progress: LinkProgress, connection: CenterConnection) -> None:
         self._node = node = services.refreshing.node
         self._clock = node.world.clock
         self._progress = progress
@@ -61,18 +64,23 @@ class Sender:
         report_period_ms = max(IDLE_REPORT_MS, self._interval_ms + BUSY_INTERVAL_MS)
         self._reporter = Reporter(self._clock, connection, progress, report_period_ms)
         self._new_rows = NewRows(node, connection, self._trackers, self._current_tables, self._reporter.take_changed)
-        self._claims = Claims(node, self._trackers, self._new_rows, self._send_rows)
-        self._tables: dict[int, TableBacklog] = {}
-        self._catalog_index = -1
-        self._settled_ms = self._clock.monotonic_ms() + settle_ms if settle_ms else None
-        self._round: tuple[int, int] | None = None  # the number and wall-clock start of a round that has all changes
-        self._round_due_ms = 0.0
-        self._rows_sent_ms = -math.inf
-        self._recorded_ms = -math.inf
-        self._published_ms = -math.inf
-        self._is_renewed = False
-        self._renewed_rows = 0
-        self._verification: Verification | None = None
+        self.claims = Claims(node, self._trackers, self._new_rows, self._send_rows)
+        self._tables: dict[int, TableBacklog] = {}  # by id, in the order of their next turns
+        self._catalog_index = -1  # the meta index at which `_tables` last followed the catalog
+        self._verification: Verification | None = None  # the one in progress
+        self._last_round = progress.rounds  # the number of the last round that this sender began
+        # The number and the wall-clock start of that round, if the backlog has all changes before it.
+        # A table whose backlog is empty is then complete up to that time.
+        self._round: tuple[int, int] | None = None
+        # The connection on which the center last confirmed the declarations. It may have lost rows before a later one.
+        self._checked_token = connection.token
+        self._renewed_rows = 0  # the total of the sent rows at the last renewal of the connection
+        # The remaining fields are monotonic times.
+        self._checked_ms = self._clock.monotonic_ms()  # of the last check of the declarations
+        self._round_due_ms = 0.0  # of the next round, unless a statement or a changed table needs it sooner
+        self._rows_sent_ms = -math.inf  # of the last read of the buffers; -inf makes the next one due at once
+        self._recorded_ms = -math.inf  # of the last record of the progress in the meta group
+        self._published_ms = -math.inf  # of the last update of the status
 
     async def run(self) -> None:
         """Send changes until an error is raised."""
@@ -83,9 +91,10 @@ class Sender:
             if self._is_renewal_due():
                 await self._renew()
             if (
-                now_ms >= self._round_due_ms
-                or self._progress.is_round_awaited
-                or self._tracked() != self._claims.tables
+                now_ms >= self._next_round_ms()
+                or self._progress.is_awaited_after(self._last_round)
+                or self._tracked() != self.claims.tables
+                or not self.claims.is_latest
             ):
                 await self._begin_round()
             elif now_ms - self._rows_sent_ms >= min(self._interval_ms, BUSY_INTERVAL_MS if has_worked else math.inf):
@@ -98,8 +107,7 @@ class Sender:
                 await self._wait()
 
     async def _renew(self) -> None:
-        await self._connection.open()  # every request of the previous connection has been answered
-        self._is_renewed = True
+        await self._connection.renew()
         self._renewed_rows = self._sent_rows()
 
     def _sent_rows(self) -> int:
@@ -141,60 +149,86 @@ class Sender:
         if await self._new_rows.send():
             self._rows_sent_ms = -math.inf
 
+    async def _check_declarations(self) -> None:
+        await self._new_rows.check_declarations()
+        self._checked_token = self._connection.token
+        self._checked_ms = self._clock.monotonic_ms()
+
+    def _is_check_due(self) -> bool:
+        """Return whether the center may have lost a table without saying so. From version 2 on, it checks reports."""
+        is_old = self._clock.monotonic_ms() - self._checked_ms >= max(IDLE_REPORT_MS, self._interval_ms)
+        return self._checked_token != self._connection.token or (is_old and self._connection.version < VERSION_2)
+
     # --- rounds -------------------------------------------------------------------------------------------------------
 
     async def _begin_round(self) -> None:
         """Claim the changes so far, send their buffered rows, and add the others to the backlog."""
         node = self._node
-        is_awaited = self._progress.is_round_awaited
+        is_awaited = self._progress.is_awaited_after(self._last_round)
         self._progress.rounds += 1
+        self._last_round = self._progress.rounds
         started = self._progress.rounds, self._clock.wall_ms()
         began_ms = self._clock.monotonic_ms()
         await self._connection.confirm()
         await self._release()
-        if is_awaited or self._is_renewed:
-            self._is_renewed = False
-            await self._new_rows.check_declarations()
+        if is_awaited:
+            await self._check_declarations()
         # The center's version of a table may ask for a comparison of all times.
         await declare_tables(node, self._connection, self._current_tables().values())
         tracked = self._tracked()
         slots = node.meta.state.members_changed
         groups = (await self._trackers.read(tracked)).values()
-        has_settled = self._settled_ms is not None and began_ms >= self._settled_ms
+        settled_ms = self._connection.settled_ms
+        has_settled = settled_ms is not None and began_ms >= settled_ms
         is_claim = (
             has_settled
-            or (tracked, slots) != (self._claims.tables, self._claims.members_changed)
+            or not self.claims.is_latest
+            or (tracked, slots) != (self.claims.tables, self.claims.members_changed)
             or any(not group.is_current or any(group.pending.values()) for group in groups)
         )
-        delivered, undelivered = await self._claims.claim(tracked, slots, has_settled) if is_claim else ({}, {})
+        delivered, undelivered = await self.claims.claim(tracked, slots, has_settled) if is_claim else ({}, {})
         for key, table in self._current_tables().items():
             changes = delivered.get(key, TableChanges()), undelivered.get(key, TableChanges())
             table.add(*changes, is_claim=is_claim, is_awaited=is_awaited)
-        if has_settled:
-            self._settled_ms = None
+        if has_settled and self._connection.settled_ms == settled_ms:  # the line may have been cut again
+            self._connection.settled_ms = None
         await self._release()
         await self._connection.confirm()
         # Changes that were moving between groups with their slots may have been missed.
         is_moving = slots != node.meta.state.members_changed or any(group.is_receiving for group in groups)
-        self._round = None if is_moving or self._settled_ms is not None else started
+        self._round = None if is_moving or self._connection.settled_ms is not None else started
         pause_ms = UNSETTLED_ROUND_MS if is_moving and self._progress.waiters else max(ROUND_MS, self._interval_ms)
-        self._round_due_ms = min(began_ms + pause_ms, self._settled_ms or math.inf)
+        self._round_due_ms = began_ms + pause_ms
+
+    def _next_round_ms(self) -> float:
+        return min(self._round_due_ms, self._connection.settled_ms or math.inf)
 
     async def _release(self) -> None:
         """Release the claimed changes that the center has, unless a delayed write could still overwrite them."""
-        if self._settled_ms is None:
-            await self._claims.release(self._tables)
+        if self._connection.settled_ms is None:
+            await self.claims.release(self._tables)
 
     # --- comparisons --------------------------------------------------------------------------------------------------
 
     async def _work(self) -> bool:
-        """Do one step of the backlog of the next table, or else of a verification. Return False if there is none."""
-        for key, table in self._current_tables().items():
-            if (step := table.next_step()) is not None:
+        """Do one step of the backlogs of the next tables, or else of a verification. Return False if there is none."""
+        return await self._connection.bundler.run(self._bundled(self._backlog_steps())) or await self._verify()
+
+    def _backlog_steps(self) -> Iterator[Step]:
+        for key, table in list(self._current_tables().items()):
+            if key in self._tables and (step := table.next_step()) is not None:
                 self._tables[key] = self._tables.pop(key)  # tables take turns
-                await table.run(step)
-                return True
-        return await self._verify()
+                yield partial(table.run, step)
+
+    def _bundled(self, steps: Iterator[Step]) -> Iterator[Step]:
+        """Yield steps until those that have begun hold enough rows for a request, or have taken half of its time."""
+        sizes = self._connection.sizes
+        patience = self._node.deadline(sizes.duration_ms / 2)
+        end_bytes = self._comparer.read_bytes + min(BUNDLED_BYTES_MAX, BUNDLED_BYTES_PER_SENT * sizes.preferred_bytes)
+        for step in islice(steps, BUNDLED_REQUESTS_MAX):
+            yield step
+            if patience.passed or self._comparer.read_bytes >= end_bytes or self._connection.version < VERSION_2:
+                return
 
     async def _verify(self) -> bool:
         progress = self._progress
@@ -206,12 +240,17 @@ class Sender:
             if (ranges := self._due_ranges() if waiter is None else waiter.verified) is None:
                 return False
             self._verification = Verification(self._comparer, self._tables, ranges, self._pending_times, waiter)
-        if not self._verification.is_done:
-            return await self._verification.step(self._tables, self._clock.monotonic_ms())
+        if (results := self._verification.results(self._tables)) is None:
+            steps = self._verification.steps(self._tables, self._clock.monotonic_ms())
+            return await self._connection.bundler.run(self._bundled(steps))
+        if self._is_check_due():
+            await self._check_declarations()
+            if any(table.awaits_declaration for table in self._tables.values()):
+                return True
         if waiter is None:
             await self._record_progress(self._clock.wall_ms())
         else:
-            waiter.results = self._verification.results
+            waiter.results = results
         self._verification = None
         return True
 
@@ -233,14 +272,17 @@ class Sender:
     async def _publish(self) -> None:
         """Update the link's status, tell the center if that is due, and then wake the statements that are waiting."""
         progress = self._progress
+        if self._is_check_due() and any(table.is_complete for table in self._tables.values()):
+            await self._check_declarations()
         tables = list(self._current_tables().values())
-        started = self._round if self._tracked() == self._claims.tables else None
+        is_claimed = self._tracked() == self.claims.tables and self._connection.settled_ms is None
+        started = self._round if is_claimed else None
         for table in tables:
             table.publish()
             if started is not None and table.is_complete:
                 table.progress.complete_round, table.progress.complete_until_ms = started
             behind_ms = self._clock.wall_ms() - (table.progress.complete_until_ms or 0)
-            is_recent = behind_ms <= 2 * max(ROUND_MS, self._interval_ms)
+            is_recent = abs(behind_ms) <= 2 * max(ROUND_MS, self._interval_ms)
             table.progress.is_catching_up = not (is_recent and (table.is_complete or table.progress.complete_round))
         rounds = [max(table.progress.complete_round, table.progress.error_round) for table in tables]
         complete_round = 0 if started is None else min([started[0], *rounds])
@@ -262,7 +304,7 @@ class Sender:
 
     async def _wait(self) -> None:
         """Wait until something is due, a statement asks for a round, or a buffer is filling up."""
-        due_ms = min(self._round_due_ms, self._rows_sent_ms + self._interval_ms, self._reporter.due_ms)
+        due_ms = min(self._next_round_ms(), self._rows_sent_ms + self._interval_ms, self._reporter.due_ms)
         wait_ms = max(1.0, due_ms - self._clock.monotonic_ms())  # after rounding, nothing may be due at `due_ms`
         if self._verification is not None or not all(table.is_complete for table in self._tables.values()):
             wait_ms = min(wait_ms, RESTING_CHECK_MS)

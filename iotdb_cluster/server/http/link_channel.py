@@ -17,7 +17,14 @@ import msgspec
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.common.limits import KIB, LINK_IDLE_MS_MAX, MIB
 from iotdb_cluster.common.link_addresses import check_address
-from iotdb_cluster.runtime.channels import LINK_CONTENT_TYPE, LINK_PATH, RESPONSE_BYTES_MAX, ChannelError, Endpoint
+from iotdb_cluster.runtime.channels import (
+    LINK_CONTENT_TYPE,
+    LINK_PATH,
+    RESPONSE_BYTES_MAX,
+    ChannelError,
+    Endpoint,
+    RequestTooLarge,
+)
 from iotdb_cluster.runtime.sockets import certificate_problem, create_context, unacknowledged_bytes
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import Pool, Workers
@@ -183,7 +190,8 @@ class HttpChannel:
             text = (
                 f"{url} refused the user {self._endpoint.user}" if status in (401, 403) else f"{url} refused a request"
             )
-            return ChannelError(f"{text} with HTTP status {status}{reason}: {_LASTING_ADVICE[status]}", is_lasting=True)
+            kind = RequestTooLarge if status == 413 else ChannelError
+            return kind(f"{text} with HTTP status {status}{reason}: {_LASTING_ADVICE[status]}", is_lasting=True)
         text = f"{url} does not respond as a center, but with HTTP status {status}{reason}: {_NO_CENTER}"
         return ChannelError(text, is_lasting=True)
 

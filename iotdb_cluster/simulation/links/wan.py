@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -13,11 +14,12 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.runtime.channels import Channel, ChannelError, Endpoint
+from iotdb_cluster.runtime.channels import Channel, ChannelError, Endpoint, RequestTooLarge
 from iotdb_cluster.simulation.links.clusters import SimulatedCluster
 
 FAILURE_S: Final = (0.01, 1.0)  # the time after which a sender notices a loss
 NEW_NODE_SHARE: Final = 0.02  # of the requests; a load balancer gives a new TCP connection to another node
+HEADER_BYTES: Final = 300  # of HTTP and TCP, in each direction
 _LASTING: Final = (Status.WRONG_LOGIN_PASSWORD, Status.NO_PERMISSION)
 
 
@@ -50,6 +52,9 @@ class SimulatedWan:
         self.center = center
         self.random = random.Random(f"wan:{center.simulation.seed}")
         self.round_trip_ms = 20.0
+        self.bytes_per_s = math.inf
+        self.connection_ms = math.inf  # after this, a connection is cut
+        self.body_bytes_max = math.inf  # a proxy refuses larger requests
         self.is_cut = False
         self.fate_of: Callable[[bytes], Fate] = lambda _: Fate.DELIVERED
         self.requests: list[SentRequest] = []
@@ -83,7 +88,9 @@ class SimulatedWan:
         fate = Fate.LOST if self.is_cut else self.fate_of(request.body)
         simulation.trace("wan", request.node, len(request.body), fate.name)
         self.requests.append(request)
-        await asyncio.sleep(self.round_trip_ms / 2_000)
+        await self._transmit(request.body)
+        if len(request.body) > self.body_bytes_max:
+            raise RequestTooLarge("a proxy has refused the request with HTTP status 413", is_lasting=True)
         if fate is Fate.HELD:
             self.held.append(request)
         elif fate is not Fate.LOST:
@@ -91,13 +98,17 @@ class SimulatedWan:
             if fate is Fate.ABANDONED:
                 raise ChannelError("the connection was reset")
             await asyncio.wait([delivery])
-            await asyncio.sleep(self.round_trip_ms / 2_000)
+            response = delivery.result()
+            await self._transmit(response if isinstance(response, bytes) else b"")
             if fate is Fate.DELIVERED and not self.is_cut:
-                if isinstance(response := delivery.result(), CallerError):
+                if isinstance(response, CallerError):
                     raise ChannelError(response.message, is_lasting=response.code in _LASTING)
                 return response
         await asyncio.sleep(self.random.uniform(*FAILURE_S))
         raise ChannelError("the center cannot be reached")
+
+    async def _transmit(self, body: bytes) -> None:
+        await asyncio.sleep(self.round_trip_ms / 2_000 + (HEADER_BYTES + len(body)) / self.bytes_per_s)
 
 
 class _SimulatedChannel:
@@ -105,13 +116,17 @@ class _SimulatedChannel:
         self._wan = wan
         self._endpoint = endpoint
         self._node = ""
+        self._opened_ms = 0.0
 
     async def post(self, body: bytes, timeout_ms: float) -> bytes:
         wan = self._wan
+        now_ms = 1000 * asyncio.get_running_loop().time()
+        if not self._node or now_ms >= self._opened_ms + wan.connection_ms:  # HTTP replaces an idle one unnoticed
+            self._opened_ms = now_ms
         if self._node not in wan.center.members or wan.random.random() < NEW_NODE_SHARE:
             self._node = wan.random.choice(wan.center.members)
         try:
-            async with asyncio.timeout(timeout_ms / 1000):
+            async with asyncio.timeout(min(timeout_ms, self._opened_ms + wan.connection_ms - now_ms) / 1000):
                 return await wan.carry(SentRequest(self._endpoint, self._node, body))
         except TimeoutError:
             raise ChannelError("the center has not responded in time") from None

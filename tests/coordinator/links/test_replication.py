@@ -170,12 +170,13 @@ def test_new_rows_go_first_after_an_outage(pair: LinkedClusters) -> None:
     pair.link("max_rate='2KB'")
     pair.flush()
     pair.wan.is_cut = True
+    pair.wait(150_000, 160_000)  # the buffers are given up
     insert(pair.edge, range(0, 40 * WEEK_MS, WEEK_MS))
-    pair.wait(45_000)
+    pair.wait(15_000)
     status = link_status(pair.edge)
     assert status["state"] == "CONNECTING"
     assert status["unsent"].startswith("1970-01-01")
-    assert status["lag_ms"] >= 45_000
+    assert status["lag_ms"] >= 120_000
     with pytest.raises(CallerError, match="cannot be reached"):
         pair.flush()
     pair.wan.is_cut = False
