@@ -34,6 +34,7 @@ class Features(NamedTuple):
     expiry_grace: bool  # shortened TTLs and clock steps erase points only after a grace period
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
     suspect_windows: bool  # a materialized view records the windows that 0.6.0 may have miscomputed
+    link_selections: bool  # links record what their statements select, and centers hold deletes without such a record
     link_messages_2: bool  # links and sites can use version 2 of their messages
     column_bindings: bool  # a center records the columns of each site, and counts their renames
     cluster_id: bool  # the meta group stores a random identity of the cluster
@@ -47,6 +48,7 @@ FEATURE_LEVELS: Final = {
     "expiry_grace": 7,
     "line_sources": 6,
     "suspect_windows": 9,
+    "link_selections": 9,
     "link_messages_2": 9,
     "column_bindings": 9,
     "cluster_id": 9,
