@@ -21,9 +21,8 @@ from iotdb_cluster.cluster.replicas import (
     wait_until_current,
 )
 from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer, FileFetcher, listed_files
-from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.transport import OFFER_REMAINS, Deadline, RemainsOffer, ShardRemains
 from iotdb_cluster.cluster.transport.messages import ShardCopyRequest
-from iotdb_cluster.cluster.transport.salvage_messages import OFFER_REMAINS, RemainsOffer, ShardRemains
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_partition

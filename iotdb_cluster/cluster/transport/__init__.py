@@ -30,7 +30,14 @@ from iotdb_cluster.cluster.transport.proposals import (
     RetryStep,
     step_after,
 )
-from iotdb_cluster.cluster.transport.receipt_messages import TRACE_RESULTS, ResultFate, TraceResults
+from iotdb_cluster.cluster.transport.receipt_messages import (
+    TRACE_BATCHES,
+    TRACE_RESULTS,
+    ResultFate,
+    TraceBatches,
+    TracedBatch,
+    TraceResults,
+)
 from iotdb_cluster.cluster.transport.rollup_messages import (
     AWAIT_REFRESH,
     READ_TRACKER,
@@ -42,6 +49,7 @@ from iotdb_cluster.cluster.transport.rollup_messages import (
     RollupStatus,
     TrackerResponse,
 )
+from iotdb_cluster.cluster.transport.salvage_messages import OFFER_REMAINS, RemainsOffer, ShardRemains
 from iotdb_cluster.cluster.transport.schema_messages import (
     READ_SCHEMA,
     ReadSchema,
@@ -66,6 +74,7 @@ __all__ = [
     "COUNT_POINTS",
     "GROUP_PREFIX",
     "INCARNATIONS_MAX",
+    "OFFER_REMAINS",
     "READ_BUFFER",
     "READ_LINK_TRACKERS",
     "READ_SCHEMA",
@@ -73,6 +82,7 @@ __all__ = [
     "REPLICA_EMPTY_SHARDS",
     "REPLICA_LIVE_HASHES",
     "ROLLUP_STATUS",
+    "TRACE_BATCHES",
     "TRACE_RESULTS",
     "AwaitBuffer",
     "AwaitRefresh",
@@ -98,6 +108,7 @@ __all__ = [
     "ReadTracker",
     "RefreshFailure",
     "RefreshOutcome",
+    "RemainsOffer",
     "ReplicaCensus",
     "RequestIds",
     "RequestT",
@@ -106,7 +117,10 @@ __all__ = [
     "RetryStep",
     "RollupStatus",
     "SchemaResponse",
+    "ShardRemains",
+    "TraceBatches",
     "TraceResults",
+    "TracedBatch",
     "TrackerResponse",
     "Waits",
     "encode_body",

@@ -7,8 +7,7 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.cluster.transport.receipt_messages import TRACE_BATCHES, TraceBatches, TracedBatch
+from iotdb_cluster.cluster.transport import TRACE_BATCHES, Deadline, TraceBatches, TracedBatch
 from iotdb_cluster.common.limits import RECEIPT_LIFETIME_MS
 from iotdb_cluster.coordinator.corrections.issued_receipts import POLL_MS, SETTLE_MS_MAX, IssuedReceipt
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef

@@ -14,8 +14,7 @@ from typing import TypeAlias
 from msgspec import UNSET, structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import ResultFate
-from iotdb_cluster.cluster.transport.receipt_messages import TRACE_BATCHES, TraceBatches, TracedBatch
+from iotdb_cluster.cluster.transport import TRACE_BATCHES, ResultFate, TraceBatches, TracedBatch
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.coordinator.corrections.batch_attempts import BatchAttempt
