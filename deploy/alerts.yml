@@ -185,6 +185,16 @@ groups:
           description: >-
             SHOW SITES has its last contact, and SHOW LINKS at the edge has the cause.
 
+      - alert: IotdbSiteSilent
+        # Unlike the lag, this does not depend on the edge's clock.
+        expr: min by (job, site) (iotdb_site_silence_seconds) > 300 + 3 * max by (job, site) (iotdb_site_interval_seconds)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The site {{ $labels.site }} has sent nothing for {{ $value | humanizeDuration }}"
+          description: >-
+            Check the edge and its network. SHOW LINKS at the edge has the cause.
+
       - alert: IotdbSiteHasProblems
         expr: max by (job, site) (iotdb_site_problems) > 0
         for: 5m

@@ -29,6 +29,7 @@ class Relay:
         self.is_cut = False  # new connections are closed at once
         self.drops_responses = False  # requests take effect, but their connections end instead of a response
         self.connections = 0
+        self.connection_s = math.inf  # after this, a connection is cut
         self.delay_s = 0.0
         self.requests = 0
         self.forwarded_bytes = 0
@@ -76,7 +77,11 @@ class Relay:
                 self._sockets.update((client, server))
                 responses = threading.Thread(target=self._forward, args=(server, client, True), daemon=True)
                 responses.start()
+                cut = threading.Timer(self.connection_s, _shut_down, (client, server))
+                if math.isfinite(self.connection_s):
+                    cut.start()
                 self._forward(client, server, False)
+                cut.cancel()
                 responses.join()
                 self._sockets.difference_update((client, server))
                 self._speakers.pop(frozenset((client, server)), None)

@@ -14,11 +14,12 @@ from bench.harness.launcher import FAILURES
 from bench.harness.report import print_heading, print_result, print_row
 from bench.history.run import WrongResult
 from bench.links import bulk, live
+from bench.links.poor_lines import poor_lines
 from bench.shapes.data import GENERATORS
 
 PARTS = {
     part.__name__: part
-    for part in (live.live, live.clocks, live.idle, live.sites, bulk.backfill, bulk.outage, bulk.shapes)
+    for part in (live.live, live.clocks, live.idle, live.sites, bulk.backfill, bulk.outage, bulk.shapes, poor_lines)
 }
 SIZES = {"devices": 1_000, "sites": 100, "seconds": 60, "scale": 0.1}
 

@@ -100,8 +100,9 @@ class Node:
 class Network(ExitStack):
     """A center, and the edges and relays that are added to it. They stop at the end of a `with` block."""
 
-    def __init__(self) -> None:
+    def __init__(self, center_checkout: Path | None = None) -> None:
         super().__init__()
+        self._center_checkout = center_checkout
         self._nodes: list[Node] = []
         self._sites = 0
 
@@ -109,14 +110,14 @@ class Network(ExitStack):
         with ExitStack() as stack:
             keys = make_certificate(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="iotdb-bench-"))))
             self._certificate = keys["rpc_tls_certificate"]
-            self.center = Node(stack, "fleet", rpc_tls_optional="true", **keys)
+            self.center = Node(stack, "fleet", checkout=self._center_checkout, rpc_tls_optional="true", **keys)
             self.push(stack.pop_all())
         self._nodes.append(self.center)
         return self
 
-    def edge(self) -> Node:
+    def edge(self, checkout: Path | None = None) -> Node:
         """Start an edge with an empty table of meters."""
-        self._nodes.append(node := Node(self, "plant"))
+        self._nodes.append(node := Node(self, "plant", checkout=checkout))
         node.sql(METERS)
         return node
 

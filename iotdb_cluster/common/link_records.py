@@ -100,6 +100,13 @@ class Link(msgspec.Struct, frozen=True):
     gaps: tuple[tuple[int, Intervals], ...] = ()
     last_older_table: int = 0
     copies: tuple[TableCopy, ...] | UnsetType = UNSET  # in the order of their table ids
+    # The center may have lost rows since `complete_until_ms`. That time still limits how long expiry waits.
+    is_incomplete: bool | UnsetType = UNSET
+
+    @property
+    def proven_until_ms(self) -> int | None:
+        """The time before which the center still has all changes, if one is known."""
+        return None if self.is_incomplete else self.complete_until_ms
 
     def copy_of(self, table_id: int) -> TableCopy:
         return next((copy for copy in self.copies or () if copy.table == table_id), TableCopy(table_id))
@@ -147,6 +154,13 @@ class SiteReport(msgspec.Struct, frozen=True, array_like=True):
     problems: tuple[str, ...] = ()
 
 
+class TableVersions(msgspec.Struct, frozen=True):
+    """The versions of a center's tables to which the reports of one site refer. Since level 9."""
+
+    by_name: dict[str, str] = {}
+    told_ms: int = 0  # when the edge was last told of a changed version; a report up to this time proves nothing
+
+
 class Site(msgspec.Struct, frozen=True):
     """A center's record of one edge, whose rows have the site's name in the column `tag`.
 
@@ -169,6 +183,7 @@ class Site(msgspec.Struct, frozen=True):
     report: SiteReport = SiteReport()
     tables: tuple[SiteTable, ...] = ()
     bindings: dict[str, ColumnBindings] | UnsetType = UNSET  # by table name, also for refused tables
+    versions: TableVersions | UnsetType = UNSET
 
     def bindings_of(self, table: str) -> ColumnBindings | None:
         return (self.bindings or {}).get(table)

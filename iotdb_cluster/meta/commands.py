@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
+from iotdb_cluster.common.link_records import TableVersions
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common.link_records import (
@@ -496,6 +497,12 @@ class RecordLinkProgress(_Command, tag="record_link_progress"):
     verified_ms: int | None
 
 
+class MarkLinkIncomplete(_Command, tag="mark_link_incomplete"):
+    """Record that a center may lack rows of any age, until the link next records its progress. Since level 9."""
+
+    link: int
+
+
 class RecordLinkGap(_Command, tag="record_link_gap"):
     """Record times of a table whose rows expire before they were sent."""
 
@@ -604,6 +611,14 @@ class ChargeDeletes(_Command, tag="charge_deletes"):
 
 class ChargeUnprovenDeletes(ChargeDeletes, tag="charge_unproven_deletes"):
     """Like `ChargeDeletes`, for rows that no delete may have selected. They always need approval. Since level 9."""
+
+
+class RecordTableVersions(_Command, tag="record_table_versions"):
+    """Record the versions of the tables to which a site's reports refer. Since level 9."""
+
+    site: str
+    token: str
+    versions: TableVersions
 
 
 class RecordSiteContact(_Command, tag="record_site_contact"):
@@ -798,7 +813,7 @@ LinkCommand: TypeAlias = (
     | ConfirmConnection
     | RetireIdentity
     | RecordLinkedTable
-    | RecordLinkProgress
+    | RecordLinkProgress | MarkLinkIncomplete
     | RecordLinkGap
     | AcceptLinkGaps
 )
@@ -811,7 +826,7 @@ SiteCommand: TypeAlias = (
     | BindSiteColumns
     | ChargeDeletes
     | ChargeUnprovenDeletes
-    | RecordSiteContact
+    | RecordSiteContact | RecordTableVersions
 )
 SenderCommand: TypeAlias = (
     RecordViewSources
@@ -820,9 +835,9 @@ SenderCommand: TypeAlias = (
     | OfferConnection
     | ConfirmConnection
     | RecordLinkedTable
-    | RecordLinkProgress
+    | RecordLinkProgress | MarkLinkIncomplete
 )
-ReceiverCommand: TypeAlias = AcceptConnection | RecordSiteSource | BindSiteColumns | ChargeDeletes | RecordSiteContact
+ReceiverCommand: TypeAlias = AcceptConnection | RecordSiteSource | BindSiteColumns | ChargeDeletes | RecordSiteContact | RecordTableVersions
 ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand  # frequent, and in no cache
 FullRestoreCommand: TypeAlias = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore
 PartialRestoreCommand: TypeAlias = BeginPartialRestore | StageTable | PublishTables | PublishTree | AbortPartialRestore

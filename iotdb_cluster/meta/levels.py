@@ -36,6 +36,7 @@ class Features(NamedTuple):
     suspect_windows: bool  # a materialized view records the windows that 0.6.0 may have miscomputed
     link_selections: bool  # links record what their statements select, and centers hold deletes without such a record
     link_messages_2: bool  # links and sites can use version 2 of their messages
+    link_completeness: bool  # both ends of a link record that the center may have lost rows
     column_bindings: bool  # a center records the columns of each site, and counts their renames
     cluster_id: bool  # the meta group stores a random identity of the cluster
     shard_spills: bool  # the changes to a corrupt shard can leave the log, and replicas salvage it together
@@ -50,6 +51,7 @@ FEATURE_LEVELS: Final = {
     "suspect_windows": 9,
     "link_selections": 9,
     "link_messages_2": 9,
+    "link_completeness": 9,
     "column_bindings": 9,
     "cluster_id": 9,
     "shard_spills": 9,

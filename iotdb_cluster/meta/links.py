@@ -143,7 +143,7 @@ def _with_progress(
     command: commands.OfferConnection
     | commands.RetireIdentity
     | commands.RecordLinkedTable
-    | commands.RecordLinkProgress
+    | commands.RecordLinkProgress | commands.MarkLinkIncomplete
     | commands.RecordLinkGap
     | commands.CopyCommand,
     catalog: TableCatalog,
@@ -159,8 +159,11 @@ def _with_progress(
         case commands.RecordLinkedTable(table=table):
             return _with_table(link, table, catalog)
         case commands.RecordLinkProgress(complete_until_ms=complete_until_ms, verified_ms=verified_ms):
-            complete_until_ms = complete_until_ms or link.complete_until_ms
-            return replace(link, complete_until_ms=complete_until_ms, verified_ms=verified_ms or link.verified_ms)
+            if complete_until_ms:
+                link = replace(link, complete_until_ms=complete_until_ms, is_incomplete=msgspec.UNSET)
+            return replace(link, verified_ms=verified_ms or link.verified_ms)
+        case commands.MarkLinkIncomplete():
+            return replace(link, is_incomplete=True)
         case commands.RecordLinkGap(table=table_id, ranges=ranges):
             gaps = dict(link.gaps)
             gaps[table_id] = coarsen(unite([gaps.get(table_id, ()), ranges]), GAPS_MAX)

@@ -92,6 +92,8 @@ class Sites(NamedRecords[Site]):
                     return self._bind(site, command, catalog)
                 if isinstance(command, commands.RecordSiteSource):
                     self._record_source(site, command)
+                elif isinstance(command, commands.RecordTableVersions):
+                    self._store(replace(site, versions=command.versions))
                 else:
                     self._store(replace(site, contact_ms=command.contact_ms, report=command.report))
                 return True

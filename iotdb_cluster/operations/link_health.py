@@ -48,7 +48,8 @@ def _connection_findings(now_ms: int, report: LinkReport) -> Iterator[Finding]:
         yield Finding(is_late or status.state is LinkState.FAILING, what, _printable(status.error))
     elif is_late and status.state in (LinkState.CATCHING_UP, LinkState.CONNECTING):
         what = f"{subject} is {rounded_duration(behind_ms)} behind, and is catching up"
-        yield Finding(False, what, "SHOW LINKS has the unsent times; if they do not shrink, raise its max_rate")
+        remedy = "link fewer tables, or only aggregates" if link.options.max_rate is None else "raise its max_rate"
+        yield Finding(False, what, f"SHOW LINKS has the unsent times; if they do not shrink, {remedy}")
 
 
 def _table_findings(report: LinkReport) -> Iterator[Finding]:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.common.link_records import TableVersions
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common.link_records import (
@@ -43,13 +44,15 @@ from tests.support.meta_model import apply
 RESTORED = {
     "MetaState": "_databases auth ttl_rules templates continuous tables mqtt_rules links sites",
     "Links": "_by_name",
-    "Link": "name database selected url user options created_ms complete_until_ms verified_ms tables gaps copies",
+    "Link": "name database selected url user options created_ms complete_until_ms verified_ms tables gaps copies "
+    "is_incomplete",
     "TableCopy": "table sources source_breaks history outdated_before overwrites kept_deletes kept_values",
     "LinkOptions": "interval_ms max_rate since ca_file proxy",
     "LinkedTable": "id name columns breaks center_version databases",
     "Sites": "_by_name",
     "Site": "name user database tag deletes_per_day created_ms identity former_identities contact_ms report tables "
-    "bindings",
+    "bindings versions",
+    "TableVersions": "by_name told_ms",
     "ColumnBindings": "table_id edge_table site_tag tags contested renames",
     "SiteReport": "interval_ms complete_until_ms problems",
     "SiteTable": "name source horizon day removed approved held held_until is_unproven",
@@ -117,6 +120,7 @@ SITE_COMMANDS = (
     commands.ChargeDeletes("north", "b", "pumps", 10, 200_000, 60, 50, 9),
     commands.DecideDeletes("north", True, 70),
     commands.ChargeUnprovenDeletes("north", "b", "pumps", 10, 400_000, 60, 50, 9),
+    commands.RecordTableVersions("north", "b", TableVersions({"pumps": "a/1/0/None"}, 70)),
     commands.RecordSiteContact("north", "b", 80, SiteReport(1_000, 75, ("a problem",))),
 )
 DATABASES = ("root.plant", "root.fleet")
@@ -163,6 +167,7 @@ def populated() -> MetaState:
         commands.ConfirmConnection(link_id, Connection(1, "a")),
         commands.RecordLinkedTable(link_id, LinkedTable(1, "pumps", ((1, "flow"),), 1, "version", (7,))),
         commands.RecordLinkProgress(link_id, 5, 6),
+        commands.MarkLinkIncomplete(link_id),
         commands.RecordLinkGap(link_id, 1, ((1, 2),)),
         commands.RecordViewSources(link_id, 1, ("table 2",)),
         commands.RecordViewSources(link_id, 1, ("table 3",)),

@@ -53,7 +53,7 @@ class LinkJobs:
                 progress.wake.set()
         self._decided = self._node.meta.state.decided
         self._progress = {
-            key: self._progress.get(key) or LinkProgress(link, complete_until_ms=link.complete_until_ms)
+            key: self._progress.get(key) or LinkProgress(link, complete_until_ms=link.proven_until_ms)
             for key, link in running.items()
         }
         return [RecurringJob(("link", key), 0, partial(self._send, key), writes=False) for key in links]

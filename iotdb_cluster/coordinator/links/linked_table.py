@@ -155,11 +155,18 @@ class DeclaredTable:
     # --- times, in the center's precision -----------------------------------------------------------------------------
 
     def first_wanted(self) -> int:
-        """Return the earliest time that the link sends, and that the center does not expire at once."""
+        """Return the earliest time that the link sends. Only the center's own clock proves that rows expire there."""
+        return self._first_unexpired(self._connection.center_clock.now_ms())
+
+    def first_retained(self) -> int:
+        """Like `first_wanted`, but by this node's clock if the center does not state its time."""
+        return self._first_unexpired(self._connection.center_clock.now_ms() or self._node.world.clock.wall_ms())
+
+    def _first_unexpired(self, now_ms: int | None) -> int:
         since = self._scaled(self._connection.link().options.since)
-        if self._center_ttl_ms is None:
+        if self._center_ttl_ms is None or now_ms is None:
             return since
-        return max(since, from_ms(self._node.world.clock.wall_ms() - self._center_ttl_ms, self._connection.precision))
+        return max(since, from_ms(now_ms - self._center_ttl_ms, self._connection.precision))
 
     def first_complete(self) -> int:
         """Return the time from which a row that only the center has was deleted here, and not lost or expired."""

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 
 from msgspec import structs
 
+from iotdb_cluster.common.link_records import TableVersions
+from iotdb_cluster.coordinator.links.site_completeness import changed_tables, versions_after_loss, versions_with_new_tables
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.link_messages import SITE_CONTACTS, SiteContact
 from iotdb_cluster.common.errors import CallerError, Status
@@ -46,8 +48,14 @@ class _Traffic:
     created_ms: int
     contact_ms: int = 0
     report: SiteReport | None = None
+    report_ms: int = 0
     rows: int = 0
     bytes: int = 0
+
+    def latest_report(self, site: Site) -> SiteReport:
+        """Return this node's report, unless another node has recorded a later one."""
+        is_replaced = self.report_ms < (site.contact_ms or 0) <= self.contact_ms
+        return site.report if self.report is None or is_replaced else self.report
 
 
 class SiteReceiver:
@@ -107,6 +115,9 @@ class SiteReceiver:
         # An edge releases what is acknowledged, so a connection that was replaced meanwhile must get no such response.
         site = current()
         await self._record_contact(site, request, size)
+        if (lost := await self._check_versions(site, request)) is not None:
+            text = f"the center may have lost rows of the table '{lost}', which the link is going to send again"
+            return Refusal(Reason.LOST_ROWS if version >= messages.VERSION_2 else Reason.UNAVAILABLE, text)
         if isinstance(response, messages.Appended) and _asks_for_time(request):
             return structs.replace(response, now_ms=self._stated_time_ms(version))
         return response
@@ -121,6 +132,22 @@ class SiteReceiver:
             if patience.passed:
                 break
         return messages.Bundled(tuple(responses))
+
+    async def _check_versions(self, site: Site, request: Request) -> str | None:
+        """Record the versions of a site's tables. If the request has a report, return any table that has changed."""
+        node = self._node
+        catalog = node.meta.state.tables
+        report = request.report if isinstance(request, messages.Append) else None
+        if not (node.meta.state.features.link_completeness and (report or isinstance(request, messages.Declare))):
+            return None
+        changed = changed_tables(catalog, site) if report else []
+        if report and changed:
+            versions = versions_after_loss(catalog, site, report, node.world.clock.wall_ms())
+        else:
+            versions = versions_with_new_tables(catalog, site)
+        if versions != (site.versions or TableVersions()):
+            await node.meta.propose(commands.RecordTableVersions(site.name, request.token, versions), node.write_deadline())
+        return next(iter(changed), None)
 
     def _stated_time_ms(self, version: int) -> int | None:
         return self._node.world.clock.wall_ms() if version >= messages.VERSION_2 else None
@@ -174,15 +201,17 @@ class SiteReceiver:
         if not isinstance(request, messages.Append) or (report := request.report) is None:
             return
         traffic.report = report
+        traffic.report_ms = traffic.contact_ms
+        is_withdrawn = report.complete_until_ms is None and site.report.complete_until_ms is not None
         pause_ms = CONTACT_RECORD_MS if report.problems == site.report.problems else PROBLEMS_RECORD_MS
-        if not 0 <= traffic.contact_ms - (site.contact_ms or 0) < pause_ms:
+        if is_withdrawn or not 0 <= traffic.contact_ms - (site.contact_ms or 0) < pause_ms:
             command = commands.RecordSiteContact(site.name, request.token, traffic.contact_ms, report)
             await node.meta.propose(command, node.write_deadline())
 
     def contacts(self) -> list[SiteContact]:
         """Return the last contact of each site that has sent requests to this node."""
         return [
-            SiteContact(site.name, traffic.contact_ms, traffic.report or site.report, traffic.rows, traffic.bytes)
+            SiteContact(site.name, traffic.contact_ms, traffic.latest_report(site), traffic.rows, traffic.bytes)
             for site in self._node.meta.state.sites.all()
             if (traffic := self._traffic.get(site.name)) is not None and traffic.created_ms == site.created_ms
         ]

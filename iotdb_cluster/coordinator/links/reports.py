@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from enum import StrEnum
 from typing import NamedTuple
 
+from iotdb_cluster.coordinator.links.site_completeness import is_from_the_future, proven_complete_until
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.link_messages import (
     EXPIRY_DELAYS,
@@ -70,7 +71,7 @@ async def collect_links(node: NodeContext) -> list[LinkReport]:
     except CallerError as error:
         reason = f"the leader of the meta group, which runs the link, does not respond: {error.message}"
         statuses = [
-            LinkStatus(link.name, LinkState.CONNECTING, link.complete_until_ms, None, 0, link.pause or reason, [])
+            LinkStatus(link.name, LinkState.CONNECTING, link.proven_until_ms, None, 0, link.pause or reason, [])
             for link in node.meta.state.links.all()
         ]
     responses = await node.poll(node.registered, EXPIRY_DELAYS, COLLECT_TIMEOUT_MS)
@@ -134,6 +135,9 @@ def _site_status(node: NodeContext, site: Site, contacts: list[SiteContact]) -> 
     now_ms = node.world.clock.wall_ms()
     tolerated_ms = tolerated_lag_ms(report.interval_ms)
     failures = _site_failures(node, site)
+    if is_from_the_future(report, contact_ms):
+        failures.append(Finding(True, "its edge's clock is ahead of the center's", "correct the wrong one"))
+    complete_until_ms = proven_complete_until(node.meta.state.tables, site, report, contact_ms)
     held = _held_deletes(site)
     problems = [*failures, *held, *(Finding(True, f"its edge reports {text!r}", _AT_EDGE) for text in report.problems)]
     if failures:
@@ -145,13 +149,13 @@ def _site_status(node: NodeContext, site: Site, contacts: list[SiteContact]) -> 
         problems.insert(0, Finding(True, f"no contact for {rounded_duration(now_ms - contact_ms)}", _AT_EDGE))
     elif problems:
         state = SiteState.HELD if held else SiteState.FAILING
-    elif report.complete_until_ms is None or contact_ms - report.complete_until_ms > tolerated_ms:
+    elif complete_until_ms is None or contact_ms - complete_until_ms > tolerated_ms:
         state = SiteState.CATCHING_UP
     else:
         state = SiteState.CURRENT
     rows = sum(contact.received_rows for contact in contacts)
     size = sum(contact.received_bytes for contact in contacts)
-    times = contact_ms, report.complete_until_ms, report.interval_ms
+    times = contact_ms, complete_until_ms, report.interval_ms
     return SiteStatus(site, state, *times, rows, size, problems, len(failures) + len(report.problems))
 
 

@@ -192,6 +192,7 @@ class Sender:
             table.add(*changes, is_claim=is_claim, is_awaited=is_awaited)
         if has_settled and self._connection.settled_ms == settled_ms:  # the line may have been cut again
             self._connection.settled_ms = None
+        await self._record_incompleteness()
         await self._release()
         await self._connection.confirm()
         # Changes that were moving between groups with their slots may have been missed.
@@ -296,6 +297,14 @@ class Sender:
         progress.complete_round = max(progress.complete_round, complete_round)
         if progress.complete_until_ms and self._clock.monotonic_ms() - self._recorded_ms >= PROGRESS_RECORD_MS:
             await self._record_progress(None)
+
+    async def _record_incompleteness(self) -> None:
+        """Keep the next leader from showing a recorded time that no longer holds."""
+        link = self._connection.link()
+        is_outdated = self._progress.complete_until_ms is None and link.proven_until_ms is not None
+        if is_outdated and self._node.meta.state.features.link_completeness:
+            await self._node.meta.propose(commands.MarkLinkIncomplete(link.id), self._node.write_deadline())
+            self._recorded_ms = -math.inf
 
     async def _record_progress(self, verified_ms: int | None) -> None:
         command = commands.RecordLinkProgress(self._progress.link.id, self._progress.complete_until_ms, verified_ms)

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.cluster.transport.link_messages import TableVerification
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, intersect, unite
 from iotdb_cluster.coordinator.links.backlog import TableBacklog
@@ -75,7 +76,8 @@ class Verification:
         declared = table.declared
         if verified.queue is None:
             attributes = [ALL_ATTRIBUTES] if declared.table.attributes else []
-            verified.queue = SliceQueue(declared.center_ranges(self._ranges), attributes)
+            retained = intersect([declared.center_ranges(self._ranges), ((declared.first_retained(), INT64_MAX),)])
+            verified.queue = SliceQueue(retained, attributes)
         queue = verified.queue
 
         async def changing(times: Intervals) -> Intervals:
