@@ -544,7 +544,8 @@ class CheckupReport(Struct, frozen=True, rename={"findings": "line_findings"}):
     """A node's health report for `iotdb doctor`.
 
     `sync_ms` is the median time of a small synced write next to its log, or None if not measured. `unreached` lists the
-    members to which it has no connection. `settings` has the settings that are usually equal on all nodes.
+    members to which it has no connection, unless `findings` has the cause. `settings` has the settings that
+    are usually equal on all nodes.
     """
 
     version: str

@@ -86,4 +86,4 @@ class Operations:
         )
         services = (status, membership, backup_commands, load, checkup, pending_expiry)
         commands = [command for service in services for command in service.commands]
-        self.dispatcher = Dispatcher(node, coordinator, port, serving, commands)
+        self.dispatcher = Dispatcher(node, peers, coordinator, port, serving, commands)

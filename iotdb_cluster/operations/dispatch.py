@@ -10,6 +10,7 @@ import msgspec
 
 from iotdb_cluster.backup.repository.stores import redact_location
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import NodePeers
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.coordinator.assembly import Coordinator
@@ -43,12 +44,14 @@ class Dispatcher:
     def __init__(
         self,
         node: NodeContext,
+        peers: NodePeers,
         coordinator: Coordinator,
         port: AdminPort,
         serving: Callable[[], bool],
         commands: Iterable[nodetool.Command],
     ) -> None:
         self._node = node
+        self._peers = peers
         self._coordinator = coordinator
         self._port = port
         self._serving = serving
@@ -64,7 +67,7 @@ class Dispatcher:
             raise CallerError(Status.UNSUPPORTED_OPERATION, f"unknown command {command!r}")
         request = msgspec.convert(arguments, kind)
         if not self._can_serve(request):
-            return nodetool.Forming()
+            return self._forming()
         work = self._handlers[kind](request)
         if kind not in AUDITED_REQUESTS or getattr(request, "dry_run", False):
             return await work
@@ -74,6 +77,15 @@ class Dispatcher:
     def _can_serve(self, request: nodetool.Request[Any]) -> bool:
         # force-meta reads the log itself
         return self._node.meta.state.bootstrapped or isinstance(request, nodetool.GetHealth | nodetool.ForceMeta)
+
+    def _forming(self) -> nodetool.Forming:
+        """Return the response of a node without a meta state, with any failed lookups and wrong nodes."""
+        reasons = [
+            f"node {node}: {problem.what}"
+            for node in sorted(self._node.addresses.keys() - {self._node.id})
+            if (problem := self._peers.problem(node)) is not None
+        ]
+        return nodetool.Forming(waits_for=f"a quorum ({'; '.join(reasons)})") if reasons else nodetool.Forming()
 
     async def _health(self, _: nodetool.GetHealth) -> nodetool.Health:
         record = self._node.meta.state.node(self._node.id)
@@ -92,7 +104,7 @@ class Dispatcher:
 
     async def _run_for_console(self, request: nodetool.Request[Any]) -> nodetool.Response:
         if not self._can_serve(request):
-            return nodetool.Forming()
+            return self._forming()
         try:
             return await self._handlers[type(request)](request)
         except CallerError as error:

@@ -138,10 +138,12 @@ async def agree_with_seeds(
             )
         up = f"{len(responses) + 1} of {len(node_ids)} are up"
         awaited = f"a quorum of the seed nodes ({up}); missing: {', '.join(missing)}"
+        if not is_local:
+            awaited += f" ({reasons})"
         report(awaited)
         if now_ms - reported_ms >= REPORT_MS:
             reported_ms = now_ms
-            logger.info("waiting for %s%s", awaited, LOCAL_SEEDS_HINT if is_local else f" ({reasons})")
+            logger.info("waiting for %s%s", awaited, LOCAL_SEEDS_HINT if is_local else "")
         await asyncio.sleep(ROUND_MS / 1000)
 
 

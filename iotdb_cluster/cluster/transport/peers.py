@@ -27,7 +27,7 @@ from iotdb_cluster.rpc.peers.server import PeerHandler, PeerResponse, PeerServer
 from iotdb_cluster.runtime.world import World
 
 SWEEP_MS = 60_000  # between two searches for connections to addresses that are no longer members
-UNVERIFIED_AGE_MS_MAX = 3_000  # then a connection to whoever responds at an address is replaced, in case that changed
+BY_ADDRESS_AGE_MS_MAX = 3_000  # then a connection to whoever responds at an address is replaced, in case that changed
 _TIMEOUT = struct.Struct(">I")  # in front of each call's body: the caller's timeout in ms
 _PORTS: dict[Channel, Callable[[NodeAddress], int]] = {
     Channel.META: lambda address: address.meta_port,
@@ -211,8 +211,8 @@ class NodePeers:
                 raise
             raise refusal from None  # a retry would be refused as well
         finally:
-            if check is None and self._verifier is not None:
-                peer.renew(UNVERIFIED_AGE_MS_MAX)
+            if self._verifier is not None:
+                peer.renew(BY_ADDRESS_AGE_MS_MAX)
 
     async def sweep_forever(self, members: Callable[[], Iterable[NodeAddress]]) -> None:
         """Periodically close idle connections to addresses that no member has had for two sweeps.

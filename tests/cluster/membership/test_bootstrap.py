@@ -177,3 +177,22 @@ async def test_releases_with_different_partition_units_cannot_bootstrap_together
     single = info(settings(1), agreement=former)
     with pytest.raises(NodeRejected, match="upgrade it before bootstrapping the cluster"):
         await agree_with_seeds(world(), ours, 5, fake_seeds({single.name: single}))
+
+
+async def test_node_of_another_cluster_at_the_address_of_a_seed_counts_as_down() -> None:
+    lab = NodeAddress("lab", 9003, 40010, 55560)
+    responses = {SEEDS[1].name: info(settings(0, address=lab, seeds=(lab,)), formed=True, incarnation=9)}
+    with pytest.raises(SystemFault, match=r"no quorum.*lab:9003 responds at the address of 127.0.0.1:9005"):
+        await agree_with_seeds(world(), settings(0), 5, fake_seeds(responses))
+    responses[SEEDS[2].name] = info(settings(2))
+    assert (await agree_with_seeds(world(), settings(0), 5, fake_seeds(responses))).incarnations == {1: 5, 3: 7}
+
+
+async def test_late_member_does_not_connect_two_clusters_that_have_the_same_seeds() -> None:
+    names = [seed.name for seed in SEEDS[1:]]
+    responses = {
+        names[0]: info(settings(1), formed=True, incarnation=20, incarnations={names[0]: 20, names[1]: 30}),
+        names[1]: info(settings(2), formed=True, incarnation=31, incarnations={names[0]: 21, names[1]: 31}),
+    }
+    with pytest.raises(SystemFault, match="belong to different clusters"):
+        await agree_with_seeds(world(), settings(0), 5, fake_seeds(responses))

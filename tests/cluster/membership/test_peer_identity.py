@@ -117,6 +117,7 @@ def test_swapped_addresses_are_reported_and_recover_when_dns_follows() -> None:
             trial.crash_and_restart(number, 0)
         trial.simulation.run_until(6_000)
         assert "node 3 (node3:9003) responds instead of node 2" in findings(trial, 1)
+        assert "node 2 (node2:9003) responds instead of node 3" in str(trial.send_command(2, "checkup"))
         trial.simulation.network.names.publish()
         trial.verify()
 

@@ -7,6 +7,7 @@ import base64
 import random
 import socket
 import ssl
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, closing
 from pathlib import Path
@@ -214,6 +215,16 @@ async def test_broken_responses_are_errors(
     await expect_error(
         loopback.channel(f"{scheme}://127.0.0.1:{await loopback.tcp(serve)}"), text, is_lasting=is_lasting
     )
+
+
+async def test_a_lookup_does_not_count_against_the_timeout(loopback: Loopback, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail_slowly(*_: object) -> None:
+        time.sleep(1.5)
+        raise socket.gaierror(socket.EAI_AGAIN, "no answer")
+
+    channel = loopback.channel(f"http://localhost:{loopback.closed_port()}")
+    monkeypatch.setattr(socket, "getaddrinfo", fail_slowly)
+    await expect_error(channel, "cannot be resolved.*DNS", is_lasting=False, timeout_ms=1_000)
 
 
 async def test_an_unreachable_center_is_a_passing_error(loopback: Loopback, monkeypatch: pytest.MonkeyPatch) -> None:
