@@ -306,6 +306,12 @@ class SimulatedClient:
             self._stream.transport.close()
         self._stream = None
 
+    def reset(self) -> None:
+        """End the connection with a TCP reset; the next call opens another."""
+        if self._stream is not None and self._stream.transport is not None:
+            self._stream.transport.abort()
+        self._stream = None
+
 
 def _raise_for_status(status: Any) -> None:
     """Raise CallerError, with a part for each sub-status, unless the status is a success."""

@@ -135,6 +135,24 @@ def test_accepted_loss_costs_only_what_no_replica_has(files: tuple[int, ...], lo
         assert dict(SqlSession(target)("SELECT time, v FROM m")) == expected
 
 
+@pytest.mark.parametrize("accepts_loss", [False, True])
+def test_power_cuts_lose_nothing_while_changes_are_spilled_or_salvaged(accepts_loss: bool) -> None:
+    with DamagedCluster(3, memtable_flush_bytes=1) as cluster:
+        for node in cluster.numbers:
+            cluster.damage(node, node - 1)
+        cluster.change()
+        for step in range(12):
+            cluster.changes["accept_loss"] = accepts_loss and step > 5
+            cluster.insert(step, *cluster.random.sample(range(3, 30), 3))
+            cluster.simulation.run_until(cluster.random.randrange(400))
+            cluster.restart_all()
+        if accepts_loss:
+            cluster.until(lambda: None not in point_counts(cluster, cluster.group, cluster.shard).values())
+        else:
+            cluster.put_files_back()
+        cluster.check_rows()
+
+
 @pytest.mark.parametrize("needs_snapshot", [False, True])
 def test_nothing_is_given_up_while_the_intact_replica_is_down(needs_snapshot: bool) -> None:
     with DamagedCluster(3, **({"log_entries_max": LOG_ENTRIES_MAX} if needs_snapshot else {})) as cluster:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from iotdb_cluster.common.findings import NO_INTACT_COPY, Finding
 from iotdb_cluster.storage import ShardId
 
-NO_COPY_REMEDY = "Put back the file, or accept the loss: see docs/recovery.md, A lost data file"
+NO_COPY_REMEDY = "Put back the file, or accept the loss and restore a backup: see docs/recovery.md, A lost data file"
 SALVAGES_SHOWN_MAX = 100
 
 

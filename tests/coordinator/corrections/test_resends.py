@@ -17,7 +17,6 @@ from iotdb_cluster.coordinator.corrections.reads import CorrectionReads
 from iotdb_cluster.coordinator.corrections.resends import RECONNECT_MS_MAX
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
 from iotdb_cluster.coordinator.table_queries.inserts import TableInserts
-from iotdb_cluster.rpc.clients.service import _Connection
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
 from iotdb_cluster.simulation.tables.clients import small_steps
@@ -227,9 +226,7 @@ def test_a_reset_of_an_idle_connection_counts_as_a_loss_only_at_once(
     client = connect(trial, 1)
     assert send(trial, client) == APPLIED
     trial.simulation.run_until(idle_ms)
-    on_close = _Connection.on_close
-    with patch.object(_Connection, "on_close", lambda self, _: on_close(self, ConnectionResetError())):
-        disconnect(trial, client)
+    client.reset()
     trial.simulation.run_until(pause_ms)
     assert send(trial, connect(trial, 2)) == code
     assert values(sql) == {1 + (code == APPLIED)}
