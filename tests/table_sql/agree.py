@@ -42,11 +42,13 @@ ZONE = "Europe/Berlin"
 class TableClient:
     """A minimal table-model client that raises `RequestRefused` for a failed request."""
 
-    def __init__(self, port: int, database: str | None = None, zone: str = ZONE) -> None:
+    def __init__(
+        self, port: int, database: str | None = None, zone: str = ZONE, user: str = "root", password: str = "root"
+    ) -> None:
         self.connection = ServerConnection("127.0.0.1", port)
         self.connection.socket.settimeout(RESPONSE_TIMEOUT_S)
         settings = {"version": "V_1_0", "sql_dialect": "table", **({"db": database} if database else {})}
-        login = client().TSOpenSessionReq(2, zoneId=zone, username="root", password="root", configuration=settings)
+        login = client().TSOpenSessionReq(2, zoneId=zone, username=user, password=password, configuration=settings)
         self.session = self.call("openSession", login).sessionId
 
     def call(self, method: str, request: Any) -> Any:
@@ -74,7 +76,10 @@ class TableClient:
             response = self.fetch(first.queryId, fetch_rows)
         self.call("closeOperation", client().TSCloseOperationReq(self.session, first.queryId, 1))
         header = [f"{name}:{kind}" for name, kind in zip(first.columns or (), first.dataTypeList or (), strict=True)]
-        return header, [tuple(cell.decode() if isinstance(cell, bytes) else cell for cell in row) for row in rows]
+        return header, [
+            tuple(cell.decode(errors="surrogateescape") if isinstance(cell, bytes) else cell for cell in row)
+            for row in rows
+        ]
 
     def define_view(self, name: str, query: str) -> bool:
         """Create or replace a view. Return False if its query is refused."""

@@ -29,6 +29,7 @@ COLUMNS = {f"{kind.lower()}_{index}": kind for kind in TYPES for index in range(
 FORMS = ("literal", "column", "subquery")
 SUMS = ("sum", "avg", "var_pop")
 COUNTS = ("count", "approx_count_distinct")
+PLAIN_AGGREGATES = (*COUNTS, "min", "max", "first", "last", "mode")  # of one argument of any type
 
 
 class Check(NamedTuple):
@@ -176,9 +177,7 @@ class Round:
             rows = [(others[index], self.rows[index]["k"], times[index]) for index in model.picked_rows(name, pairs)]
             calls = ", ".join(f"{name}({x}, {sql}){suffix}" for x in (other, "k", "time"))
             return Check(calls, [kind, "STRING", "TIMESTAMP"], rows or [(None,) * 3])
-        name = rng.choice(
-            (*COUNTS, "min", "max", "first", "last", "mode", *(*SUMS, "extreme") * (kind in model.NUMBERS))
-        )
+        name = rng.choice((*PLAIN_AGGREGATES, *(*SUMS, "extreme") * (kind in model.NUMBERS)))
         kind = "INT64" if name in COUNTS else "DOUBLE" if name in SUMS else kind
         results = [(result,) for result in model.aggregate(name, pairs)]
         return Check(f"{name}({sql}){suffix}", [kind], results, 1e-9 * (name in SUMS))

@@ -1,6 +1,11 @@
 """Random typed values and expressions, each with its SQL and its meaning in `typed_model`."""
 
+import base64
+import hashlib
+import hmac
 import math
+import struct
+import zlib
 from collections import defaultdict
 from collections.abc import Callable
 from datetime import date, datetime
@@ -240,6 +245,42 @@ def text_rules(_session):
         yield "INT32", "length({})", (a,), strict(len)
 
 
+def binary_rules(_session):
+    encoders = {
+        "hex": bytes.hex,
+        "base32": lambda data: base64.b32encode(data).decode(),
+        "base64": lambda data: base64.b64encode(data).decode(),
+        "base64url": lambda data: base64.urlsafe_b64encode(data).decode().rstrip("="),
+    }
+    layouts = {
+        "big_endian_32": ("INT32", ">i"),
+        "big_endian_64": ("INT64", ">q"),
+        "little_endian_32": ("INT32", "<i"),
+        "little_endian_64": ("INT64", "<q"),
+        "ieee754_32": ("FLOAT", ">f"),
+        "ieee754_64": ("DOUBLE", ">d"),
+    }
+
+    def packed(layout, x):
+        if isinstance(x, float) and (math.isnan(x) or x == 0):  # equal values have several bit patterns
+            raise model.Unspecified
+        return struct.pack(layout, x)
+
+    def signed(name, data, key):
+        return hmac.digest(key.encode(), data, name)
+
+    for name, encode in encoders.items():
+        yield "STRING", f"to_{name}({{}})", ("BLOB",), strict(encode)
+        yield "BLOB", f"from_{name}(to_{name}({{}}))", ("STRING",), strict(str.encode)
+    for name, (kind, layout) in layouts.items():
+        yield "BLOB", f"to_{name}({{}})", (kind,), strict(packed, layout)
+        yield kind, f"from_{name}(to_{name}({{}}))", (kind,), lambda x: x.value
+    for name in ("md5", "sha1", "sha256", "sha512"):
+        yield "BLOB", name + "({})", ("BLOB",), strict(lambda name, data: hashlib.new(name, data).digest(), name)
+        yield "BLOB", f"hmac_{name}({{}}, {{}})", ("BLOB", "TEXT"), strict(signed, name)
+    yield "INT64", "crc32({})", ("BLOB",), strict(zlib.crc32)
+
+
 def cast_rules(session):
     def attempt(target, operand):
         try:
@@ -259,7 +300,7 @@ def cast_rules(session):
 def rules_of(session):
     """Return the rules by result type and template."""
     rules = defaultdict(lambda: defaultdict(list))
-    for family in (comparison_rules, choice_rules, number_rules, time_rules, text_rules, cast_rules):
+    for family in (comparison_rules, choice_rules, number_rules, time_rules, text_rules, binary_rules, cast_rules):
         for rule in starmap(Rule, family(session)):
             rules[rule.type][rule.template].append(rule)
     return rules

@@ -61,7 +61,7 @@ def run(connection, query):
             result = client.exec_prepared(
                 b"", [None if value is None else value.encode() for value in query.parameters]
             )
-    if result.status != ExecStatus.TUPLES_OK:
+    if result.status not in (ExecStatus.TUPLES_OK, ExecStatus.COMMAND_OK):
         return Response(
             result.error_field(DiagnosticField.SQLSTATE).decode(),
             result.error_field(DiagnosticField.MESSAGE_PRIMARY).decode(),
@@ -101,9 +101,19 @@ def _difference(expected, actual, is_ordered):
 
 def compare(reference, port, query):
     """Run a query on both servers, and return the verdict and its explanation."""
-    expected, actual = run(reference, query), run(port, query)
+    expected = run(reference, query._replace(text=query.equivalent or query.text))
+    actual = run(port, query)
+    if query.equivalent:  # its columns have other names
+        expected, actual = (
+            side._replace(columns=[("", kind) for _, kind in side.columns]) for side in (expected, actual)
+        )
+    return judge(expected, actual, query.is_ordered)
+
+
+def judge(expected, actual, is_ordered):
+    """Return the verdict on the responses of PostgreSQL and of a node, and its explanation."""
     if not expected.sqlstate and not actual.sqlstate:
-        difference = _difference(expected, actual, query.is_ordered)
+        difference = _difference(expected, actual, is_ordered)
         return Verdict.DIFFERENT if difference else Verdict.SAME_ROWS, difference
     explanation = "expected {}, got {}".format(*(" ".join(side[:2]).strip() or "rows" for side in (expected, actual)))
     if "cannot be executed" in actual.message:  # DuckDB rejected the generated SQL
@@ -120,17 +130,27 @@ def compare(reference, port, query):
 
 
 @contextmanager
+def reference_server():
+    """Run an empty PostgreSQL 15."""
+    with (
+        tempfile.TemporaryDirectory(dir="/tmp") as data,  # the unprivileged server cannot enter pytest's directories
+        real_postgres(Path(data), fsync="off", jit="off") as server,
+    ):
+        with psycopg.connect(server.url()) as connection:
+            assert connection.info.server_version // 10_000 == 15, "put the initdb of PostgreSQL 15 on the PATH"
+        yield server
+
+
+@contextmanager
 def loaded_servers(directory, seed, **keys):
     """Yield connections to PostgreSQL and to a node, which have the same rows."""
     tables = make_rows(seed)
     with (
-        tempfile.TemporaryDirectory(dir="/tmp") as data,  # the unprivileged server cannot enter pytest's directories
-        real_postgres(Path(data), fsync="off", jit="off") as server,
+        reference_server() as server,
         psycopg.connect(server.url(), autocommit=True) as reference,
         postgres_node(directory, **keys) as node,
         node.connect() as port,
     ):
-        assert reference.info.server_version // 10_000 == 15, "put the initdb of PostgreSQL 15 on the PATH"
         load_postgres(reference, tables)
         node.execute(*table_statements(tables))
         yield reference, port
@@ -139,6 +159,12 @@ def loaded_servers(directory, seed, **keys):
 def set_zone(servers, zone):
     for connection in servers:
         connection.execute(f"SET TimeZone = '{zone}'")
+
+
+def report(verdicts):
+    """Print the count of each verdict, and return whether any is too frequent."""
+    print("; ".join(f"{verdict.value}: {verdicts[verdict]}" for verdict in Verdict))
+    return any(verdicts[verdict] > share * verdicts.total() for verdict, share in SHARES_MAX.items())
 
 
 def main():
@@ -164,8 +190,7 @@ def main():
                         f"{verdict.name} {number} in {zone}: {query.text} {query.parameters or ''}\n  {explanation}",
                         flush=True,
                     )
-    print("; ".join(f"{verdict.value}: {verdicts[verdict]}" for verdict in Verdict))
-    return any(verdicts[verdict] > share * verdicts.total() for verdict, share in SHARES_MAX.items())
+    return report(verdicts)
 
 
 if __name__ == "__main__":

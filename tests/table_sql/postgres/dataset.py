@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import math
 import random
+from collections import Counter
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from pathlib import Path
 
 from iotdb_cluster.common.postgres.types import COLUMN_TYPES
 from iotdb_cluster.common.value_types import ClientType
@@ -21,6 +23,7 @@ ANCHORS = (
     *("2024-02-29 23:30", "2024-12-31 23:59", "2025-03-02 08:45", "2025-03-09 07:00", "2025-04-05 15:00"),
     *("2025-06-15 12:00", "2025-10-04 15:30", "2025-11-02 06:00"),
 )
+ROWS_PER_INSERT = 1_000
 _DEVICES = (
     *(("north", "m1", "A-100"), ("north", "m2", None), ("south", "m1", "b_200"), ("south", "M3", "A-100")),
     *((None, "m4", "Ä 3"), ("Zürich", None, "b_200"), ("o'hare", "m_5%", "")),
@@ -44,8 +47,11 @@ _NOTES = (
 _ODD = (math.nan, math.inf, -math.inf, 0.0, -0.0, 2.5, -2.5, 0.5, 1e15, 1.5e20, 1e-7, 1.005, 16777217.0)
 
 
-def make_rows(seed):
-    """Return the rows of each table as dicts. `power`, `temp` and `cost` are quarters, so their sums are exact."""
+def make_rows(seed, count=None):
+    """Return the rows of each table as dicts, with `count` readings or else about 100.
+
+    `power`, `temp` and `cost` are quarters, so their sums are exact.
+    """
     rng = random.Random(seed)
 
     def timestamp():
@@ -55,9 +61,22 @@ def make_rows(seed):
     def with_nulls(**values):
         return {name: None if rng.random() < 0.15 else value for name, value in values.items()}
 
+    def histories():
+        if count is None:
+            for device in _DEVICES:
+                yield device, {timestamp() for _ in range(2 if device[0] is None else rng.randint(12, 24))}
+            return
+        devices = [*_DEVICES, *(("east", f"m{number}", "A-100") for number in range(130))]
+        for device, length in Counter(rng.choices(devices[: rng.choice((1, 3, 7, 7, 20, 137))], k=count)).items():
+            times = set()
+            while len(times) < length:
+                time = timestamp()
+                times.add(time + timedelta(seconds=rng.randrange(length)) if time in times else time)
+            yield device, times
+
     readings, events = [], []
-    for site, meter, model in _DEVICES:
-        for time in sorted({timestamp() for _ in range(2 if site is None else rng.randint(12, 24))}):
+    for (site, meter, model), times in histories():
+        for time in sorted(times):
             fields = with_nulls(
                 n=rng.randint(-5, 20),
                 total=rng.randint(-1_000, 10 ** rng.randint(1, 9)),
@@ -75,7 +94,7 @@ def make_rows(seed):
                 raw=rng.randbytes(rng.randint(0, 3)),
             )
             readings.append({"time": time, "site": site, "meter": meter, "model": model, "id": len(readings), **fields})
-    for row in {row["time"]: row for row in rng.sample(readings, 20)}.values():
+    for row in {row["time"]: row for row in rng.sample(readings, min(20, len(readings)))}.values():
         fields = with_nulls(
             meter=rng.choice((row["meter"], "m9")),
             code=rng.randint(0, 6),
@@ -92,7 +111,8 @@ def _columns(table):
 
 
 def load_postgres(connection, tables):
-    """Create the tables in PostgreSQL."""
+    """Create the tables in PostgreSQL, and the functions that it lacks."""
+    connection.execute(Path(__file__).with_name("equivalents.sql").read_text())
     for table, rows in tables.items():
         columns = _columns(table)
         definitions = ", ".join(f"{name} {COLUMN_TYPES[kind].name}" for name, kind in columns.items())
@@ -116,11 +136,14 @@ def table_statements(tables):
             return "'" + str(value).replace("'", "''") + "'"
         return "null" if value is None else str(value)
 
-    def insert(table, rows):
-        values = ", ".join(f"({', '.join(map(literal, row.values()))})" for row in rows)
-        return f"INSERT INTO {table} ({', '.join(rows[0])}) VALUES {values}"
+    def inserts(half):
+        for table, all_rows in tables.items():
+            for start in range(half, len(all_rows), 2 * ROWS_PER_INSERT):
+                rows = all_rows[start : start + 2 * ROWS_PER_INSERT : 2]
+                values = ", ".join(f"({', '.join(map(literal, row.values()))})" for row in rows)
+                yield f"INSERT INTO {table} ({', '.join(rows[0])}) VALUES {values}"
 
     yield from (f"CREATE TABLE {table} ({DEFINITIONS[table]})" for table in tables)
-    yield from (insert(table, rows[::2]) for table, rows in tables.items())
+    yield from inserts(0)
     yield "FLUSH"
-    yield from (insert(table, rows[1::2]) for table, rows in tables.items())
+    yield from inserts(1)

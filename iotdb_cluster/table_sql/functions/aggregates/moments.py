@@ -88,7 +88,9 @@ MOMENTS = (
         "var_pop", (REAL,), DOUBLE, "var_pop", "Population variance.", "var_pop(n) -> 8.0",
         split=partial(_covariance, 0)),
     SqlAggregateFunction(
-        "corr", _PAIR, DOUBLE, "corr", "Pearson correlation coefficient.", "corr(n, x) -> 0.945", split=_correlation),
+        "corr", _PAIR, DOUBLE, "corr",
+        "Pearson correlation coefficient. In a table session, NaN if x or y is constant.",
+        "corr(n, x) -> 0.945", split=_correlation),
     COVAR_POP,
     SqlAggregateFunction(
         "covar_samp", _PAIR, DOUBLE, "covar_samp", "Sample covariance.", "covar_samp(n, x) -> 2.5",
