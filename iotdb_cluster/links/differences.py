@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -14,6 +14,42 @@ from iotdb_cluster.links.checksums import value_bits
 from iotdb_cluster.links.rows import LinkRows, TableMapping, field_of, row_order, values_of
 from iotdb_cluster.tables.arrays import equal_strings
 from iotdb_cluster.tables.rows import stored_shape
+
+
+class CellMask:
+    """A subset of the cells of some rows: the whole `rows`, and single values."""
+
+    def __init__(self, source: LinkRows, *, is_full: bool = False) -> None:
+        self._source = source
+        self.rows = np.full(len(source), is_full)
+        self._values: dict[str, BoolArray] = {}  # one item per value, so that the nulls of a wide table cost nothing
+
+    def add(self, columns: Iterable[str] | None, rows: Array) -> None:
+        """Add some columns of the rows at these positions, or with None the whole rows."""
+        if columns is None:
+            self.rows[rows] = True
+        for name in self._source.fields.keys() & (columns or ()):
+            column = self._source.fields[name]
+            if name not in self._values:
+                self._values[name] = np.zeros(column.value_count, np.bool_)
+            positions = _positions(column, rows)
+            self._values[name][positions[positions >= 0]] = True
+
+    def of_values(self, name: str) -> BoolArray:
+        """Return for each value of a column whether it is in the subset."""
+        mask: BoolArray = self.rows[values_of(self._source.fields[name])[0]]
+        return mask | self._values[name] if name in self._values else mask
+
+    def values(self) -> LinkRows:
+        """Return the rows that have values in the subset, with only those."""
+        has_value = np.zeros(len(self._source), np.bool_)
+        fields = {}
+        for name, column in self._source.fields.items():
+            rows, cells = values_of(column)
+            mask = self.of_values(name)
+            has_value[rows[mask]] = True
+            fields[name] = field_of(column.type, len(has_value), rows[mask], cells[mask])
+        return _with_values(self._source, fields).take(has_value)
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +78,16 @@ class Differences:
         """The time of the last surplus row, or the earliest possible time if there is none."""
         return max(int(rows.times.max(initial=INT64_MIN)) for rows in (self.cleared, self.removed))
 
+    @property
+    def removal_counts(self) -> tuple[int, int]:
+        """The numbers of rows and of single values to remove."""
+        return len(self.removed), sum(column.value_count for column in self.cleared.fields.values())
+
+    def removing_from(self, time: int) -> Differences:
+        """Return the same changes, without the removals before a time."""
+        cleared, removed = (rows.take(rows.times >= time) for rows in (self.cleared, self.removed))
+        return replace(self, cleared=cleared, removed=removed)
+
     def clearing_tablets(self, mapping: TableMapping) -> Iterator[Tablet]:
         """Yield for each field a tablet that has nulls in the place of its `cleared` values."""
         keys = replace(self.cleared, fields={})
@@ -52,15 +98,23 @@ class Differences:
 
 
 def compare(
-    mapping: TableMapping, wanted: LinkRows | None, stored: LinkRows, overwrites_from: int, removes_from: int
+    mapping: TableMapping,
+    wanted: LinkRows | None,
+    stored: LinkRows,
+    overwrites_from: int,
+    removes_from: int,
+    selected: CellMask | None = None,
 ) -> Differences:
     """Compare two sets of rows. Values are overwritten, and rows or values removed, only from the given times on.
+
+    If some of the stored cells are `selected`, no others are removed.
 
     Attributes, whose time is 0, are compared only for the devices that both ends have: the center cannot store those
     of other devices, and keeps those of devices that the edge has lost.
     """
     wanted = LinkRows(of_attributes=stored.of_attributes) if wanted is None else wanted
     stored_row, wanted_row = _partners(wanted, stored)
+    selected = selected or CellMask(stored, is_full=True)
     is_written = stored_row < 0
     is_kept = np.zeros(len(wanted), np.bool_)
     is_cleared = np.zeros(len(stored), np.bool_)
@@ -76,16 +130,17 @@ def compare(
                 (shared,) = (~is_due).nonzero()
                 differing = shared[~_are_equal(cells[shared], old.present()[1][positions[shared]])]
                 is_due[differing] = wanted.times[rows[differing]] >= overwrites_from
-                is_kept[rows[differing]] = ~is_due[differing]
+                is_kept[rows[differing]] |= ~is_due[differing]
             is_written[rows[is_due]] = True
             written[name] = field_of(new.type, len(wanted), rows[is_due], cells[is_due])
         if old is not None:
             rows, cells = values_of(old)
             partners = wanted_row[rows]
-            is_due = (partners >= 0) & (_positions(new, partners) < 0) & (stored.times[rows] >= removes_from)
+            is_due = (_positions(new, partners) < 0) & (stored.times[rows] >= removes_from) & selected.of_values(name)
+            is_due &= (partners >= 0) | ~(selected.rows[rows] | stored.of_attributes)
             is_cleared[rows[is_due]] = True
             cleared[name] = field_of(old.type, len(stored), rows[is_due], cells[is_due])
-    is_removed = (wanted_row < 0) & (stored.times >= removes_from)
+    is_removed = (wanted_row < 0) & (stored.times >= removes_from) & selected.rows
     if stored.of_attributes:
         is_written &= stored_row >= 0
         is_removed[:] = False
@@ -99,6 +154,11 @@ def compare(
 
 def _with_values(rows: LinkRows, fields: Mapping[str, Column]) -> LinkRows:
     return replace(rows, fields={name: column for name, column in fields.items() if column.value_count})
+
+
+def has_partner(rows: LinkRows, others: LinkRows) -> BoolArray:
+    """Return a mask of the rows for which one of the `others` has the same device and time."""
+    return _partners(rows, others)[0] >= 0
 
 
 def _partners(left: LinkRows, right: LinkRows) -> tuple[Int64Array, Int64Array]:

@@ -11,6 +11,7 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
+from iotdb_cluster.common.cutoffs import TagPath
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.link_records import Connection, SiteReport
 from iotdb_cluster.common.time_ranges import intersect
@@ -25,6 +26,8 @@ BATCHES_MAX: Final = 256
 BUNDLED_REQUESTS_MAX: Final = 64
 DECLARATIONS_MAX: Final = 256
 COLUMNS_MAX: Final = 65_535
+SELECTIONS_MAX: Final = 262_144
+UNSPECIFIED_RANGES_MAX: Final = 256
 PROBLEMS_MAX: Final = 8
 PROBLEM_CHARS_MAX: Final = 400
 _CONNECTION_NUMBER_MAX = INT64_MAX // 2
@@ -62,6 +65,38 @@ class Declaration(_Message, frozen=True):
     origin: Token
     columns: Annotated[tuple[DeclaredColumn, ...], msgspec.Meta(max_length=COLUMNS_MAX)]
     edge_table: Annotated[str, msgspec.Meta(max_length=128)] = ""  # the same for all links of one cluster's table
+    keeps_future: bool = False  # a break also protects the rows that are later than the present
+
+
+class SelectedRange(_Message, frozen=True):
+    """Cells in the times [low, high] of the devices whose `tags` have one of the `values`."""
+
+    low: Int64
+    high: Int64
+    columns: tuple[Name, ...] | None  # None for whole rows
+    tags: tuple[Name, ...]
+    values: tuple[TagPath, ...]
+    prefixes: tuple[tuple[Name, str], ...]  # further tags, which must not be null and begin with these texts
+
+
+class SelectedRows(_Message, frozen=True):
+    """Cells in the rows of a `page` that a new `RowEncoder` has written."""
+
+    columns: tuple[Name, ...] | None
+    page: bytes
+
+
+class Scope(_Message, frozen=True):
+    """The cells of a slice that statements at the edge have selected for removal. Since version 2."""
+
+    ranges: Annotated[tuple[SelectedRange, ...], msgspec.Meta(max_length=SELECTIONS_MAX)] = ()
+    rows: Annotated[tuple[SelectedRows, ...], msgspec.Meta(max_length=COLUMNS_MAX)] = ()
+    # Any cell of these times may have been selected, so its removal needs an administrator's approval.
+    unspecified: Annotated[tuple[tuple[Int64, Int64], ...], msgspec.Meta(max_length=UNSPECIFIED_RANGES_MAX)] = ()
+    drops_empty_rows: bool = False  # a row goes with its last value, as in a view over the tree
+    horizon: Int64 = INT64_MIN  # of a materialized view's sources; it applies like the table's own
+    cutoff_tags: tuple[Name, ...] = ()
+    cutoffs: tuple[tuple[TagPath, Int64], ...] = ()  # as in `Cutoffs`; earlier rows may have expired, and are ignored
 
 
 class Batch(_Message, frozen=True):
@@ -128,6 +163,7 @@ class Repair(_Request, frozen=True, tag=5):
     overwrites: bool
     complete_from: Int64 | None
     announced: Count | None
+    scope: Scope | None = None  # only its cells are surplus; without it, all are, and removing them needs approval
 
 
 class Announce(_Request, frozen=True, tag=6):
@@ -137,6 +173,7 @@ class Announce(_Request, frozen=True, tag=6):
     rows: Count
     newest: Int64
     horizon: Int64
+    is_unproven: bool = True  # as in `Repaired`; an edge of version 1 cannot know better
 
 
 class Bundle(_Request, frozen=True, tag=7):
@@ -219,6 +256,9 @@ class Repaired(_Message, frozen=True, tag=7):
     surplus: Count = 0
     newest_surplus: Int64 = INT64_MIN
     is_held: bool = False
+    is_unproven: bool = False  # some are surplus only because their times are `unspecified`
+    protected: Count = 0  # rows of the scope that would be surplus without the horizon
+    protected_times: tuple[tuple[Int64, Int64], ...] = ()
 
 
 class Decision(_Message, frozen=True, tag=8):

@@ -161,6 +161,16 @@ def first_row_time(mapping: TableMapping, low: int, high: int) -> Steps[int | No
     return _center_time(mapping, min(times)) if times else None
 
 
+def last_row_time(mapping: TableMapping, low: int) -> Steps[int | None]:
+    """Return the time of the center's last row, or None if there is none from `low` on."""
+    devices = yield from _devices_with_rows(mapping, Slice(low, INT64_MAX))
+    cursor = LatestCursor(LatestScan(devices, (), low, INT64_MAX, ("last",), any_device=True))
+    times = []
+    while (batch := (yield from cursor.next())) is not None:
+        times.append(int(to_int64(batch["last_time"]).max()))
+    return max(times, default=None)
+
+
 class _CollectedRows:
     """The pieces of a slice that have been read so far, without their nulls."""
 

@@ -10,6 +10,7 @@ from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.link_records import sql_name
 from iotdb_cluster.common.wording import count_of, rounded_duration
+from iotdb_cluster.coordinator.links.kept_rows import kept_rows
 from iotdb_cluster.coordinator.links.reports import (
     LinkReport,
     SiteState,
@@ -62,7 +63,10 @@ def _table_findings(report: LinkReport) -> Iterator[Finding]:
         yield Finding(True, what, _printable(stopped[0].error or ""))
     if held := [table.name for table in tables if table.held_rows]:
         what = f"the center of {subject} holds the deletion of {count_of(report.held_rows, 'rows')} of {_listed(held)}"
-        yield Finding(True, what, "run ALTER SITE with ACCEPT DELETES or REJECT DELETES there")
+        decision = "run ALTER SITE with ACCEPT DELETES or REJECT DELETES there"
+        yield Finding(
+            True, what, "; ".join(sorted({item.hold_advice or decision for item in tables if item.held_rows}))
+        )
     if gaps := [table.name for table in tables if table.table in dict(link.gaps)]:
         what = f"rows of {_listed(gaps)} expired before {subject} could send them"
         yield Finding(True, what, f"SHOW LINKS has the times; to clear this warning, run ALTER LINK {name} ACCEPT GAPS")
@@ -100,6 +104,7 @@ async def check_links(node: NodeContext) -> nodetool.LinkCheckup:
     ]
     for link in node.meta.state.links.all():
         findings += misdirected_tables(linked_tables(node.meta.state.tables, link), link).values()
+        findings += (item for of_table in kept_rows(node.meta.state, link).values() for item in of_table)
 
     def row(name: str, state: str, complete_until_ms: int | None, held_rows: int) -> nodetool.LinkEnd:
         return nodetool.LinkEnd(name, state, lag_ms(now_ms, complete_until_ms), complete_until_ms, held_rows)

@@ -46,6 +46,11 @@ class ResumeLink(LinkStatement, frozen=True):
     name: str
 
 
+class OverwriteTable(LinkStatement, frozen=True):
+    name: str
+    table: str
+
+
 class AcceptLinkGaps(LinkStatement, frozen=True):
     name: str
 

@@ -40,6 +40,11 @@ def node_value(node: str) -> str:
     return name if node_named(name) == node else node
 
 
+def is_unquoted(value: str) -> bool:
+    """Return whether the path node for a tag's value has no quotes."""
+    return not node_named(value).startswith('"')
+
+
 def view_columns(
     source: TreeSource, tags: int, specs: Sequence[ColumnSpec], *, all_fields: bool
 ) -> Steps[tuple[tuple[TableColumn, ...], str]]:

@@ -24,7 +24,14 @@ def replay(requests: list[bytes]) -> tuple[list[bytes], list[list[object]]]:
     with LinkedClusters() as pair:
         endpoint = Endpoint("https://center.test", "north_gw", PASSWORD)
         node = pair.center.members[0]
-        responses = [pair.run(pair.wan.deliver(SentRequest(endpoint, node, body))) for body in requests]
+        responses = []
+        for body in requests:
+            request = SentRequest(endpoint, node, body)
+            if messages.version_of(body) == 1 and isinstance(messages.decode_request(body), messages.Announce):
+                # Such an edge cannot say what it has deleted, and asks again until the administrator decides.
+                assert not messages.decode_response(pair.run(pair.wan.deliver(request))).is_allowed
+                pair.center("ALTER SITE north ACCEPT DELETES")
+            responses.append(pair.run(pair.wan.deliver(request)))
         return responses, list(map(list, pair.center(f"SELECT {COLUMNS} FROM samples ORDER BY 1, 2")))
 
 

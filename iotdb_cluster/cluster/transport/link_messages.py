@@ -40,6 +40,7 @@ class LinkedTableStatus(PeerMessage, frozen=True):
     repaired_rows: int
     surplus_rows: int
     error: str | None
+    hold_advice: str | None = None  # why the edge holds `held_rows` back, unless the center does
 
 
 class LinkStatus(PeerMessage, frozen=True):

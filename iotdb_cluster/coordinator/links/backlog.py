@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 
@@ -16,14 +16,16 @@ from iotdb_cluster.common.time_ranges import coarsen, intersect, unite
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.links.comparison import ALL_ATTRIBUTES, Compared, Comparer, Mode, SliceQueue
 from iotdb_cluster.coordinator.links.connection import CenterConnection, TableRefused
+from iotdb_cluster.coordinator.links.histories import source_tables
 from iotdb_cluster.coordinator.links.linked_table import DeclaredTable, send_declarations
+from iotdb_cluster.coordinator.links.overwrites import Overwrites
 from iotdb_cluster.coordinator.links.progress import LinkProgress
 from iotdb_cluster.coordinator.links.removal import Removal
+from iotdb_cluster.coordinator.links.selected_cells import SelectionSet
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.data.link_tracking import TableChanges
 from iotdb_cluster.links.messages import DECLARATIONS_MAX, Declaration, Reason
 from iotdb_cluster.runtime.channels import RequestTooLarge
-from iotdb_cluster.runtime.world import Clock
 
 logger = logging.getLogger(__name__)
 
@@ -44,20 +46,24 @@ class TableBacklog:
 
     def __init__(
         self,
-        clock: Clock,
+        node: NodeContext,
         connection: CenterConnection,
         comparer: Comparer,
         declared: DeclaredTable,
         link_progress: LinkProgress,
+        others: Callable[[], Mapping[int, TableBacklog]],
     ) -> None:
-        self._clock = clock
+        self._node = node
+        self._clock = node.world.clock
+        self._others = others
         self._comparer = comparer
         self._link_progress = link_progress
         self.declared = declared
         self.progress = link_progress.table(declared.table.id)
         self._changed = SliceQueue()
         self._history = SliceQueue()
-        self._removal = Removal(clock, connection, comparer, declared)
+        self._removal = Removal(node, connection, comparer, declared, self.progress, self._source_removals)
+        self._overwrites = Overwrites(node, comparer, declared)
         # An earlier connection may have released attributes before the center had their devices.
         self._attributes = _UNKNOWN_ATTRIBUTES
         self._compared_attributes = TableChanges()
@@ -72,6 +78,11 @@ class TableBacklog:
         self._failures = 0
         self.retry_ms = 0.0
 
+    def _source_removals(self) -> list[Removal]:
+        linked = self._others()
+        sources = source_tables(self._node.meta.state, self.declared.table)
+        return [linked[source.id]._removal for source in sources if source.id in linked]
+
     def skip_rows(self) -> None:
         """Record that buffered rows were not sent. They belong to the next claim, or to the one after it."""
         self._unproven_claims = 2
@@ -83,16 +94,16 @@ class TableBacklog:
         changes = delivered | undelivered
         if changes.history:
             self._link_progress.clear_completeness([self.progress])
-        if self.declared.tracked.is_buffered and not self._unproven_claims:
-            written = undelivered.changed
-        else:
-            written = changes.changed
+        unsent = undelivered if self.declared.tracked.is_buffered and not self._unproven_claims else changes
+        written = unsent.changed
+        self._overwrites.add(unsent.selected(removes=False) + changes.selected(removes=False, of_attributes=True))
         self._unproven_claims = max(0, self._unproven_claims - is_claim)
         to_center = self.declared.center_ranges
         self._changed.add(to_center(written))
         self._history.add(to_center(changes.history))
-        self._removal.begin_round(to_center(changes.deleted), to_center(changes.changed), is_awaited=is_awaited)
-        self._attributes |= structs.replace(changes, history=(), changed=(), deleted=())
+        self._removal.begin_round(changes, is_awaited=is_awaited)
+        removed = changes.selected(removes=True, of_attributes=True) if self.declared.table.attributes else ()
+        self._attributes |= structs.replace(changes, history=(), changed=(), deleted=(), selections=removed)
         self._may_have_new_devices |= bool(changes.changed) and not self._were_attributes_equal
         is_due = is_awaited or self._clock.monotonic_ms() >= self._attributes_began_ms + UNEQUAL_ATTRIBUTES_MS
         if written or changes.history or (self._may_have_new_devices and is_due):  # a device's first rows
@@ -103,14 +114,14 @@ class TableBacklog:
     def outstanding(self) -> TableChanges:
         """Return the changes that have to stay claimed."""
         to_local = self.declared.local_ranges
-        ranges = self._history.outstanding(), self._changed.outstanding(), self._removal.outstanding
+        ranges = self._history.outstanding(), self._changed.outstanding()
         flags = self._attributes | self._compared_attributes if self.declared.table.attributes else TableChanges()
-        history, changed, deleted = (coarsen(to_local(item), RANGES_MAX) for item in ranges)
-        return TableChanges(history, changed, deleted) | flags
+        history, changed = (coarsen(to_local(item), RANGES_MAX) for item in ranges)
+        return TableChanges(history, changed) | flags | self._removal.outstanding | self._overwrites.outstanding
 
     @property
     def _has_rows_to_compare(self) -> bool:
-        return bool(self._changed or self._history)
+        return bool(self._changed or self._history or self._overwrites)
 
     @property
     def _has_attributes_to_compare(self) -> bool:
@@ -129,18 +140,25 @@ class TableBacklog:
             return None
         if self.declared.mapping is None:
             return self._declare
+        if self._overwrites:  # any other comparison would report these values as kept
+            return self._overwrites.step
         due_ms = self._early_attributes_ms if self._has_rows_to_compare else self._attributes_due_ms
         if self._has_attributes_to_compare and (self._attribute_slices or now_ms >= due_ms):
             return self._compare_attributes
         steps: list[Callable[[], Awaitable[Compared | None]]] = []
         if self._changed:
-            steps.append(partial(self._comparer.step, self.declared, self._changed, Mode(overwrites=True)))
-        if self._removal.has_work:
+            steps.append(
+                partial(
+                    self._comparer.step,
+                    self.declared,
+                    self._changed,
+                    Mode(overwrites=not self.declared.records_selections),
+                )
+            )
+        if self._removal.is_ready:
             steps.append(self._removal.step)
         if self._history:
-            steps.append(
-                partial(self._comparer.step, self.declared, self._history, Mode(self.declared.has_only_new_rows))
-            )
+            steps.append(partial(self._comparer.step, self.declared, self._history, Mode(overwrites=False)))
         if len(steps) < 2:
             return next(iter(steps), None)
         # On a slow line, each round may bring new changes before those of the last one are compared.
@@ -212,7 +230,8 @@ class TableBacklog:
             self._may_have_new_devices = False
         changes = self._compared_attributes
         removes = changes.attributes_removed
-        mode = Mode(changes.attributes or removes or self.declared.has_only_new_rows, removes, 0 if removes else None)
+        overwrites = (changes.attributes or removes) and not self.declared.records_selections
+        mode = Mode(overwrites, removes, 0 if removes else None, deleted=SelectionSet(changes.selections))
         compared = await self._comparer.step(self.declared, self._attribute_slices, mode)
         self._were_attributes_equal &= compared is None or compared.was_equal
         if not self._attribute_slices:
@@ -228,6 +247,7 @@ class TableBacklog:
         rows = unite([self._history.outstanding(), self._changed.outstanding()])
         self.progress.unsent = declared.local_ranges(intersect([rows, ((declared.first_wanted(), INT64_MAX),)]))
         self.progress.held_rows = self._removal.held_rows
+        self.progress.hold_advice = self._removal.hold_advice
         self.progress.name = declared.name
 
 

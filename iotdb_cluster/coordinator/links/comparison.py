@@ -18,10 +18,11 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, MIB
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, intersect, subtract, unite
 from iotdb_cluster.coordinator.links.connection import CenterConnection, SliceTooLarge, TableRefused
 from iotdb_cluster.coordinator.links.linked_table import DeclaredTable
+from iotdb_cluster.coordinator.links.selected_cells import SelectionSet
 from iotdb_cluster.coordinator.links.tables import TableRowStore
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.links.checksums import cell_checksums, cells_of
-from iotdb_cluster.links.messages import Checksums, Compare, Reason, Repair, Repaired
+from iotdb_cluster.links.messages import Checksums, Compare, Reason, Repair, Repaired, Scope
 from iotdb_cluster.links.rows import LinkRows, TableMapping
 from iotdb_cluster.links.slices import CELL_ROWS_MIN, JOINED_RANGES_MAX, Extent, Grid, Slice, divide, grid_for
 from iotdb_cluster.runtime.channels import ChannelError, RequestTooLarge
@@ -68,6 +69,8 @@ class Mode(NamedTuple):
     counts_surplus: bool = False
     announced: int | None = None
     changing: Callable[[Intervals], Awaitable[Intervals]] | None = None
+    deleted: SelectionSet | None = None  # only these cells are surplus, if the center supports that
+    written: SelectionSet | None = None  # only these values are sent
 
 
 class Compared(NamedTuple):
@@ -105,6 +108,9 @@ class Comparer:
             outcome = await self._compare(table, mapping, queue.slices[-1], mode, queue.absent)
         except SliceTooLarge as oversized:
             outcome = _smaller_slices(queue.slices[-1], oversized.extent)
+        if isinstance(outcome, Compared):
+            deletes = () if mode.changing else outcome.repaired.protected_times  # a verification has deleted nothing
+            await table.record_kept(deletes=deletes, values=outcome.piece.times if outcome.repaired.kept else ())
         queue.absent.discard(queue.slices.pop())
         if is_new:  # a slice has a fixed cost in queries and round trips, which a small partition does not repay
             cells = outcome.rows * len(mapping.columns) if isinstance(outcome, Compared) else SMALL_SLICE_CELLS
@@ -113,6 +119,10 @@ class Comparer:
             return outcome
         queue.slices.extend(reversed(outcome))
         return None
+
+    async def first_row_time(self, table: DeclaredTable, high: int) -> int | None:
+        """Return the time of the edge's first row, or None if it has none up to `high`."""
+        return await self._store.first_row_time(await table.declare(), INT64_MIN, high)
 
     async def _cut_slice(self, table: DeclaredTable, mapping: TableMapping, queue: SliceQueue, mode: Mode) -> None:
         """Make a slice of the oldest range, through the queue's `partitions` from the first one that has rows."""
@@ -142,12 +152,17 @@ class Comparer:
         self, table: DeclaredTable, mapping: TableMapping, piece: Slice, mode: Mode, absent: set[Slice]
     ) -> Compared | list[Slice]:
         node = self._node
+        current = table.first_current()
+        if not mode.overwrites and piece.low < current <= min(piece.high, table.horizon - mapping.time_factor):
+            return _split_at(piece, current)
         bytes_max = min(SLICE_BYTES_MAX, JOINED_RANGE_BYTES * len(piece.within) or SLICE_BYTES_MAX)
         rows = await self._store.read(mapping, piece, bytes_max)
         await table.confirm_read()
         if isinstance(rows, Extent):
             raise SliceTooLarge(rows)
         self.read_bytes += rows.nbytes
+        if mode.written is not None:
+            rows = await node.world.workers.run(mode.written.narrow, mapping, piece, rows, pool=Pool.LONG)
         # This must follow the read, because expiry may have erased rows during it.
         complete_from = INT64_MIN if piece.of_attributes else table.first_complete()
         counts_surplus = mode.counts_surplus and complete_from <= piece.high
@@ -170,7 +185,13 @@ class Comparer:
             return [Slice(low, high, piece.part, piece.parts) for low, high in subtract(times, changing)]
         differs = np.not_equal(checksums, np.frombuffer(response.cells or bytes(checksums.nbytes), "<u8"))
         cells = np.packbits(differs).tobytes()
-        bounds = mode.overwrites, complete_from if counts_surplus else None, mode.announced
+        scope = await self._scope(table, mapping, piece, mode) if counts_surplus else None
+        bounds = (
+            mode.overwrites or current <= piece.low,
+            complete_from if counts_surplus else None,
+            mode.announced,
+            scope,
+        )
         request = Repair(self._connection.token, table.key, piece, grid, cells, None, *bounds)
         outcome = await self._repair(table, mapping, request, rows, differs)
         if isinstance(outcome, Compared):
@@ -178,6 +199,13 @@ class Comparer:
         if not (response.cells or mode.counts_surplus):  # surplus rows could appear in cells that are not sent
             absent.update(outcome)
         return outcome
+
+    async def _scope(self, table: DeclaredTable, mapping: TableMapping, piece: Slice, mode: Mode) -> Scope | None:
+        if mode.deleted is None or not table.has_scopes:
+            return None
+        bytes_max = self._connection.sizes.preferred_bytes
+        scope = await self._node.world.workers.run(mode.deleted.scope, mapping, piece, bytes_max, pool=Pool.LONG)
+        return scope if piece.of_attributes else table.limited(mapping, scope)
 
     async def _repair(
         self, table: DeclaredTable, mapping: TableMapping, request: Repair, rows: LinkRows, differs: BoolArray
@@ -225,6 +253,12 @@ class Comparer:
         first, last = request.grid.first, request.grid.last
         extent = Extent(pieces, len(rows), rows.device_count, first, last, float(last - first))
         return divide(structs.replace(piece, within=()), extent)
+
+
+def _split_at(piece: Slice, time: int) -> list[Slice]:
+    """Return the parts of a slice before a time, and from it on."""
+    halves = (intersect([piece.times, (bounds,)]) for bounds in ((INT64_MIN, time - 1), (time, INT64_MAX)))
+    return [structs.replace(piece, low=half[0][0], high=half[-1][1], within=piece.within and half) for half in halves]
 
 
 def _smaller_slices(piece: Slice, extent: Extent) -> list[Slice]:

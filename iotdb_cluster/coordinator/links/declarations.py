@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable, Mapping
 from datetime import UTC
 
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.link_records import ColumnBindings, Site
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import from_ms
@@ -64,6 +65,8 @@ class Declarations:
             now_ms = node.world.clock.wall_ms()
             now_ms = max(now_ms, min(request.now_ms, now_ms + CLOCK_LEAD_MS_MAX))
             now = from_ms(now_ms, node.settings.timestamp_precision)
+            if declaration.keeps_future and (last := await self._store.last_row_time(mapping, now)) is not None:
+                now = min(last + 1, INT64_MAX)
             source = commands.RecordSiteSource(current().name, request.token, table.name, origin, has_rows, now)
             await node.meta.propose(source, node.write_deadline())
             if has_rows:

@@ -112,11 +112,11 @@ def _outcome(progress: LinkProgress, waiter: Waiter) -> LinkOutcome | None:
         return LinkOutcome(False, progress.error, [])
     if waiter.verified is not None or progress.complete_round < waiter.round:
         return None
-    for table in progress.tables.values():
+    for table in sorted(progress.tables.values(), key=lambda table: table.hold_advice is not None):
         name = f"the table '{table.name}'"
         if table.error is not None:
             return LinkOutcome(False, f"{name} is stopped: {table.error}", [])
         if table.held_rows:
             text = f"the center holds the deletion of {table.held_rows} rows of {name}"
-            return LinkOutcome(False, f"{text}: accept or reject it there with ALTER SITE", [])
+            return LinkOutcome(False, f"{text}: {table.hold_advice or 'accept or reject it there with ALTER SITE'}", [])
     return LinkOutcome(True, None, [])

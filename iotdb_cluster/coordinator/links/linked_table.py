@@ -2,21 +2,35 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 
 from msgspec import structs
 
 from iotdb_cluster.cluster.maintenance import source_databases
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.link_records import Link, LinkedTable
+from iotdb_cluster.common.link_records import Link, LinkedTable, TableCopy
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.common.time_ranges import Intervals, unite
+from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
 from iotdb_cluster.coordinator.links.connection import CenterConnection, TableRefused
-from iotdb_cluster.coordinator.links.trackers import complete_from
+from iotdb_cluster.coordinator.links.histories import history_of, outdated_before, view_sources
+from iotdb_cluster.coordinator.links.kept_rows import kept_findings
+from iotdb_cluster.coordinator.links.trackers import LinkTrackers, complete_from
 from iotdb_cluster.data.link_tracking import TrackedTable
-from iotdb_cluster.links.messages import Declaration, Declarations, Declare, Declared, DeclaredColumn, Refusal, TableKey
+from iotdb_cluster.links.messages import (
+    VERSION_2,
+    Declaration,
+    Declarations,
+    Declare,
+    Declared,
+    DeclaredColumn,
+    Refusal,
+    Scope,
+    TableKey,
+)
 from iotdb_cluster.links.pages import RowEncoder
 from iotdb_cluster.links.rows import TableMapping
 from iotdb_cluster.links.schemas import columns_by_sent_name, updated_record
@@ -24,6 +38,8 @@ from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.runtime.channels import ChannelError
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error
+
+logger = logging.getLogger(__name__)
 
 KEY_BITS = 32
 
@@ -35,7 +51,10 @@ def tracked_table(state: MetaState, link: Link, table: Table) -> TrackedTable:
     view_columns = "" if table.view is None else table.next_column_id
     databases = tuple(sorted(database.id for database in source_databases(state, table)))
     version = f"{link.identity} {center_version} {link.options.since} {view_columns}"
-    return TrackedTable(table.id, databases, version, is_buffered=table.view is None)
+    if overwrites := link.copy_of(table.id).overwrites:
+        version += f" {overwrites}"
+    outdated = outdated_before(link, table) if state.features.link_selections else None
+    return TrackedTable(table.id, databases, version, is_buffered=table.view is None, outdated_before=outdated)
 
 
 async def send_declarations(
@@ -65,15 +84,20 @@ class DeclaredTable:
         self.mapping: TableMapping | None = None
         self._record = LinkedTable(table.id, name)
         self.encoder = RowEncoder()
+        self._sources = view_sources(node.meta.state, table)
+        self._origin = ""
         self.horizon = INT64_MIN
+        self.source_horizon = INT64_MIN  # of a materialized view: the latest one of its linked sources
         self.holds_deletes = False
         self._center_ttl_ms: int | None = None
 
     def follow(self, table: Table, name: str) -> bool:
         """Adopt the table's present definition and name. Return whether they have changed."""
         tracked = tracked_table(self._node.meta.state, self._connection.link(), table)
-        if (table, name, tracked) == (self.table, self.name, self.tracked):
+        sources = view_sources(self._node.meta.state, table)
+        if (table, name, tracked, sources) == (self.table, self.name, self.tracked, self._sources):
             return False
+        self._sources = sources
         self.table = table
         self.name = name
         self.tracked = tracked
@@ -104,8 +128,11 @@ class DeclaredTable:
         declared = tuple(DeclaredColumn(name, column.type, column.category) for name, column in columns.items())
         self.key = TableKey(self.name, node.world.random.getrandbits(KEY_BITS))
         edge_table = f"{cluster_id}/{table.id}" if (cluster_id := node.meta.state.cluster.id) else ""
-        origin = f"{link.identity}/{table.id}/{self._record.breaks}"
-        return Declaration(self.key, origin, declared, edge_table=edge_table)
+        if self._sources != self.copy.sources:
+            await self._change_copy(commands.RecordViewSources(link.id, table.id, self._sources))
+        source_breaks = self.copy.source_breaks
+        self._origin = f"{link.identity}/{table.id}/{self._record.breaks + source_breaks}"
+        return Declaration(self.key, self._origin, declared, edge_table=edge_table, keeps_future=source_breaks > 0)
 
     async def accept(self, response: Declared | Refusal) -> TableMapping:
         """Apply the center's response to the last declaration. Raises CallerError or TableRefused."""
@@ -118,9 +145,15 @@ class DeclaredTable:
             raise ChannelError("the center has responded with the types of other columns", is_lasting=True)
         self._record = structs.replace(self._record, center_version=response.version)
         await self._store(self._record)
-        self.tracked = structs.replace(
-            self.tracked, version=tracked_table(node.meta.state, self._connection.link(), table).version
-        )
+        link = self._connection.link()
+        if (history := history_of(link, table)) != self.copy.history:
+            horizon = (
+                INT64_MIN if response.horizon == INT64_MIN else -(-response.horizon // self._connection.time_factor)
+            )
+            horizon = min(horizon, outdated_before(link, table))
+            await self._change_copy(commands.RecordTableHistory(link.id, table.id, history, horizon))
+        tracked = tracked_table(node.meta.state, self._connection.link(), table)
+        self.tracked = structs.replace(self.tracked, version=tracked.version, outdated_before=tracked.outdated_before)
         self.horizon = response.horizon
         self.holds_deletes = response.held > 0
         self._center_ttl_ms = response.ttl_ms
@@ -140,16 +173,65 @@ class DeclaredTable:
             await self._connection.confirm()
 
     @property
-    def has_only_new_rows(self) -> bool:
-        """Whether all rows were written since the link last connected as a new edge, and none come from a backup."""
-        return self.table.is_base_table and self.table.id > self._connection.link().last_older_table
+    def copy(self) -> TableCopy:
+        return self._connection.link().copy_of(self.table.id)
+
+    @property
+    def versions(self) -> tuple[str, str]:
+        """The table's declared origin, and the version of the center's copy."""
+        return self._origin, self._record.center_version
+
+    @property
+    def records_selections(self) -> bool:
+        return self.tracked.outdated_before is not None
+
+    @property
+    def has_scopes(self) -> bool:
+        """Whether the center limits removals to a `Scope`."""
+        return self._connection.version >= VERSION_2
+
+    async def _change_copy(self, command: commands.CopyCommand) -> None:
+        if self._node.meta.state.features.link_selections:
+            await self._node.meta.propose(command, self._node.write_deadline())
+            await self._connection.confirm()
+
+    async def record_kept(self, *, deletes: Intervals = (), values: Intervals = ()) -> None:
+        """Record the times, in the center's precision, at which it has kept deleted rows or different values."""
+        if not (deletes or values):
+            return
+        link = self._connection.link()
+        earlier = self.copy
+        deletes = subtract(self.local_ranges(deletes), earlier.kept_deletes)
+        if values := subtract(self.local_ranges(values), earlier.kept_values):
+            groups = await LinkTrackers(self._node, link.id).read([self.tracked])
+            pending = (
+                item for group in groups.values() for changes in group.pending.values() for item in changes.selections
+            )
+            if intersect([values, unite([((item.low, item.high),) for item in pending if not item.removes])]):
+                values = ()  # the difference may be a write that the next round sends
+        if deletes or values:
+            await self._change_copy(commands.RecordKeptRows(link.id, self.table.id, deletes, values, ()))
+            known = kept_findings(link, earlier, self.table.name)
+            for finding in kept_findings(link, TableCopy(0, kept_deletes=deletes, kept_values=values), self.table.name):
+                if finding not in known:
+                    logger.warning("link %s: %s", link.name, finding.sentence)
+
+    async def forget_kept(self, deletes: Intervals, values: Intervals) -> None:
+        """Remove the times, in this cluster's precision, at which a verification has found no such rows."""
+        if deletes or values:
+            remaining = subtract(self.copy.kept_deletes, deletes), subtract(self.copy.kept_values, values)
+            verified = unite([deletes, values])
+            await self._change_copy(
+                commands.RecordKeptRows(self._connection.link().id, self.table.id, *remaining, verified)
+            )
 
     async def confirm_read(self) -> None:
         """Raise unless the rows that were just read are those of the declared definition and history."""
         link = await self._connection.confirm()
         state = self._node.meta.state
         table = state.tables.by_id(self.table.database, self.table.id)
-        if table is None or table != self.table or tracked_table(state, link, table) != self.tracked:
+        current = table and (table, tracked_table(state, link, table), view_sources(state, table))
+        if current != (self.table, self.tracked, self._sources):
             raise CallerError(Status.STORAGE_GROUP_NOT_READY, "the table was altered while it was read")
 
     # --- times, in the center's precision -----------------------------------------------------------------------------
@@ -168,10 +250,28 @@ class DeclaredTable:
             return since
         return max(since, from_ms(now_ms - self._center_ttl_ms, self._connection.precision))
 
+    def first_current(self) -> int:
+        """Return the time from which the center has no newer values than this edge."""
+        return self._scaled(outdated_before(self._connection.link(), self.table))
+
+    def _cutoffs(self) -> Cutoffs:
+        return complete_from(self._node, self.table, self._node.world.clock.wall_ms())
+
+    def first_unexpired(self) -> int:
+        """Return the earliest time at which either end still has the rows of some device."""
+        return max(self._scaled(self._cutoffs().earliest), self.first_wanted())
+
     def first_complete(self) -> int:
-        """Return the time from which a row that only the center has was deleted here, and not lost or expired."""
-        unexpired = self._scaled(complete_from(self._node, self.table, self._node.world.clock.wall_ms()))
-        return max(self.horizon, unexpired, self.first_wanted())
+        """Return the time from which the center looks for surplus rows. Without a scope, it holds for all devices."""
+        if self.has_scopes:
+            return self.first_unexpired()
+        return max(self.horizon, self.source_horizon, self._scaled(self._cutoffs().latest), self.first_wanted())
+
+    def limited(self, mapping: TableMapping, scope: Scope) -> Scope:
+        """Return a scope of rows with the horizon of the table's sources, and the times at which its devices expire."""
+        cutoffs = tuple((path, self._scaled(time)) for path, time in self._cutoffs().by_path.items())
+        tags = sorted(mapping.tag_positions, key=mapping.tag_positions.__getitem__) if len(cutoffs) > 1 else ()
+        return structs.replace(scope, horizon=self.source_horizon, cutoff_tags=tuple(tags), cutoffs=cutoffs)
 
     def _scaled(self, time: int) -> int:
         return min(max(time * self._connection.time_factor, INT64_MIN), INT64_MAX)

@@ -10,8 +10,9 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.link_addresses import without_password
 from iotdb_cluster.common.link_records import LinkOptions
 from iotdb_cluster.common.precision import PER_MS
-from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.common.time_ranges import Intervals, unite
 from iotdb_cluster.coordinator.buffered_result import BufferedResult
+from iotdb_cluster.coordinator.links.kept_rows import kept_rows
 from iotdb_cluster.coordinator.links.reports import LinkReport, collect_links, collect_sites, lag_ms
 from iotdb_cluster.coordinator.tables.results import rows_result
 from iotdb_cluster.coordinator.views.health import RANGES_SHOWN_MAX, time_text
@@ -66,8 +67,14 @@ def _link_rows(node: NodeContext, report: LinkReport) -> Iterator[Row]:
     precision = node.settings.timestamp_precision
     now_ms = node.world.clock.wall_ms()
     gaps = dict(link.gaps)
+    kept = kept_rows(node.meta.state, link)
     whole = LinkedTableStatus(0, "", status.state, status.complete_until_ms, (), 0, 0, status.sent_bytes, 0, 0, None)
     for table in sorted(status.tables, key=lambda table: table.name) or [whole]:
+        copy = link.copy_of(table.table)
+        warning = table.hold_advice
+        if warning is None and table.table in kept:
+            times = ranges_text(unite([copy.kept_deletes, copy.kept_values]), precision)
+            warning = "; ".join([*(item.sentence for item in kept[table.table]), f"affected: {times}"])
         yield (
             link.name,
             table.name or None,
@@ -82,7 +89,7 @@ def _link_rows(node: NodeContext, report: LinkReport) -> Iterator[Row]:
             table.sent_bytes,
             _timestamp(node, status.contact_ms),
             _timestamp(node, link.verified_ms),
-            table.error or status.error,
+            table.error or status.error or warning,
             link.database,
             link.url,
             link.user,

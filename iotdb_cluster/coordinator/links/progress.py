@@ -27,6 +27,7 @@ class TableProgress:
     is_catching_up: bool = True
     unsent: Intervals = ()
     held_rows: int = 0
+    hold_advice: str | None = None
     sent_rows: int = 0
     sent_bytes: int = 0
     repaired_rows: int = 0
@@ -129,4 +130,5 @@ class LinkProgress:
             table.repaired_rows,
             table.surplus_rows,
             table.error,
+            hold_advice=table.hold_advice,
         )

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import math
 
-from iotdb_cluster.coordinator.links.site_completeness import CLOCK_DIFFERENCE_MS_MAX
-from iotdb_cluster.common.wording import rounded_duration
+from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.link_records import SiteReport
+from iotdb_cluster.common.wording import rounded_duration
 from iotdb_cluster.coordinator.links.connection import CenterConnection
+from iotdb_cluster.coordinator.links.kept_rows import kept_rows
 from iotdb_cluster.coordinator.links.progress import LinkProgress
+from iotdb_cluster.coordinator.links.site_completeness import CLOCK_DIFFERENCE_MS_MAX
 from iotdb_cluster.links.messages import PROBLEM_CHARS_MAX, PROBLEMS_MAX, Append, Appended
-from iotdb_cluster.runtime.world import Clock
 
 LEAD_STEP_MS = 5_000  # a measured lead of the clock includes the delay of a response, and varies by less than this
 
@@ -18,8 +19,9 @@ LEAD_STEP_MS = 5_000  # a measured lead of the clock includes the delay of a res
 class Reporter:
     """Sends a link's report at least every `period_ms`, in a request of its own unless rows have carried it."""
 
-    def __init__(self, clock: Clock, connection: CenterConnection, progress: LinkProgress, period_ms: int) -> None:
-        self._clock = clock
+    def __init__(self, node: NodeContext, connection: CenterConnection, progress: LinkProgress, period_ms: int) -> None:
+        self._node = node
+        self._clock = node.world.clock
         self._connection = connection
         self._progress = progress
         self._interval_ms = progress.link.options.interval_ms
@@ -55,6 +57,9 @@ class Reporter:
         if abs(lead_ms) > CLOCK_DIFFERENCE_MS_MAX:
             difference = f"{rounded_duration(abs(lead_ms))} {'ahead of' if lead_ms > 0 else 'behind'}"
             problems.append(f"its clock is {difference} that of the center: correct it, and run VERIFY LINK")
+        problems += [item.what for findings in kept_rows(self._node.meta.state, link).values() for item in findings]
+        tables = self._progress.tables.values()
+        problems += [f"{table.name}: a delete is held: {table.hold_advice}" for table in tables if table.hold_advice]
         shown = tuple(problem[:PROBLEM_CHARS_MAX] for problem in sorted(problems)[:PROBLEMS_MAX])
         return SiteReport(self._interval_ms, self._complete_until_ms(lead_ms), shown)
 

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from enum import StrEnum
 from typing import NamedTuple
 
-from iotdb_cluster.coordinator.links.site_completeness import is_from_the_future, proven_complete_until
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.link_messages import (
     EXPIRY_DELAYS,
@@ -21,6 +20,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.link_records import Link, Site, sql_name
 from iotdb_cluster.common.wording import count_of, rounded_duration
+from iotdb_cluster.coordinator.links.site_completeness import is_from_the_future, proven_complete_until
 from iotdb_cluster.meta import META_GROUP
 
 COLLECT_TIMEOUT_MS = 1_000  # a node that does not respond within this time is left out
@@ -122,6 +122,9 @@ def _held_deletes(site: Site) -> list[Finding]:
         return []
     shown = ", ".join(held[:HELD_TABLES_SHOWN_MAX] + ["..."] * (len(held) > HELD_TABLES_SHOWN_MAX))
     advice = f"run ALTER SITE {sql_name(site.name)} ACCEPT DELETES, or REJECT DELETES to keep them"
+    if any(table.held and table.is_unproven for table in site.tables):
+        what = f"its edge lacks {shown} in the times of a delete, but has no record of which rows that selected"
+        return [Finding(True, what, advice)]
     return [Finding(True, f"its edge has deleted {shown}, which exceeds deletes_per_day", advice)]
 
 

@@ -11,7 +11,7 @@ from itertools import islice
 from operator import or_
 
 from iotdb_cluster.common.limits import INT64_MAX, MIB
-from iotdb_cluster.common.time_ranges import Intervals, unite
+from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.coordinator.links.backlog import TableBacklog, declare_tables
 from iotdb_cluster.coordinator.links.bundles import Step
 from iotdb_cluster.coordinator.links.claims import Claims
@@ -62,7 +62,7 @@ class Sender:
         self._trackers = LinkTrackers(node, progress.link.id)
         self._comparer = Comparer(node, connection, TableRowStore(services))
         report_period_ms = max(IDLE_REPORT_MS, self._interval_ms + BUSY_INTERVAL_MS)
-        self._reporter = Reporter(self._clock, connection, progress, report_period_ms)
+        self._reporter = Reporter(node, connection, progress, report_period_ms)
         self._new_rows = NewRows(node, connection, self._trackers, self._current_tables, self._reporter.take_changed)
         self.claims = Claims(node, self._trackers, self._new_rows, self._send_rows)
         self._tables: dict[int, TableBacklog] = {}  # by id, in the order of their next turns
@@ -133,7 +133,7 @@ class Sender:
             if (known := self._tables.get(table.id)) is None:
                 declared = DeclaredTable(self._node, self._connection, table, names[table.id])
                 self._tables[table.id] = TableBacklog(
-                    self._clock, self._connection, self._comparer, declared, self._progress
+                    self._node, self._connection, self._comparer, declared, self._progress, lambda: self._tables
                 )
             elif known.declared.follow(table, names[table.id]):
                 known.retry_ms = 0.0
@@ -266,7 +266,7 @@ class Sender:
     async def _pending_times(self, table_id: int) -> Intervals:
         groups = (await self._trackers.read(self._tracked())).values()
         changes = reduce(or_, (group.pending.get(table_id, TableChanges()) for group in groups), TableChanges())
-        return unite([changes.changed, changes.deleted])
+        return changes.times
 
     # --- progress -----------------------------------------------------------------------------------------------------
 

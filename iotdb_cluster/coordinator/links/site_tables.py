@@ -12,7 +12,7 @@ import numpy as np
 
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, MIB
+from iotdb_cluster.common.limits import INT64_MAX, KIB, MIB
 from iotdb_cluster.common.link_records import Site, SiteTable
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.links.declarations import Declarations, mapping_of
@@ -21,11 +21,12 @@ from iotdb_cluster.coordinator.links.settling import SiteWrites
 from iotdb_cluster.coordinator.links.tables import TableRowStore
 from iotdb_cluster.links import messages
 from iotdb_cluster.links.checksums import cell_checksums, cells_of
-from iotdb_cluster.links.differences import Differences, compare
+from iotdb_cluster.links.differences import Differences
 from iotdb_cluster.links.messages import Announce, Append, Compare, Declare, Reason, Refusal, Repair, Response
 from iotdb_cluster.links.pages import OutdatedColumns, RowDecoder, UnknownDevices, decoded_bytes
 from iotdb_cluster.links.rows import LinkRows, TableMapping
 from iotdb_cluster.links.schemas import copy_version
+from iotdb_cluster.links.scopes import ScopedDifferences, scoped_differences, undeclared_fields
 from iotdb_cluster.links.slices import Extent
 from iotdb_cluster.meta import commands
 from iotdb_cluster.runtime.offload import run_by_cost
@@ -200,22 +201,28 @@ class SiteTables:
                 return messages.Oversized(stored)
             if isinstance(request, Compare):
                 return await self._workers.run(_checksums, mapping, stored, request, version, pool=Pool.LONG)
+            undeclared: LinkRows | Extent = LinkRows()
+            if request.scope and request.scope.drops_empty_rows and (others := undeclared_fields(mapping)):
+                undeclared = await self._store.read(others, request.piece, SLICE_BYTES_MAX)
+            if isinstance(undeclared, Extent):
+                return messages.Oversized(undeclared)
             horizon = _record_of(current(), request.table.name).horizon
-            differences = await self._workers.run(
-                _differences, mapping, wanted, stored, request, horizon, pool=Pool.LONG
-            )
-            return await self._repair(current, mapping, differences, request, horizon)
+            stored = await self._workers.run(_in_sent_cells, mapping, stored, request, pool=Pool.LONG)
+            arguments = mapping, wanted, stored, undeclared, request, horizon
+            scoped = await self._workers.run(scoped_differences, *arguments, pool=Pool.LONG)
+            return await self._repair(current, mapping, scoped, request, horizon)
         finally:
             self._comparisons.release()
 
     async def _repair(
-        self, current: CurrentSite, mapping: TableMapping, differences: Differences, request: Repair, horizon: int
+        self, current: CurrentSite, mapping: TableMapping, scoped: ScopedDifferences, request: Repair, horizon: int
     ) -> Response:
+        differences = scoped.allowed
         removes = None not in (request.announced, request.complete_from) and differences.surplus_rows > 0
         is_held = False
         if removes and not request.piece.of_attributes:  # clearing an attribute removes no history
             counts = differences.surplus_rows, request.announced or 0, differences.newest_surplus
-            is_held = not await self._charge(current(), request, *counts, horizon)
+            is_held = not await self._charge(current(), request, *counts, horizon, scoped.is_unproven)
         if differences.written_rows:
             with self._writes.running(current().name):
                 await self._store.write(mapping, differences)
@@ -223,8 +230,11 @@ class SiteTables:
         if removes and not is_held:
             with self._writes.running(current().name):
                 await self._store.remove(mapping, differences)
+            _log_removal(current(), mapping, differences)
         counts = differences.written_rows, differences.kept_rows, differences.surplus_rows
-        return messages.Repaired(*counts, differences.newest_surplus, is_held)
+        is_unproven = scoped.is_unproven and request.scope is not None  # responses of version 1 keep the defaults
+        protected = scoped.protected_rows, scoped.protected_times
+        return messages.Repaired(*counts, differences.newest_surplus, is_held, is_unproven, *protected)
 
     # --- deletes ------------------------------------------------------------------------------------------------------
 
@@ -232,17 +242,26 @@ class SiteTables:
         record = _record_of(current(), request.table.name)
         is_unchanged = record.horizon != request.horizon or 0 < record.held == request.rows
         is_allowed = not is_unchanged and await self._charge(
-            current(), request, 0, request.rows, request.newest, request.horizon
+            current(), request, 0, request.rows, request.newest, request.horizon, request.is_unproven
         )
         return messages.Decision(is_allowed, _record_of(current(), request.table.name).horizon)
 
     async def _charge(
-        self, site: Site, request: Announce | Repair, rows: int, announced: int, newest: int, horizon: int
+        self,
+        site: Site,
+        request: Announce | Repair,
+        rows: int,
+        announced: int,
+        newest: int,
+        horizon: int,
+        is_unproven: bool,
     ) -> bool:
         node = self._node
         day = node.world.clock.wall_ms() // DAY_MS
         table = request.table.name
-        command = commands.ChargeDeletes(site.name, request.token, table, rows, announced, newest, horizon, day)
+        is_unproven &= node.meta.state.features.link_selections
+        charge = commands.ChargeUnprovenDeletes if is_unproven else commands.ChargeDeletes
+        command = charge(site.name, request.token, table, rows, announced, newest, horizon, day)
         is_allowed = bool(await node.meta.propose(command, node.write_deadline()))
         if not is_allowed:
             text = "site %s wants to delete %d rows of %s.%s: run ALTER SITE %s ACCEPT DELETES, or REJECT DELETES"
@@ -274,11 +293,17 @@ def _checksums(mapping: TableMapping, stored: LinkRows, request: Compare, versio
     return messages.Checksums(cells.tobytes() if len(stored) else b"")
 
 
-def _differences(
-    mapping: TableMapping, wanted: LinkRows | None, stored: LinkRows, request: Repair, horizon: int
-) -> Differences:
+def _in_sent_cells(mapping: TableMapping, stored: LinkRows, request: Repair) -> LinkRows:
     is_sent = np.unpackbits(np.frombuffer(request.cells, np.uint8), count=request.grid.cells).view(np.bool_)
-    stored = stored.take(is_sent[cells_of(mapping, stored, request.grid)])
-    overwrites_from = INT64_MIN if request.overwrites else horizon
-    removes_from = INT64_MAX if request.complete_from is None else max(horizon, request.complete_from)
-    return compare(mapping, wanted, stored, overwrites_from, removes_from)
+    return stored.take(is_sent[cells_of(mapping, stored, request.grid)])
+
+
+def _log_removal(site: Site, mapping: TableMapping, differences: Differences) -> None:
+    rows, values = differences.removal_counts
+    table = mapping.table.full_name
+    if differences.cleared.of_attributes:
+        logger.info("site %s has removed %d attributes from %s", site.name, values, table)
+        return
+    first = min(int(part.times.min(initial=INT64_MAX)) for part in (differences.cleared, differences.removed))
+    text = "site %s has removed %d rows and %d single values from %s, at times from %d to %d"
+    logger.info(text, site.name, rows, values, table, first, differences.newest_surplus)

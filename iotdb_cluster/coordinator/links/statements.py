@@ -16,6 +16,8 @@ from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.links import listings
+from iotdb_cluster.coordinator.links.histories import history_of
+from iotdb_cluster.coordinator.links.kept_rows import kept_rows
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.meta import META_GROUP, commands
 from iotdb_cluster.meta.links import linked_tables
@@ -127,6 +129,8 @@ class LinkStatements:
                 return commands.PauseLink(name, None)
             case st.AcceptLinkGaps(name):
                 return commands.AcceptLinkGaps(name)
+            case st.OverwriteTable():
+                return self._overwrite(statement)
             case st.DropLink(name, if_exists):
                 return commands.DropLink(name, if_exists)
             case st.CreateSite(site, if_not_exists):
@@ -136,6 +140,21 @@ class LinkStatements:
             case st.DropSite(name, if_exists):
                 return commands.DropSite(name, if_exists)
         raise InvariantViolation(f"{type(statement).__name__} has no command")
+
+    def _overwrite(self, statement: st.OverwriteTable) -> commands.OverwriteCopy:
+        state = self._node.meta.state
+        link = state.links.named(statement.name)
+        if not state.features.link_selections:
+            raise semantic_error("OVERWRITE is available once all nodes run release 0.7: finish the upgrade")
+        table = next((item for item in linked_tables(state.tables, link) if item.name == statement.table), None)
+        if table is None:
+            raise semantic_error(
+                f"the link '{link.name}' sends no table '{statement.table}': use its name at this edge"
+            )
+        if link.copy_of(table.id).history != history_of(link, table):
+            text = f"the link has not compared '{table.name}' with the center yet"
+            raise semantic_error(f"{text}: run FLUSH LINK {sql_name(link.name)} first")
+        return commands.OverwriteCopy(link.id, table.id)
 
     def _check_tables(self, link: Link) -> None:
         state = self._node.meta.state
@@ -190,9 +209,13 @@ class LinkStatements:
 
     async def _flush(self, call: StatementCall, statement: st.FlushLink) -> Completion | None:
         await self._await(call, statement.name, None)
-        if not self._node.meta.state.links.named(statement.name).gaps:
-            return None
-        return Completion("Some rows expired before the link could send them: see the gaps in SHOW LINKS.")
+        state = self._node.meta.state
+        link = state.links.named(statement.name)
+        if link.gaps:
+            return Completion("Some rows expired before the link could send them: see the gaps in SHOW LINKS.")
+        if kept_rows(state, link):
+            return Completion("The center keeps rows or values from before a break: see SHOW LINKS.")
+        return None
 
     async def _verify(self, call: StatementCall, statement: st.VerifyLink, context: ParseContext) -> ResultSet:
         times = ALL_TIME

@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.transport.messages import OPEN_DELETES
 from iotdb_cluster.common.blocks import Block, Tablet, span_of
 from iotdb_cluster.common.columns import pick
 from iotdb_cluster.common.errors import READ_ONLY_MESSAGE, CallerError, Status
-from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.limits import INT64_MAX, MIB
 from iotdb_cluster.coordinator.corrections.execution import PART_BYTES, CorrectionParts
 from iotdb_cluster.coordinator.corrections.reads import ComputedRows, divide_step
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
@@ -68,6 +68,11 @@ class TableRowStore:
         """Return the time of the first row in [low, high], or None. All three are in the center's precision."""
         await self._confirm_replicas(mapping, low, high)
         return await self._query(mapping, lambda: reads.first_row_time(mapping, low, high))
+
+    async def last_row_time(self, mapping: TableMapping, low: int) -> int | None:
+        """Return the time of the last row, or None if there is none from `low` on."""
+        await self._confirm_replicas(mapping, low, INT64_MAX)
+        return await self._query(mapping, lambda: reads.last_row_time(mapping, low))
 
     async def has_rows(self, mapping: TableMapping) -> bool:
         """Return whether the site has any device in the center's table."""

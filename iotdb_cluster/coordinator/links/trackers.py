@@ -23,6 +23,7 @@ from iotdb_cluster.cluster.transport import (
     ReadLinkTrackers,
 )
 from iotdb_cluster.cluster.transport import GroupPending as GroupPending
+from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.data.blocks import decode_blocks
@@ -141,7 +142,7 @@ def _decode_rows(rows: EncodedRows) -> BufferedRows:
     return BufferedRows(rows.end, rows.is_gap, dict(zip(rows.databases, blocks, strict=True)), rows.has_more)
 
 
-def complete_from(node: NodeContext, table: Table, now_ms: int) -> int:
-    """Return the time from which no row of a table or view can have expired, under any TTL that it has had."""
+def complete_from(node: NodeContext, table: Table, now_ms: int) -> Cutoffs:
+    """Return for each device the time from which no row can have expired, under any TTL that it has had."""
     hidden = SourceTtls.of(node.meta.state, table).cutoffs(now_ms, node.settings.timestamp_precision)
-    return max(hidden.latest, node.valid_from(now_ms, table.ttl_ms), erased_cutoffs(node, table).latest)
+    return hidden | Cutoffs.uniform(node.valid_from(now_ms, table.ttl_ms)) | erased_cutoffs(node, table)

@@ -8,13 +8,15 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
-from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.cluster.transport.link_messages import TableVerification
-from iotdb_cluster.common.time_ranges import Intervals, coarsen, intersect, unite
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, coarsen, intersect, subtract, unite
 from iotdb_cluster.coordinator.links.backlog import TableBacklog
 from iotdb_cluster.coordinator.links.bundles import Step
-from iotdb_cluster.coordinator.links.comparison import ALL_ATTRIBUTES, Comparer, Mode, SliceQueue
+from iotdb_cluster.coordinator.links.comparison import ALL_ATTRIBUTES, Compared, Comparer, Mode, SliceQueue
+from iotdb_cluster.coordinator.links.linked_table import DeclaredTable
 from iotdb_cluster.coordinator.links.progress import Waiter
+from iotdb_cluster.coordinator.links.selected_cells import SelectionSet
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.data.link_tracking import TrackedTable
 
@@ -29,6 +31,10 @@ class _VerifiedTable:
     queue: SliceQueue | None = None
     counts: Counter[str] = field(default_factory=Counter)
     changing: Intervals = ()
+    # The times with a warning about kept rows at the start, except those in which such rows were found again.
+    resolved_deletes: Intervals = ()
+    resolved_values: Intervals = ()
+    is_compared: bool = False
     result: TableVerification | None = None
 
 
@@ -57,10 +63,9 @@ class Verification:
         self._tables = {key: verified for key, verified in self._tables.items() if key in tables}
         for key, verified in self._tables.items():
             table = tables[key]
-            is_compared = verified.queue is not None and not verified.queue
             if verified.tracked != table.declared.tracked:
                 self._tables[key] = _VerifiedTable(table.declared.tracked)
-            elif verified.result is None and (is_compared or table.progress.error is not None):
+            elif verified.result is None and (verified.is_compared or table.progress.error is not None):
                 verified.result = _finish_table(table, verified)
         results = [verified.result for verified in self._tables.values() if verified.result is not None]
         return results if len(results) == len(self._tables) else None
@@ -70,26 +75,49 @@ class Verification:
         for key, table in tables.items():
             verified = self._tables.get(key)
             if verified is not None and verified.result is None and table.is_complete and now_ms >= table.retry_ms:
-                yield partial(self._compare_slice, table, verified)
+                yield partial(table.run, partial(self._compare_slice, table.declared, verified))
 
-    async def _compare_slice(self, table: TableBacklog, verified: _VerifiedTable) -> None:
-        declared = table.declared
+    async def _start(self, declared: DeclaredTable, verified: _VerifiedTable) -> SliceQueue:
+        """Return a table's slices. Before a break, the center's rows count only from the edge's first one on."""
+        copy = declared.copy
+        attributes = [ALL_ATTRIBUTES] if declared.table.attributes else []
+        first = declared.horizon
+        if first > INT64_MIN and (first_row := await self._comparer.first_row_time(declared, first)) is not None:
+            first = first_row
+        relevant = unite([((first, INT64_MAX),), declared.center_ranges(copy.kept_deletes)])
+        verified.resolved_deletes = intersect([copy.kept_deletes, self._ranges]) if declared.has_scopes else ()
+        verified.resolved_values = intersect([copy.kept_values, self._ranges])
+        if not declared.has_scopes:  # such a center cannot count the rows before its horizon
+            verified.changing = intersect([copy.kept_deletes, self._ranges])
+        return SliceQueue(intersect([declared.center_ranges(self._ranges), relevant]), attributes)
+
+    async def _compare_slice(self, declared: DeclaredTable, verified: _VerifiedTable) -> Compared | None:
         if verified.queue is None:
-            attributes = [ALL_ATTRIBUTES] if declared.table.attributes else []
-            retained = intersect([declared.center_ranges(self._ranges), ((declared.first_retained(), INT64_MAX),)])
-            verified.queue = SliceQueue(retained, attributes)
-        queue = verified.queue
+            verified.queue = await self._start(declared, verified)
 
         async def changing(times: Intervals) -> Intervals:
             ranges = intersect([times, declared.center_ranges(await self._pending(declared.table.id))])
             verified.changing = coarsen(unite([verified.changing, declared.local_ranges(ranges)]), RANGES_MAX)
             return ranges
 
-        mode = Mode(overwrites=False, counts_surplus=True, changing=changing)
-        if (compared := await table.run(lambda: self._comparer.step(declared, queue, mode))) is not None:
+        mode = Mode(False, counts_surplus=True, changing=changing, deleted=SelectionSet(unspecified=ALL_TIME))
+        if (compared := await self._comparer.step(declared, verified.queue, mode)) is not None:
             repaired = compared.repaired
             rows = 0 if compared.piece.of_attributes else compared.rows
-            verified.counts.update(rows=rows, repaired=repaired.written, surplus=repaired.surplus, kept=repaired.kept)
+            kept = repaired.kept + repaired.protected
+            verified.counts.update(rows=rows, repaired=repaired.written, surplus=repaired.surplus, kept=kept)
+            verified.resolved_deletes = subtract(
+                verified.resolved_deletes, declared.local_ranges(repaired.protected_times)
+            )
+            if repaired.kept:
+                verified.resolved_values = subtract(
+                    verified.resolved_values, declared.local_ranges(compared.piece.times)
+                )
+        if not verified.queue:
+            resolved = verified.resolved_deletes, verified.resolved_values
+            await declared.forget_kept(*(subtract(times, verified.changing) for times in resolved))
+            verified.is_compared = True
+        return compared
 
 
 def _finish_table(table: TableBacklog, verified: _VerifiedTable) -> TableVerification:

@@ -1,7 +1,8 @@
 """A model of one linked table: the rows of the edge, and the values that the center may have for each cell.
 
 Until either end loses data, that is exactly the edge's value, or the last one before it expired. Afterwards the rules
-of docs/design/links.md allow several, and each comparison narrows them down to the one that it has seen.
+of docs/design/links.md allow several, and each comparison narrows them down to the one that it has seen. Rows that
+were loaded at the center must stay until a statement at the edge selects them.
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ from typing import Final, NamedTuple
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 
-MINUTE_MS: Final = 60_000
 ROW: Final = ""  # a column with the value 1 in every row
 
 
@@ -26,20 +26,32 @@ class Cell(NamedTuple):
     column: str
 
 
+class Delete(NamedTuple):
+    """The cells that a statement has selected for removal: one `column`, or else whole rows."""
+
+    device: str
+    low: int = INT64_MIN
+    high: int = INT64_MAX
+    column: str | None = None
+
+    def selects(self, cell: Cell) -> bool:
+        return cell.device == self.device and self.low <= cell.time <= self.high and self.column in (None, cell.column)
+
+
 @dataclass(slots=True)
 class EdgeTable:
     """A table at the edge. `cells` includes the rows before `cutoff`, which have expired.
 
-    `names` has the edge's name of each field, by the center's, and is empty if the table does not exist. The minutes in
-    `changed` and the ranges in `deleted` may still be in the trackers.
+    `names` has the edge's name of each field, by the center's, and is empty if the table does not exist. The cells in
+    `changed` and `deleted` may still be in the trackers.
     """
 
     names: dict[str, str] = field(default_factory=dict)
     cells: dict[Cell, int] = field(default_factory=dict)
     attributes: dict[str, str] = field(default_factory=dict)
     cutoff: int = INT64_MIN
-    changed: set[int] = field(default_factory=set)
-    deleted: list[tuple[int, int]] = field(default_factory=list)
+    changed: set[Cell] = field(default_factory=set)
+    deleted: list[Delete] = field(default_factory=list)
 
     def rows(self, low: int = INT64_MIN, high: int = INT64_MAX, device: str | None = None) -> list[Cell]:
         return [
@@ -70,27 +82,29 @@ class TableModel:
         edge = self.edge
         for column, value in {ROW: 1, **values}.items():
             cell = Cell(time, device, column)
-            if value is not None or cell in edge.cells:
-                self._due.add(cell)
-            self._written[cell].add(value)
             if value is None:
-                edge.cells.pop(cell, None)
-            else:
-                edge.cells[cell] = value
-        edge.changed.add(time // MINUTE_MS)
-        self._allow_values(cell for cell in edge.cells if cell.time // MINUTE_MS == time // MINUTE_MS)
-        if None in values.values():
-            self.delete([], *minute_of(time))
+                self.delete(Delete(device, time, time, column))
+                continue
+            self._due.add(cell)
+            self._written[cell].add(value)
+            self._possible[cell].add(value)
+            edge.cells[cell] = value
+            edge.changed.add(cell)
 
-    def delete(self, rows: Iterable[Cell], low: int, high: int) -> None:
-        """Delete rows, for which the edge records the times from `low` to `high`."""
-        keys = {row[:2] for row in rows}
-        removed = [cell for cell in self.edge.cells if cell[:2] in keys]
+    def delete(self, delete: Delete) -> None:
+        removed = list(filter(delete.selects, self.edge.cells))
         for cell in removed:
             del self.edge.cells[cell]
         self._due.update(removed)
-        self.edge.deleted.append((low, high))
-        self._allow_removals(low, high)
+        self.edge.deleted.append(delete)
+        self._allow_removals()
+
+    def load_at_center(self, time: int, device: str, values: Mapping[str, int]) -> None:
+        """Insert a row at the center that the edge has never had."""
+        for column, value in {ROW: 1, **values}.items():
+            self._possible[Cell(time, device, column)] = {value}
+            self._written[Cell(time, device, column)].add(value)
+        self._allow_removals()
 
     def set_attribute(self, device: str, value: str | None) -> None:
         if value != self.edge.attributes.get(device):
@@ -106,18 +120,17 @@ class TableModel:
         del edge.names[column]
         edge.cells = {cell: value for cell, value in edge.cells.items() if cell.column != column}
         self._due = {cell for cell in self._due if cell.column != column}
-        self.delete([], INT64_MIN, INT64_MAX)
 
     def _allow_values(self, cells: Iterable[Cell]) -> None:
         for cell in cells:
             self._possible[cell].add(self.edge.cells[cell])
 
-    def _allow_removals(self, low: int, high: int) -> None:
+    def _allow_removals(self) -> None:
         edge = self.edge
         for cell, values in self._possible.items():
             is_compared = cell.column in edge.names or cell._replace(column=ROW) not in edge.cells
             is_surplus = is_compared and cell not in edge.cells and cell not in self._protected
-            if is_surplus and max(low, edge.cutoff) <= cell.time <= high:
+            if is_surplus and cell.time >= edge.cutoff and any(delete.selects(cell) for delete in edge.deleted):
                 values.add(None)
 
     # --- losses -------------------------------------------------------------------------------------------------------
@@ -131,12 +144,9 @@ class TableModel:
         }
         edge = self.edge = deepcopy(earlier)
         self._allow_values(
-            cell
-            for cell in edge.cells
-            if cell.time >= now_ms or cell.time // MINUTE_MS in edge.changed or None in self._possible[cell]
+            cell for cell in edge.cells if cell.time >= now_ms or cell in edge.changed or None in self._possible[cell]
         )
-        for low, high in edge.deleted:
-            self._allow_removals(low, high)
+        self._allow_removals()
 
     def roll_back_center(self) -> None:
         """Let the center return to an earlier state, which also revives the rows that were deleted since."""
@@ -188,8 +198,3 @@ class TableModel:
         """Record that the trackers are empty."""
         self.edge.changed.clear()
         self.edge.deleted.clear()
-
-
-def minute_of(time: int) -> tuple[int, int]:
-    start = time - time % MINUTE_MS
-    return start, start + MINUTE_MS - 1

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 from unittest.mock import patch
@@ -19,13 +20,14 @@ from unittest.mock import patch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.links import reconnection
+from iotdb_cluster.coordinator.links.linked_table import tracked_table
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome
 from iotdb_cluster.meta.links import linked_tables
 from iotdb_cluster.simulation.file_loss import DiskImage
 from iotdb_cluster.simulation.links.clusters import SimulatedCluster, until
 from iotdb_cluster.simulation.links.model import EdgeTable
 from iotdb_cluster.simulation.links.wan import Fate, SimulatedWan
-from iotdb_cluster.simulation.links.workload import HOUR_MS, MAIN_TABLE, TREE_VIEW, LinkWorkload
+from iotdb_cluster.simulation.links.workload import CENTER_DEVICE, HOUR_MS, MAIN_TABLE, TREE_VIEW, LinkWorkload
 from iotdb_cluster.simulation.nodes import warm_up_parsers
 from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_passwords
 from iotdb_cluster.simulation.world import WALL_START_MS, Simulation
@@ -80,6 +82,7 @@ class LinkScenario:
         self._faults: list[asyncio.Task[None]] = []
         self._move: asyncio.Task[None] | None = None
         self._copies: list[_Copy] = []
+        self._loaded_view_rows: list[tuple[int, str, int]] = []  # those that only the center has
         self.crashes = 0
 
     async def _at_edge(self, statement: str) -> None:
@@ -105,6 +108,7 @@ class LinkScenario:
             workload.update: 4,
             workload.delete: 4,
             workload.alter: 2,
+            partial(workload.load_at_center, self.center, SITE, PER_MS[self._precision]): 3,
             self._create_or_drop: 1,
         }
         if self._random.random() < 0.3:
@@ -149,15 +153,17 @@ class LinkScenario:
             await until(self._is_tracked)
 
     def _is_tracked(self) -> bool:
-        """Return whether all tables have trackers. Earlier writes would be history, which overwrites nothing."""
+        """Return whether all tables have current trackers. Earlier writes overwrite nothing before a horizon."""
         if self.edge.meta_leader is None:
             return False
         state = self.edge.state
         link = state.links.named("up")
         machines = [item for name in self.edge.serving() for item in self.edge.nodes[name].context.machines.items()]
-        tracked = {(group, key) for group, machine in machines for key in machine.data.links.trackers}
+        tracked = {(group, item.source) for group, machine in machines for item in machine.data.links.trackers.values()}
         tables = linked_tables(state.tables, link)
-        return all((group.id, (link.id, table.id)) in tracked for group in state.groups for table in tables)
+        return all(
+            (group.id, tracked_table(state, link, table)) in tracked for group in state.groups for table in tables
+        )
 
     # --- faults that end by themselves --------------------------------------------------------------------------------
 
@@ -288,11 +294,18 @@ class LinkScenario:
             await self._at_edge("REFRESH MATERIALIZED VIEW hourly")
         await self._until_done("FLUSH LINK up")
         await self._compare()
+        if self._has_view and not self._loaded_view_rows:
+            await self._load_view_rows()
         if not has_moved:  # a move can bring back ranges that its source has released
             for model in self.workload.models.values():
                 model.release_ranges()
         if self._move is not None and self._move.done():
             self._move = None
+
+    async def _load_view_rows(self) -> None:
+        self._loaded_view_rows = [(time - time % HOUR_MS, CENTER_DEVICE, 1) for time, _, _ in _OTHER_ROWS]
+        rows = [(time * PER_MS[self._precision], SITE, *rest) for time, *rest in self._loaded_view_rows]
+        await self.workload.execute(self.center, f"INSERT INTO hourly VALUES {', '.join(map(repr, rows))}")
 
     async def _compare(self) -> None:
         factor = PER_MS[self._precision]
@@ -313,7 +326,7 @@ class LinkScenario:
                 await select(self.edge, "n FROM hourly", 1),
                 await select(self.center, "n FROM hourly", factor),
             )
-            if rows != copied:
+            if sorted(rows + self._loaded_view_rows) != copied:
                 raise AssertionError(f"the center has {copied} of a materialized view with {rows}")
 
     async def _finish(self) -> None:

@@ -10,16 +10,18 @@ from itertools import count
 from typing import Final
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
-from iotdb_cluster.simulation.links.clusters import Record, SimulatedCluster
-from iotdb_cluster.simulation.links.model import MINUTE_MS, ROW, Cell, EdgeTable, TableModel, minute_of
+from iotdb_cluster.simulation.links.clusters import Record, SimulatedCluster, until
+from iotdb_cluster.simulation.links.model import ROW, Cell, Delete, EdgeTable, TableModel
 from iotdb_cluster.simulation.tables.sessions import ALREADY_APPLIED
 from iotdb_cluster.simulation.world import WALL_START_MS
 
+MINUTE_MS: Final = 60_000
 HOUR_MS: Final = 3_600_000
 AGES: Final = 5  # old rows have ages of up to this many hours; TTLs end between them
 DEVICES: Final = "abc"
+CENTER_DEVICE: Final = "z"  # has rows only at the center
 ATTEMPTS: Final = 60
 RETRY_S: Final = 0.5
 MAIN_TABLE: Final = "meters"  # is never dropped
@@ -167,6 +169,21 @@ class LinkWorkload:
         if "model" in constants:
             model.set_attribute(device, constants["model"])
 
+    async def load_at_center(self, center: SimulatedCluster, site: str, time_factor: int) -> None:
+        """Give the center rows of the site that the edge lacks, in the same minutes as those of the edge."""
+        table, model = self._pick()
+        await until(center.serving)
+        if center.state.sites.named(site).table(table) is None:  # the rows would make its first declaration a break
+            return
+        rows = []
+        for device in (CENTER_DEVICE, self._random.choice(DEVICES)):
+            number = next(self._numbers)
+            rows.append((self._old_time(self._random.choice((-2, *range(1, AGES)))) + 1 + number, device, number))
+        tuples = ", ".join(repr((time * time_factor, site, device, kw)) for time, device, kw in rows)
+        await self.execute(center, f"INSERT INTO {table} (time, site, meter, kw) VALUES {tuples}")
+        for time, device, kw in rows:
+            model.load_at_center(time, device, {"kw": kw})
+
     async def update(self) -> None:
         """Set a field of some rows, or an attribute, to a new value or to null."""
         table, model = self._pick(views=False)
@@ -196,17 +213,17 @@ class LinkWorkload:
             value = edge.cells[self._random.choice(cells)]
             await self._run(f"DELETE FROM {table} WHERE kw = {value}")
             for cell in [cell for cell in cells if edge.cells[cell] == value]:
-                model.delete([cell], *minute_of(cell.time))
+                model.delete(Delete(cell.device, cell.time, cell.time))
         elif kind == "device":
             await self._run(f"DELETE DEVICES FROM {table} WHERE meter = '{device}'")
-            model.delete(edge.rows(device=device), INT64_MIN, INT64_MAX)
+            model.delete(Delete(device))
             model.set_attribute(device, None)
         else:
             low, high = self._range(model)
             low = INT64_MIN + 1 if self._random.random() < 0.15 else low
             target = f"root.grid.{device}.kw WHERE" if table == TREE_VIEW else f"{table} WHERE meter = '{device}' AND"
             await self._run(f"DELETE FROM {target} time >= {low} AND time <= {high}")
-            model.delete(edge.rows(low, high, device), low, high)
+            model.delete(Delete(device, low, high))
 
     # --- comparisons --------------------------------------------------------------------------------------------------
 

@@ -167,6 +167,9 @@ class LinkRules:
     def accept_link_gaps(self, name: Token) -> st.AcceptLinkGaps:
         return st.AcceptLinkGaps(fold_name(name))
 
+    def overwrite_table(self, name: Token, table: Token) -> st.OverwriteTable:
+        return st.OverwriteTable(fold_name(name), fold_name(table))
+
     def drop_link(self, if_exists: bool, name: Token) -> st.DropLink:
         return st.DropLink(fold_name(name), if_exists)
 

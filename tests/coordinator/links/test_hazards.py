@@ -109,7 +109,7 @@ def test_a_restored_edge_stays_paused_and_then_reverts_nothing(pair: LinkedClust
     pair.edge("DELETE FROM meters WHERE time >= 9")
     pair.flush()
     assert center_rows(pair) == expected
-    assert verify(pair) == {"meters": ("DIFFERENT", 18, 0, 0, 2)}
+    assert verify(pair) == {"meters": ("DIFFERENT", 18, 0, 0, 6)}  # two rows each at the times 5, 9 and 10
 
 
 def test_rows_are_removed_only_where_a_delete_was_recorded(pair: LinkedClusters) -> None:

@@ -199,13 +199,13 @@ def test_expiry_waits_for_the_oldest_unsent_row(trial: Trial, sql: SqlSession) -
     times = [now(trial) - weeks * WEEK for weeks in (40, 30, 20, 10)]
     insert(sql, [(time, "a", 0) for time in times])
     link = PausedLink(trial, since=times[1])
-    assert complete_from(trial.nodes[1].context, link.table, now(trial)) == INT64_MIN
+    assert complete_from(trial.nodes[1].context, link.table, now(trial)).latest == INT64_MIN
     assert stored_times(trial, sql) == times[1:]
     link.take(TableChanges(history=((times[2], times[3]),)))
     assert stored_times(trial, sql) == times[2:]
     link.take()
     assert (stored_times(trial, sql), link.gaps) == ([], ())
-    assert times[3] < complete_from(trial.nodes[1].context, link.table, now(trial)) < now(trial) - DAY
+    assert times[3] < complete_from(trial.nodes[1].context, link.table, now(trial)).latest < now(trial) - DAY
 
 
 def test_rows_become_a_gap_30_days_after_they_expire(
@@ -251,4 +251,4 @@ def test_ttl_of_a_path_spares_the_rows_of_a_linked_view(trial: Trial, sql: SqlSe
         tree("UNSET TTL FROM root.grid.a")
         assert sql("SELECT time FROM grid") == left
         link.take()
-    assert complete_from(trial.nodes[1].context, link.table, now(trial)) > old
+    assert complete_from(trial.nodes[1].context, link.table, now(trial)).latest > old
