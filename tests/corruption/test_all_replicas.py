@@ -175,6 +175,21 @@ def test_nothing_is_given_up_while_the_intact_replica_is_down(needs_snapshot: bo
         cluster.check_rows()
 
 
+def test_forced_recovery_keeps_the_changes_to_the_corrupt_shard_of_its_survivor() -> None:
+    with DamagedCluster(2) as cluster:
+        for node in cluster.numbers:
+            cluster.damage(node, 1)
+        cluster.change()
+        cluster.lose(2)
+        cluster.simulation.run_until(5_000)
+        assert "error" not in cluster.send_command(1, "force-meta", accept_loss=True)
+        for group in (1, 2):
+            assert "error" not in cluster.send_command(1, "force-group", group=group)
+        cluster.until_serving()
+        cluster.accept_loss()
+        cluster.check_rows(10, 11, 12)
+
+
 @pytest.mark.parametrize("case", ["log", "no log", "keep-outdated"])
 def test_shard_whose_changes_an_older_release_has_dropped_is_salvaged(case: str) -> None:
     with DamagedCluster(2) as cluster:
