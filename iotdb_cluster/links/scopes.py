@@ -14,7 +14,8 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.links.differences import CellMask, Differences, compare, has_partner
 from iotdb_cluster.links.messages import Repair, Scope, SelectedRange
-from iotdb_cluster.links.pages import OutdatedColumns, RowDecoder
+from iotdb_cluster.links.page_values import PAGE_BYTES_MAX, malformed
+from iotdb_cluster.links.pages import OutdatedColumns, RowDecoder, decoded_bytes
 from iotdb_cluster.links.rows import LinkRows, TableMapping, values_of
 from iotdb_cluster.tables.views import is_unquoted
 
@@ -126,6 +127,8 @@ def scoped_differences(
         return ScopedDifferences(differences, is_unproven=differences.surplus_rows > 0)
     if not mapping.tag_positions.keys() >= set(_named_tags(scope)):
         raise OutdatedColumns(mapping.table.full_name)
+    if sum(decoded_bytes(listed.page) for listed in scope.rows) > PAGE_BYTES_MAX:
+        raise malformed("it selects too many rows")
     devices = _DeviceIndex(mapping, stored)
     is_unexpired = _unexpired(devices, stored, scope)
     mask = CellMask(stored)

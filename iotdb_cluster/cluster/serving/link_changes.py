@@ -44,9 +44,9 @@ class LinkChangeServing:
     async def _read_trackers(self, request: ReadLinkTrackers, deadline: Deadline) -> GroupPending:
         await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
         data = self._node.machines[request.group].data
-        trackers = (data.links.trackers.get((request.link, table.table)) for table in request.tables)
+        trackers = [data.links.trackers.get((request.link, table.table)) for table in request.tables]
         pending = {tracker.source.table: tracker.pending for tracker in trackers if tracker and tracker.pending}
-        is_current = all(data.links.tracks(request.link, table) for table in request.tables)
+        is_current = tuple(tracker.source for tracker in trackers if tracker) == request.tables
         return GroupPending(pending, is_current, data.is_receiving)
 
     async def _read_buffer(self, request: ReadBuffer, deadline: Deadline) -> Buffer:

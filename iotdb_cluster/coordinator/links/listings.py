@@ -18,6 +18,7 @@ from iotdb_cluster.coordinator.tables.results import rows_result
 from iotdb_cluster.coordinator.views.health import RANGES_SHOWN_MAX, time_text
 from iotdb_cluster.tables.information_schema import Row
 
+NOT_COMPARED_MS_MAX = 300_000  # in a table that is being written, a verification has to skip the latest minutes
 _LINK_TITLES = (
     "link table_name state lag_ms:INT64 complete_until:TIMESTAMP unsent gaps held_deletes:INT64 expiry_delay_ms:INT64 "
     "sent_rows:INT64 sent_bytes:INT64 last_contact:TIMESTAMP last_verified:TIMESTAMP error database url user options"
@@ -127,11 +128,14 @@ async def sites_result(node: NodeContext) -> BufferedResult:
     return rows_result(_SITE_TITLES, rows)
 
 
-def _verdict(table: TableVerification) -> str:
+def _verdict(table: TableVerification, precision: str) -> str:
     if table.error is not None:
         return "FAILED"
     if table.surplus or table.kept:
         return "DIFFERENT"
+    skipped = sum(high - low + 1 for low, high in table.changing)
+    if table.has_uncounted_rows or skipped > (NOT_COMPARED_MS_MAX * PER_MS[precision] if table.rows else 0):
+        return "INCOMPLETE"
     return "REPAIRED" if table.repaired else "EQUAL"
 
 
@@ -139,7 +143,7 @@ def verification_result(tables: Sequence[TableVerification], precision: str) -> 
     rows = [
         (
             table.name,
-            _verdict(table),
+            _verdict(table, precision),
             table.rows,
             table.repaired,
             table.surplus,

@@ -34,6 +34,7 @@ class _VerifiedTable:
     # The times with a warning about kept rows at the start, except those in which such rows were found again.
     resolved_deletes: Intervals = ()
     resolved_values: Intervals = ()
+    has_uncounted_rows: bool = False
     is_compared: bool = False
     result: TableVerification | None = None
 
@@ -89,6 +90,7 @@ class Verification:
         verified.resolved_values = intersect([copy.kept_values, self._ranges])
         if not declared.has_scopes:  # such a center cannot count the rows before its horizon
             verified.changing = intersect([copy.kept_deletes, self._ranges])
+            verified.has_uncounted_rows = bool(verified.changing)
         return SliceQueue(intersect([declared.center_ranges(self._ranges), relevant]), attributes)
 
     async def _compare_slice(self, declared: DeclaredTable, verified: _VerifiedTable) -> Compared | None:
@@ -129,4 +131,4 @@ def _finish_table(table: TableBacklog, verified: _VerifiedTable) -> TableVerific
         table.progress.surplus_rows = surplus
     if repaired or surplus:
         logger.warning("verified %s: %d rows were repaired, and %d are only at the center", name, repaired, surplus)
-    return TableVerification(name, rows, repaired, surplus, kept, verified.changing, error)
+    return TableVerification(name, rows, repaired, surplus, kept, verified.changing, error, verified.has_uncounted_rows)

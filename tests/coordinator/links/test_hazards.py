@@ -377,7 +377,7 @@ def test_a_node_of_the_center_does_not_use_an_earlier_declaration() -> None:
         pair.edge("ALTER TABLE meters DROP COLUMN kw")
         for _ in range(8):
             pair.edge("DELETE FROM meters WHERE meter = 'nobody'")
-            pair.flush()
+            assert verify(pair)["meters"][0] == "EQUAL"
         assert center_rows(pair) == expected
 
 

@@ -1,10 +1,13 @@
 """Before a horizon, the end with the newer value wins, and what the center keeps is reported."""
 
 from collections.abc import Iterator
+from unittest.mock import patch
 
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.time_ranges import ALL_TIME
+from iotdb_cluster.data.link_tracking import TableChanges
 from iotdb_cluster.operations.link_health import check_links
 from tests.support.linked_clusters import PASSWORD, LinkedClusters
 from tests.support.linked_meters import HOUR_MS, assert_equal, center_rows, create_meters, insert, link_status, verify
@@ -124,3 +127,9 @@ def test_a_restored_edge_overwrites_only_the_values_that_it_writes(pair: LinkedC
         (2, "a", 2.0, None, "corrected"),
         (2, "b", 2.0, None, "new"),
     ]
+
+
+def test_a_verification_that_skips_its_rows_is_incomplete(pair: LinkedClusters) -> None:
+    pair.center("DELETE FROM meters")
+    with patch.object(TableChanges, "times", ALL_TIME):
+        assert verify(pair) == {"meters": ("INCOMPLETE", 0, 0, 0, 0)}
