@@ -7,6 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.coordinator.links import connection
+from iotdb_cluster.coordinator.links.progress import LinkProgress
 from iotdb_cluster.links import messages
 from iotdb_cluster.simulation.links.wan import Fate
 from tests.support.linked_clusters import LinkedClusters
@@ -42,15 +43,16 @@ def assert_incomplete(*statuses: dict) -> None:
         assert status["complete_until"] is None
 
 
+def losing_repairs(body: bytes) -> Fate:
+    return Fate.LOST if isinstance(messages.decode_request(body), messages.Repair) else Fate.DELIVERED
+
+
 def step_edge_clock(pair: LinkedClusters, duration_ms: int) -> None:
     pair.simulation.nodes[pair.edge.members[0]].clock.jump(duration_ms)
 
 
 @pytest.mark.parametrize("loss", ["restore", "DROP TABLE meters", "ALTER TABLE meters DROP COLUMN kw"])
 def test_neither_end_claims_to_be_complete_until_lost_rows_are_back(pair: LinkedClusters, loss: str) -> None:
-    def losing_repairs(body: bytes) -> Fate:
-        return Fate.LOST if isinstance(messages.decode_request(body), messages.Repair) else Fate.DELIVERED
-
     backup = pair.run(pair.center.back_up())
     insert(pair.edge, [pair.now_ms])
     pair.flush()
@@ -75,6 +77,16 @@ def test_neither_end_claims_to_be_complete_until_lost_rows_are_back(pair: Linked
     for status in (site_status(pair), link_status(pair.edge)):
         assert status["state"] == "CURRENT"
         assert status["complete_until"] >= repaired_ms
+
+
+@pytest.mark.parametrize("version", [messages.VERSION_1])
+def test_the_center_ignores_the_time_that_an_older_edge_repeats(pair: LinkedClusters) -> None:
+    with patch.object(LinkProgress, "clear_completeness"):  # release 0.6.0 never clears it
+        pair.center("DROP TABLE meters")
+        pair.wan.fate_of = losing_repairs
+        pair.wait(50_000)
+        assert link_status(pair.edge)["complete_until"] is not None
+        assert_incomplete(site_status(pair))
 
 
 def test_an_edge_whose_clock_is_ahead_sends_its_backlog(pair: LinkedClusters) -> None:

@@ -5,7 +5,9 @@ import math
 import random
 from collections.abc import Callable, Iterator, Sequence
 
+from unittest.mock import patch
 import pytest
+from iotdb_cluster.coordinator.links import receiver
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.links import messages
@@ -185,3 +187,19 @@ def test_changes_that_were_claimed_during_an_outage_arrive(pair: LinkedClusters)
     pair.edge("DROP TABLE pumps")
     pair.wan.is_cut = False
     assert_equal(pair, 10)
+
+
+@pytest.mark.parametrize("obstacle", ["proxy", "slow center", "older center"])
+def test_all_tables_arrive_if_their_requests_cannot_be_sent_together(pair: LinkedClusters, obstacle: str) -> None:
+    tables = [f"t{number}" for number in range(8)]
+    for table in tables:
+        create(pair, table)
+        load(pair, 1, 30, table=table)
+    pair.wan.connection_ms = 5_000
+    with {
+        "proxy": patch.object(pair.wan, "body_bytes_max", 2_000),
+        "slow center": patch.object(receiver, "BUNDLE_MS", 0),
+        "older center": patch.object(receiver, "highest_version", lambda _: messages.VERSION_1),
+    }[obstacle]:
+        pair.link()
+        catch_up(pair, 60, tables)
