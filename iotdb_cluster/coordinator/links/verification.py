@@ -91,7 +91,8 @@ class Verification:
         if not declared.has_scopes:  # such a center cannot count the rows before its horizon
             verified.changing = intersect([copy.kept_deletes, self._ranges])
             verified.has_uncounted_rows = bool(verified.changing)
-        return SliceQueue(intersect([declared.center_ranges(self._ranges), relevant]), attributes)
+        retained = ((declared.first_retained(), INT64_MAX),)
+        return SliceQueue(intersect([declared.center_ranges(self._ranges), relevant, retained]), attributes)
 
     async def _compare_slice(self, declared: DeclaredTable, verified: _VerifiedTable) -> Compared | None:
         if verified.queue is None:

@@ -17,6 +17,7 @@ import pytest
 from aiohttp import web
 
 from bench.harness.relay import Relay
+from iotdb_cluster.runtime.channels import RequestTooLarge
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.runtime.channels import LINK_CONTENT_TYPE, RESPONSE_BYTES_MAX, ChannelError, Endpoint
 from iotdb_cluster.runtime.world import RealWorkers
@@ -165,6 +166,14 @@ async def test_refusals_are_explained(loopback: Loopback, status: int, body: str
         loopback.channel(f"http://127.0.0.1:{await loopback.http(respond)}"), text, is_lasting=is_lasting
     )
     assert len(loopback.requests) == 1
+
+
+async def test_status_413_asks_for_a_smaller_request(loopback: Loopback) -> None:
+    async def respond(_: web.BaseRequest) -> web.Response:
+        return web.Response(status=413)
+
+    with pytest.raises(RequestTooLarge):
+        await loopback.channel(f"http://127.0.0.1:{await loopback.http(respond)}").post(b"rows", 30_000)
 
 
 @pytest.mark.parametrize("status", [301, 302, 307, 308])
