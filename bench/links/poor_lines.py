@@ -123,7 +123,9 @@ def _catch_up(edge: Node, backlogs: dict[str, Backlog]) -> dict[str, float]:
     current: dict[str, float] = {}
     for time_ms, _ in seconds(2 * int(max(backlog.target_s for backlog in backlogs.values()))):
         links = edge.sql("SHOW LINKS")
-        behind = {name.decode() for name, state in zip(links["link"], links["state"], strict=True) if state != b"CURRENT"}
+        behind = {
+            name.decode() for name, state in zip(links["link"], links["state"], strict=True) if state != b"CURRENT"
+        }
         current = dict.fromkeys(backlogs.keys() - behind, time.monotonic()) | current
         if len(current) == len(backlogs):
             return current

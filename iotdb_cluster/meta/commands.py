@@ -11,7 +11,6 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from iotdb_cluster.common.link_records import TableVersions
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common.link_records import (
@@ -22,6 +21,7 @@ from iotdb_cluster.common.link_records import (
     LinkOptions,
     Site,
     SiteReport,
+    TableVersions,
 )
 from iotdb_cluster.common.mqtt_rules import MqttRule
 from iotdb_cluster.common.time_ranges import Intervals
@@ -813,7 +813,8 @@ LinkCommand: TypeAlias = (
     | ConfirmConnection
     | RetireIdentity
     | RecordLinkedTable
-    | RecordLinkProgress | MarkLinkIncomplete
+    | RecordLinkProgress
+    | MarkLinkIncomplete
     | RecordLinkGap
     | AcceptLinkGaps
 )
@@ -826,7 +827,8 @@ SiteCommand: TypeAlias = (
     | BindSiteColumns
     | ChargeDeletes
     | ChargeUnprovenDeletes
-    | RecordSiteContact | RecordTableVersions
+    | RecordSiteContact
+    | RecordTableVersions
 )
 SenderCommand: TypeAlias = (
     RecordViewSources
@@ -835,9 +837,12 @@ SenderCommand: TypeAlias = (
     | OfferConnection
     | ConfirmConnection
     | RecordLinkedTable
-    | RecordLinkProgress | MarkLinkIncomplete
+    | RecordLinkProgress
+    | MarkLinkIncomplete
 )
-ReceiverCommand: TypeAlias = AcceptConnection | RecordSiteSource | BindSiteColumns | ChargeDeletes | RecordSiteContact | RecordTableVersions
+ReceiverCommand: TypeAlias = (
+    AcceptConnection | RecordSiteSource | BindSiteColumns | ChargeDeletes | RecordSiteContact | RecordTableVersions
+)
 ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand  # frequent, and in no cache
 FullRestoreCommand: TypeAlias = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore
 PartialRestoreCommand: TypeAlias = BeginPartialRestore | StageTable | PublishTables | PublishTree | AbortPartialRestore

@@ -143,7 +143,8 @@ def _with_progress(
     command: commands.OfferConnection
     | commands.RetireIdentity
     | commands.RecordLinkedTable
-    | commands.RecordLinkProgress | commands.MarkLinkIncomplete
+    | commands.RecordLinkProgress
+    | commands.MarkLinkIncomplete
     | commands.RecordLinkGap
     | commands.CopyCommand,
     catalog: TableCatalog,

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.common.link_records import TableVersions
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common.link_records import (
@@ -19,6 +18,7 @@ from iotdb_cluster.common.link_records import (
     LinkOptions,
     Site,
     SiteReport,
+    TableVersions,
 )
 from iotdb_cluster.common.mqtt_rules import MqttRule
 from iotdb_cluster.common.request_ids import NO_REQUEST

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.links.ends import METERS, Meters, Network, Node, now_ms
+from bench.harness.thrift import RequestFailed
+from bench.links.ends import Meters, Network, Node, now_ms
 from tests.released.test_rolling_upgrade import extract
 
 pytestmark = pytest.mark.slow
@@ -59,6 +60,11 @@ def test_rows_corrections_and_verifications_pass_between_releases(old_end: str, 
         assert_equal(10_020)
 
         edge.sql(f"DELETE FROM meters WHERE time < {first_ms + 10_000}")
+        if old_end == "edge":  # it cannot say which rows its statement selected
+            with pytest.raises(RequestFailed, match="holds the deletion of 200 rows"):
+                edge.sql(f"FLUSH LINK {site}")
+            assert center.count("meters") == 10_020
+            center.sql(f"ALTER SITE {site} ACCEPT DELETES")
         assert_equal(9_820)
 
         center.sql("DROP TABLE meters")

@@ -9,16 +9,19 @@ from typing import TYPE_CHECKING
 
 from msgspec import structs
 
-from iotdb_cluster.common.link_records import TableVersions
-from iotdb_cluster.coordinator.links.site_completeness import changed_tables, versions_after_loss, versions_with_new_tables
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.link_messages import SITE_CONTACTS, SiteContact
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.common.link_records import Site, SiteReport
+from iotdb_cluster.common.link_records import Site, SiteReport, TableVersions
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.links.services import LinkServices
 from iotdb_cluster.coordinator.links.settling import SiteWrites
+from iotdb_cluster.coordinator.links.site_completeness import (
+    changed_tables,
+    versions_after_loss,
+    versions_with_new_tables,
+)
 from iotdb_cluster.coordinator.links.versions import highest_version
 from iotdb_cluster.links import messages
 from iotdb_cluster.links.messages import Hello, MalformedMessage, Reason, Refusal, Request, Response, Welcome
@@ -146,7 +149,9 @@ class SiteReceiver:
         else:
             versions = versions_with_new_tables(catalog, site)
         if versions != (site.versions or TableVersions()):
-            await node.meta.propose(commands.RecordTableVersions(site.name, request.token, versions), node.write_deadline())
+            await node.meta.propose(
+                commands.RecordTableVersions(site.name, request.token, versions), node.write_deadline()
+            )
         return next(iter(changed), None)
 
     def _stated_time_ms(self, version: int) -> int | None:

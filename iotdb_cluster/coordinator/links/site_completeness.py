@@ -17,7 +17,9 @@ def _present_versions(catalog: TableCatalog, site: Site) -> dict[str, str]:
 def changed_tables(catalog: TableCatalog, site: Site) -> list[str]:
     """Return the tables that may have lost rows of a site, and of which its edge has not been told."""
     present = _present_versions(catalog, site)
-    return [name for name, version in (site.versions or TableVersions()).by_name.items() if present.get(name) != version]
+    return [
+        name for name, version in (site.versions or TableVersions()).by_name.items() if present.get(name) != version
+    ]
 
 
 def versions_with_new_tables(catalog: TableCatalog, site: Site) -> TableVersions:

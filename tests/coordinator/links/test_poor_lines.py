@@ -4,12 +4,12 @@ import asyncio
 import math
 import random
 from collections.abc import Callable, Iterator, Sequence
-
 from unittest.mock import patch
+
 import pytest
-from iotdb_cluster.coordinator.links import receiver
 
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.coordinator.links import receiver
 from iotdb_cluster.links import messages
 from iotdb_cluster.simulation.links.wan import Fate
 from tests.support.linked_clusters import WEEK_MS, LinkedClusters

@@ -17,9 +17,14 @@ import pytest
 from aiohttp import web
 
 from bench.harness.relay import Relay
-from iotdb_cluster.runtime.channels import RequestTooLarge
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.runtime.channels import LINK_CONTENT_TYPE, RESPONSE_BYTES_MAX, ChannelError, Endpoint
+from iotdb_cluster.runtime.channels import (
+    LINK_CONTENT_TYPE,
+    RESPONSE_BYTES_MAX,
+    ChannelError,
+    Endpoint,
+    RequestTooLarge,
+)
 from iotdb_cluster.runtime.world import RealWorkers
 from iotdb_cluster.server.http.link_channel import HttpChannel
 from tests.support.certificates import make_authority, make_certificate
