@@ -122,3 +122,28 @@ def test_restored_table_of_a_site_gets_the_rows_that_it_lacks(pair: LinkedCluste
     pair.edge("ALTER LINK center RESUME")
     pair.flush()
     assert pair.center("SELECT time, kw FROM meters ORDER BY time") == [(1, 1), (2, 2), (3, 3)]
+
+
+def test_restored_table_of_a_site_gets_the_corrections_since_its_backup(pair: LinkedClusters) -> None:
+    backup = pair.run(pair.center.back_up())
+    pair.edge("UPDATE meters SET kw = 20 WHERE time = 2")
+    pair.flush()
+    pair.edge("ALTER LINK center PAUSE")
+    restore_table(pair, pair.center, backup)
+    pair.edge("ALTER LINK center RESUME")
+    pair.flush()
+    assert pair.center("SELECT time, kw FROM meters ORDER BY time") == [(1, 1), (2, 20)]
+
+
+def test_a_write_into_a_restored_table_reverts_no_correction_of_its_minute(pair: LinkedClusters) -> None:
+    backup = pair.run(pair.edge.back_up())
+    pair.edge("UPDATE meters SET kw = 20 WHERE time = 2")
+    pair.flush()
+    restore_table(pair, pair.edge, backup)
+    pair.flush()
+    pair.edge("ALTER LINK center PAUSE")
+    pair.wait(2_000)
+    pair.edge("INSERT INTO meters VALUES (3, 'b', 3), (1, 'a', 10)")
+    pair.edge("ALTER LINK center RESUME")
+    pair.flush()
+    assert pair.center("SELECT time, kw FROM meters ORDER BY time") == [(1, 10), (2, 20), (3, 3)]
