@@ -27,6 +27,7 @@ ROWS_PER_WRITE = 300_000
 OUTAGE_MS = 21 * DAY
 OUTAGE_STEP_MS = 30 * 60_000  # between the rows of a device, so that the trackers have as many ranges as they can hold
 OUTAGE_DELETES = 300
+SELECTION_KB = 0.2  # for the record of what one delete has selected
 RECONNECTIONS = 3
 CUT_S = 7  # long enough for the pause between attempts to reach its limit
 FIRST_ROWS = 800  # they create a table at both ends, with all of its columns
@@ -114,7 +115,7 @@ def outage(options: argparse.Namespace) -> Iterator[Figure]:
                 node.sql(f"DELETE FROM meters WHERE time = {time_ms}")
             node.sql("FLUSH")
             settle(node.server.pids, 2)
-        yield Figure("state per table and group, KB", _tracker_bytes(edge) / 1e3, 32)
+        yield Figure("state per table and group, KB", _tracker_bytes(edge) / 1e3, 32 + SELECTION_KB * len(deleted))
         pinned = [metrics(node.member)["iotdb_log_pinned_bytes"] for node in (edge, unlinked)]
         yield Figure("log retained for the link, MB", max(0, pinned[0] - pinned[1]) / 1e6, 1)
         delays_s = []
