@@ -46,13 +46,18 @@ class NameServer:
 def dns(monkeypatch: pytest.MonkeyPatch) -> Iterator[NameServer]:
     server = NameServer()
     monkeypatch.setattr(socket, "getaddrinfo", server.getaddrinfo)
-    monkeypatch.setattr(names, "_lookups", {})
     yield server
     server.recovered.set()
+    for thread in silent_threads():
+        thread.join()
+
+
+def silent_threads() -> list[threading.Thread]:
+    return [thread for thread in threading.enumerate() if thread.name.startswith("lookup silent")]
 
 
 def running_lookups() -> set[str]:
-    return {host for host, lookup in names._lookups.items() if not lookup.ended.is_set()}
+    return {thread.name.removeprefix("lookup ") for thread in silent_threads()}
 
 
 async def test_unanswered_names_have_one_lookup_each_and_delay_no_other(dns: NameServer) -> None:
