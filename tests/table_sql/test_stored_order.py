@@ -4,14 +4,18 @@ import math
 import random
 from collections import defaultdict
 from datetime import datetime, timedelta
+from itertools import pairwise
 from zoneinfo import ZoneInfo
 
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.table_sql.execute import neighbor_edges, stages
 from iotdb_cluster.table_sql.execute.inputs import OpenInput
 from tests.support.memory_tables import MemoryTables
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 from tests.table_sql.random_queries import same_rows
 from tests.table_sql.test_rules import in_dialects
 
@@ -237,3 +241,19 @@ def test_a_small_filtered_result_stays_in_time_order(db):
 def test_an_error_in_a_nested_query_reaches_the_client(db, call):
     with pytest.raises(CallerError, match="division by zero"):
         db.query(by_meter(f"7 / {call} OVER ({WINDOW})", "WHERE meter = 'm1'"))
+
+
+def test_neighbors_stay_in_time_order_behind_a_long_list():
+    # DuckDB makes a join of the list, in which a full vector overtakes an earlier one with few matching rows.
+    rows = [(time, "m", time * time, int(time // 2_048 % 2 == 0 or time % 100 == 0)) for time in range(9_000)]
+    kept = [kwh for _, _, kwh, code in rows if code]
+    steps = [after - before for before, after in pairwise(kept)]
+    columns = [("meter", ClientType.STRING, TAG), ("kwh", ClientType.INT64, FIELD), ("code", ClientType.INT32, FIELD)]
+    source = "FROM t WHERE code IN (1, 3, 5, 7, 9)"
+    with Trial(1, nodes=1, replication=1) as trial:
+        sql = SqlSession(trial)
+        sql("CREATE DATABASE plant")
+        sql.insert("t", columns, rows)
+        assert sql(f"SELECT increase(kwh), sum(counter_diff(kwh * 2)) {source}") == [(sum(steps), 2 * sum(steps))]
+        lagged = f"SELECT kwh - lag(kwh) OVER ({WINDOW}) AS step {source}"
+        assert sql(f"SELECT min(step), max(step) FROM ({lagged})") == [(min(steps), max(steps))]

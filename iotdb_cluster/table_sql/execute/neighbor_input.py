@@ -87,8 +87,12 @@ class NeighborInput:
         numbered = rows.append_column(ROW, integer_array(np.arange(len(rows))))
         with connection.nested() as nested:
             result = nested.table(self._neighbors.sql, {INPUT: EngineInput(numbered.schema, lambda: iter([numbered]))})
+        kept = to_int64(result[ROW])
+        if (kept[1:] < kept[:-1]).any():  # DuckDB makes a join of a long IN list, which reorders rows
+            order = kept.argsort(kind="stable")
+            result = result.take(integer_array(order))
+            kept = kept[order]
         if len(result) < len(rows):
-            kept = to_int64(result[ROW])
             rows = rows.take(integer_array(kept))
             counts = np.diff(kept.searchsorted(offsets_of(counts)))
         for name, kind in self._neighbors.operands.items():
