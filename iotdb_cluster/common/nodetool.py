@@ -557,7 +557,7 @@ class CheckupReport(Struct, frozen=True, rename={"findings": "line_findings"}):
     settings: Mapping[str, str]
     warnings: list[str]  # the problems that `nodetool status` also shows, as sentences
     findings: Sequence[Finding] = ()
-    zone_rules: str = ""  # the version of its time zone rules; 0.5.0 reports none
+    zone_rules: str = ""  # the version of its time zone rules
     scrubbed_ms: int = 0  # the Unix time at which its last complete pass of scrubbing ended; 0 if there was none
     local_zone: str = ""  # the region that `localtime` stands for; 0.6.0 reports none
     outliers: Sequence[OutlierFinding] | UnsetType = UNSET

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from msgspec import structs
+from msgspec import UNSET, structs
 
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MIN, TTL_RULES_MAX
-from iotdb_cluster.common.time_ranges import coarsen, subtract, unite
+from iotdb_cluster.common.time_ranges import coarsen, complement, subtract, unite
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Rollup, Table
 from iotdb_cluster.tables.errors import semantic_error
@@ -33,7 +33,7 @@ def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[
     if change.rollup.source_id != old.rollup.source_id:  # the paths refer to the tags of the old source
         expired = Cutoffs.uniform(expired.latest)
     rollup = with_expiry(structs.replace(change.rollup, revision=old.rollup.revision + 1), expired)
-    rollup = structs.replace(rollup, missed=old.rollup.missed)
+    rollup = structs.replace(rollup, missed=old.rollup.missed, suspect=old.rollup.suspect)
     ttl_ms = old.ttl_ms if change.ttl_ms == changes.DEFAULT_TTL else change.ttl_ms
     new = structs.replace(old, rollup=rollup, ttl_ms=ttl_ms, comment=change.comment or old.comment)
     source = source_of(new)
@@ -50,6 +50,12 @@ def record_state(rollup: Rollup, change: changes.RollupStateChange) -> Rollup:
     if isinstance(change, changes.RecordMissed):
         missed = subtract(unite([rollup.missed, change.added]), change.removed)
         return structs.replace(rollup, missed=coarsen(missed, MISSED_RANGES_MAX))
+    if isinstance(change, changes.ClearSuspects):
+        if rollup.suspect is not UNSET:
+            return structs.replace(rollup, suspect=coarsen(subtract(rollup.suspect, change.cleared), MISSED_RANGES_MAX))
+        suspect = complement(change.cleared)
+        # A new revision makes the trackers report all windows as changed.
+        return structs.replace(rollup, suspect=suspect, revision=rollup.revision + bool(suspect))
     if isinstance(change, changes.UnfreezeWindows):
         lowered = rollup.expired.lowered(Cutoffs(dict(change.expected)), Cutoffs(dict(change.targets)))
         unfrozen = structs.replace(rollup, expired_before=INT64_MIN, expired_by_path=())

@@ -97,6 +97,8 @@ class Rollup(msgspec.Struct, frozen=True):
       of the tree that have other TTLs.
     * `stale_since_ms` is set during the first fill and after a failure, so that the lag survives a change of leader.
     * `missed` are the windows that lack changes because they failed, or froze before a refresh reached them.
+    * `suspect` are the windows in which release 0.6.0 may have stored wrong values. It is unset in a view from before
+      level 9 until its query has been assessed.
     """
 
     query: str
@@ -111,6 +113,7 @@ class Rollup(msgspec.Struct, frozen=True):
     stale_since_ms: int | None = None
     expired_by_path: tuple[tuple[TagPath, int], ...] = ()
     missed: Intervals = ()
+    suspect: Intervals | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def expired(self) -> Cutoffs:

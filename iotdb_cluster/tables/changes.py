@@ -198,6 +198,16 @@ class RecordMissed(CatalogChange, frozen=True):
     removed: Intervals
 
 
+class ClearSuspects(CatalogChange, frozen=True):
+    """Remove windows from the suspect ones of a materialized view; see `Rollup`. Since level 9.
+
+    The first such change assesses the view: all other windows become suspect, and any cause a new revision.
+    """
+
+    table_id: int
+    cleared: Intervals
+
+
 class UnfreezeWindows(CatalogChange, frozen=True):
     """Lower the cutoffs of a materialized view to `targets`, after the windows between were recomputed. Since level 7.
 
@@ -210,7 +220,7 @@ class UnfreezeWindows(CatalogChange, frozen=True):
     targets: tuple[tuple[TagPath, int], ...]
 
 
-RollupStateChange: TypeAlias = RecordRefresh | RecordExpiry | RecordMissed | UnfreezeWindows
+RollupStateChange: TypeAlias = RecordRefresh | RecordExpiry | RecordMissed | ClearSuspects | UnfreezeWindows
 AnyChange: TypeAlias = (
     CreateDatabase
     | AlterDatabase

@@ -68,7 +68,7 @@ RESTORED = {
     "SavedQuery": "text zone owner sources revision",
     "QuerySource": "written_database written_name database table_id columns used_ids",
     "Rollup": "query zone windows owner source_database source_id source_columns revision expired_before "
-    "stale_since_ms expired_by_path missed",
+    "stale_since_ms expired_by_path missed suspect",
     "TableColumn": "name type category id comment source spelling typed_weeks earlier_types",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes",
@@ -100,6 +100,7 @@ TABLE_CHANGES = (
     changes.CreateLineDatabase("plant", DefaultPolicy("Plant", "raw", 7_000)),
     changes.DeclareLines("plant", "valves", 0, LineSource("Plant", "raw", "Valves"), (LINE_FIELD,), True, False, "old"),
     changes.DefineRollup("plant", "hourly", (FIELD,), ROLLUP, 9_000, "means", False, False),
+    changes.ClearSuspects("plant", 4, ((10, 19),)),
     changes.RecordMissed("plant", 4, ((10, 19),), ()),
     changes.AddColumns("plant", table="pumps", columns=(TableColumn("starts", ClientType.INT32, Category.FIELD),)),
     changes.SetColumnType("plant", table="pumps", column="starts", new_type=ClientType.INT64),

@@ -14,7 +14,7 @@ from functools import partial
 from itertools import groupby, islice
 from typing import Any, NamedTuple
 
-from msgspec import UNSET
+from msgspec import UNSET, structs
 
 from iotdb_cluster.backup.archive import Archive, ArchivedShard
 from iotdb_cluster.backup.damage import MissingData, describe_missing, find_missing, lost_ranges
@@ -163,6 +163,8 @@ class DataRestore:
 
     def definition_of(self, table: Table) -> Table:
         """Return the definition with which a table of the backup is restored. Call `prepare` first."""
+        if table.rollup is not None and not self._node.meta.state.features.suspect_windows:
+            table = structs.replace(table, rollup=structs.replace(table.rollup, suspect=UNSET))
         return salvaged_table(self.archive.meta, table, self._missing)
 
     async def _reject_damage(self, databases: Sequence[DatabaseRecord]) -> None:

@@ -141,7 +141,7 @@ class ReadPoints(WithBuffers, frozen=True, kw_only=True, rename={"database_id": 
     interval: int
     client: str = ""  # the address of the client that the query is for
     confirmed: ConfirmedIndex | None = None
-    coordinator: int = 0  # the only node that may use the cursor that this request opens; 0.5.0 always sends 0
+    coordinator: int = 0  # the only node that may use the cursor that this request opens
 
 
 class CursorId(PeerMessage, frozen=True, omit_defaults=True):

@@ -1,4 +1,4 @@
-"""Finds and describes the defects of a materialized view that no refresh corrects: it is stuck, or it has gaps."""
+"""Finds and describes the defects of a materialized view that no refresh corrects: stuck, gaps or suspect rows."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ class Defect(NamedTuple):
 
     state: str
     message: str
+    is_suspect: bool = False  # no rows are missing, but some may be wrong
 
 
 def time_text(time: int, precision: str) -> str:
@@ -87,7 +88,7 @@ def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -
             f"of its source, and if it stays frozen, run {recompute}",
         )
     if view.rollup is None or not (gaps := gaps_of(node, view)):
-        return None
+        return _suspect_defect(node, view, recompute)
     advice = f"restore the source's rows and run {recompute}"
     if gaps[0][0] >= view.rollup.expired.latest:
         advice = "the source's rows are only hidden so far, so correct the clock or raise the source's TTL"
@@ -95,4 +96,24 @@ def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -
         INCOMPLETE,
         f"it lacks changes in the frozen windows from {ranges_text(gaps, precision)}: {advice}, "
         f"or run ALTER MATERIALIZED VIEW {view.full_name} ACCEPT GAPS",
+    )
+
+
+def frozen_suspects(node: NodeContext, view: Table) -> Intervals:
+    """Return the suspect time ranges of a view that begin in a frozen window, and that no refresh will correct."""
+    if view.rollup is None or not view.rollup.suspect:
+        return ()
+    cutoff = frozen_before(node, view)
+    return tuple((low, high) for low, high in view.rollup.suspect if low < cutoff)
+
+
+def _suspect_defect(node: NodeContext, view: Table, recompute: str) -> Defect | None:
+    if not (suspect := frozen_suspects(node, view)):
+        return None
+    return Defect(
+        INCOMPLETE,
+        "release 0.6.0 may have stored wrong values in its frozen windows from "
+        f"{ranges_text(suspect, node.settings.timestamp_precision)}: restore the source's rows and run {recompute}, "
+        f"or check the values and run ALTER MATERIALIZED VIEW {view.full_name} ACCEPT GAPS",
+        is_suspect=True,
     )

@@ -18,6 +18,7 @@ from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_ro
 from iotdb_cluster.coordinator.tables.view_listing import failure_text, view_label
 from iotdb_cluster.coordinator.views import health
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
+from iotdb_cluster.coordinator.views.suspects import clear_suspects
 from iotdb_cluster.coordinator.views.waiting import REFRESH_TIMEOUT_MS, refresh_order, wait_until_current
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.rpc.handler import Completion
@@ -151,6 +152,8 @@ class HistoryStatements:
         await change_catalog(
             self._node, changes.RecordMissed(view.database, view.id, (), ALL_TIME), self._node.write_deadline()
         )
+        await self._node.meta.barrier(self._node.write_deadline())
+        await clear_suspects(self._node, view, ALL_TIME)
         return None
 
     async def _freeze(self, call: StatementCall, view: Table, before: int) -> Completion | None:

@@ -26,8 +26,9 @@ from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob, is_permanent
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_rollup, current_view
 from iotdb_cluster.coordinator.views.gaps import Interruption
-from iotdb_cluster.coordinator.views.health import INCOMPLETE, STUCK, Defect, find_defect, gaps_of
+from iotdb_cluster.coordinator.views.health import INCOMPLETE, STUCK, Defect, find_defect, frozen_suspects, gaps_of
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
+from iotdb_cluster.coordinator.views.suspects import assess_view
 from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import Table
@@ -156,6 +157,7 @@ class RollupJobs:
 
     async def _refresher(self, progress: ViewProgress) -> ViewRefresher:
         await self._node.meta.barrier(self._node.write_deadline())
+        await assess_view(self._services, progress.view)
         binding = bind_rollup(self._node.meta.state, progress.view)
 
         def create() -> ViewRefresher:
@@ -218,10 +220,20 @@ class RollupJobs:
             yield Finding(True, f"{count} of {len(self.progress)} materialized views cannot be refreshed", advice)
         defects = [(item.view.full_name, defect) for item in self.progress.values() if (defect := self._defect(item))]
         for state, problem in ((STUCK, "are stuck and ignore new rows"), (INCOMPLETE, "have gaps in their history")):
-            if names := [name for name, defect in defects if defect.state == state]:
+            if names := [name for name, defect in defects if defect.state == state and not defect.is_suspect]:
                 listed = ", ".join(names[:VIEWS_NAMED_MAX])
                 what = f"{len(names)} of {len(self.progress)} materialized views {problem} ({listed})"
                 yield Finding(True, what, advice)
+        if names := [item.view.full_name for item in self.progress.values() if self._stays_suspect(item)]:
+            what = f"materialized views may have wrong values from release 0.6.0 ({', '.join(names)})"
+            yield Finding(True, what, "recompute or accept them; see docs/upgrade-notes.md, Wrong values of 0.6.0")
+
+    def _stays_suspect(self, progress: ViewProgress) -> bool:
+        """Return whether a view has suspect windows that are frozen, or that it cannot refresh."""
+        view = self._node.meta.state.tables.by_id(progress.view.database, progress.view.id)
+        if view is None or view.rollup is None or not view.rollup.suspect:
+            return False
+        return bool(frozen_suspects(self._node, view) or (progress.failure and progress.failure.is_lasting))
 
     def gap_count(self, progress: ViewProgress) -> int:
         view = self._node.meta.state.tables.by_id(progress.view.database, progress.view.id)
@@ -236,7 +248,7 @@ class RollupJobs:
         upstream = self._upstream(progress)
         if upstream is None or (defect := self._defect(upstream)) is None:
             return None
-        return Defect(defect.state, f"its source is {defect.state}: repair that materialized view")
+        return defect._replace(message=f"its source is {defect.state}: repair that materialized view")
 
     def status(self, progress: ViewProgress) -> RollupStatus:
         lag_ms = max(0, self._clock.wall_ms() - progress.current_ms)

@@ -140,9 +140,16 @@ class RollupReads:
         """Return the time of the view's last row up to `high`, or None if it has none."""
         return max(await self._edge(self._binding.view, INT64_MIN, high, newest=True), default=None)
 
+    async def stored_extent(self, low: int, high: int) -> Intervals:
+        """Return the time range from the view's first to its last row in [low, high]."""
+        return await self._extent(structs.replace(self._binding.view, ttl_ms=None), low, high)
+
     async def source_extent(self, low: int, high: int, devices: Collection[str] = ()) -> Intervals:
         """Return the time range from the source's first to its last row in [low, high], of some or of all devices."""
-        edge = partial(self._edge, self._binding.source, low, high, devices)
+        return await self._extent(self._binding.source, low, high, devices)
+
+    async def _extent(self, table: Table, low: int, high: int, devices: Collection[str] = ()) -> Intervals:
+        edge = partial(self._edge, table, low, high, devices)
         times = await edge() + await edge(newest=True)
         return ((min(times), max(times)),) if times else ()
 

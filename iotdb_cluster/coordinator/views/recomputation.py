@@ -13,6 +13,7 @@ from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_rollup
 from iotdb_cluster.coordinator.views.refresher import RefreshResult, ViewRefresher
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
+from iotdb_cluster.coordinator.views.suspects import clear_suspects
 from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.views.differences import RowDifferences, compare_rows
@@ -81,6 +82,7 @@ class RangeRecomputer(ViewRefresher):
         await self._confirm_binding()
         await self._compute(unite([unfrozen, await self._reads.next_readings(computed)]))
         await self._missed.update((), unite(corrected))
+        await clear_suspects(self._node, self.binding.view, self._after_kept_rows(computed))
         outcome.written_rows = self._counters["written"]
         return outcome
 
@@ -123,13 +125,17 @@ class RangeRecomputer(ViewRefresher):
         """Return the windows from the first to the last row that the source has in a range."""
         return self.windows.covering(await self._reads.source_extent(low, high))
 
+    def _after_kept_rows(self, computed: Intervals) -> Intervals:
+        if self._outcome.newest_kept is None:
+            return computed
+        return intersect([computed, ((self.windows.bounds(self._outcome.newest_kept)[1] + 1, INT64_MAX),)])
+
     async def _unfreeze(self, computed: Intervals) -> Intervals:
         """Lower the cutoffs past the windows that now equal the query, and return these windows.
 
         A window with a kept row stays frozen, as do all earlier ones: a later refresh would delete that row.
         """
-        if self._outcome.newest_kept is not None:
-            computed = intersect([computed, ((self.windows.bounds(self._outcome.newest_kept)[1] + 1, INT64_MAX),)])
+        computed = self._after_kept_rows(computed)
 
         def lowered(cutoff: int) -> int:
             start = next((low for low, high in computed if low < cutoff <= high + 1), cutoff)

@@ -22,6 +22,7 @@ from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_ro
 from iotdb_cluster.coordinator.views.gaps import Interruption, MissedWindows
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
+from iotdb_cluster.coordinator.views.suspects import clear_empty_suspects, clear_suspects
 from iotdb_cluster.coordinator.write.ttl import OutOfTtl
 from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.change_tracking import ChangeTracker, ClaimChanges, ReleaseChanges, TrackedSource
@@ -126,6 +127,7 @@ class ViewRefresher:
         result = RefreshResult(is_settled and not any(response.is_receiving for response in responses))
         if claims:
             await self._refresh_claims(claims, unite([tracker.pending for tracker in trackers]), result)
+        await clear_empty_suspects(self._node, self.binding.view, self._reads)
         return result
 
     def _has_work(self, trackers: list[ChangeTracker], groups: int) -> bool:
@@ -181,6 +183,7 @@ class ViewRefresher:
                 result.is_complete = False
         except (CallerError, RefreshSuperseded) as error:
             if result.refreshed:  # without this, frequent faults could keep a long fill from advancing
+                await self._clear_suspects(result)
                 await self._trackers.release(claims, result.refreshed, derived)
             if isinstance(error, CallerError):  # such as a full disk, which can last until these windows freeze
                 await self._missed.update(unite([result.failed, outstanding]), intersect([result.refreshed, unfrozen]))
@@ -189,9 +192,13 @@ class ViewRefresher:
         # After several failures, further windows are not attempted.
         missed = unite([result.failed, outstanding]) if result.failed else ()
         await self._missed.update(missed, intersect([result.refreshed, unfrozen]))
+        await self._clear_suspects(result)
         # Windows that a TTL only hides stay claimed, because a longer TTL makes them computable again.
         computable = intersect([((self._expired.earliest, INT64_MAX),), (self.windows.domain,)])
         await self._trackers.release(claims, unite([result.refreshed, complement(computable)]), derived)
+
+    async def _clear_suspects(self, result: RefreshResult) -> None:
+        await clear_suspects(self._node, self.binding.view, intersect([result.refreshed, self._missed.unfrozen()]))
 
     async def _refresh_ranges(self, changed: Intervals, result: RefreshResult) -> bool:
         """Refresh the windows of some ranges slice by slice, the shortest range first. Return False if time ran out."""
