@@ -23,8 +23,8 @@ unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must
 TARGETS := $(shell sed -nE 's/^([a-z][a-z-]*):.*/\1/p' Makefile)
 EVERYDAY := test ci test-full release lint check format docs bench soak env help
 RELEASE_CHECKS := mutants fresh-seeds sim-links sim-zones powercut bitflips storage-model raft-oracle \
-	conformance agree agree-postgres agree-rules agree-types fuzz fuzz-sql fuzz-postgres upgrade test-clients \
-	failover soak-membership soak-steady soak-fleet soak-mixed soak-mqtt soak-gray soak-links
+	conformance agree agree-postgres agree-rules agree-statements agree-types fuzz fuzz-sql fuzz-postgres upgrade \
+	test-clients failover soak-membership soak-steady soak-fleet soak-mixed soak-mqtt soak-gray soak-links
 .PHONY: $(TARGETS)
 names = $(sort $(patsubst $(1)-%,%,$(filter $(1)-%,$(TARGETS))))
 
@@ -147,7 +147,7 @@ soak-membership: env ## nodes join, leave and die under load: MINUTES=1 at rando
 failover: env    ## write downtime when a node is killed or paused: TRIALS=100 kills, PAUSE=60 seconds; HOSTS=1: whole hosts
 	$(PY) -m tests.cluster.failover --trials $(TRIALS) --pause-s $(PAUSE) --seed $(SEED) $(if $(HOSTS),--hosts)
 
-upgrade: env     ## a rolling upgrade of six nodes from 0.2.0 through 0.5.0, under queries, materialized views and backups
+upgrade: env     ## a rolling upgrade of six nodes from 0.2.0 through 0.6.0, under queries, materialized views and backups
 	$(PY) -m pytest -q tests/released/upgrade_six_nodes.py
 
 mutants: env     ## mutation tests: each patch must fail the suite that it names; ONLY="name ...", JOBS=n, SKIP_BASELINE=1
@@ -173,7 +173,7 @@ bench-shapes: env ## sparse, wide, text and short-lived data, compared with Clic
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt
 	$(PY) -m bench.shapes --seed $(SEED) $(if $(SHAPES),--shapes $(SHAPES)) $(ARGS)
 
-bench-links: env ## replication from sites to a center: lag, CPU time and bytes; PARTS="live clocks idle sites backfill outage shapes"; ARGS=--help
+bench-links: env ## replication from sites to a center: lag, CPU time and bytes; PARTS="live clocks idle sites backfill outage shapes poor_lines"; ARGS=--help
 	$(PY) -m bench.links --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(ARGS)
 
 bench-files: env ## the CPU time of importing and exporting CSV and Parquet: ROWS=4000000; PREVIOUS=checkout; ARGS=--help
@@ -256,6 +256,9 @@ agree-postgres: env ## QUERIES=10000 random queries must return the same results
 
 agree-rules: env ## QUERIES=2000 random table queries must agree with all optimizer rules and with none; RELEASE=dir: also on that source tree
 	$(PY) -m tests.table_sql.agree_rules --queries $(or $(QUERIES),2000) --seed $(SEED) $(if $(RELEASE),--release $(RELEASE)) $(ARGS)
+
+agree-statements: env ## STATEMENTS=5000 random queries and changes in both dialects, by two users on fresh nodes, must agree with PostgreSQL 15; FIRST=round
+	$(PY) -m tests.table_sql.postgres.rounds --statements $(or $(STATEMENTS),5000) --seed $(SEED) --first-round $(or $(FIRST),0)
 
 agree-types: env ## CASES=50000 random typed expressions and aggregates of table SQL must agree with a Python model
 	$(PY) -m tests.table_sql.differential --cases $(or $(CASES),50000) --seed $(SEED)

@@ -15,8 +15,8 @@ the current dialect, with their results in `current.csv` and, for the user `view
 a `nodetool backup` of the same cluster. That of 742e3cc2 also has tables, with queries in `tables.sql` and results
 in `tables.csv`. That of 70a8ba32 adds materialized views and retention policies (`views.sql`, `views.csv`), and
 `repository.tar.xz`, a snapshot of the same cluster. That of 568a9a51 adds corrected rows, a widened column, a counter's
-view and an MQTT rule (`corrections.sql`, `corrections.csv`). A new release needs entries in `READERS` and `FILES` of
-`test_samples.py`.
+view and an MQTT rule (`corrections.sql`, `corrections.csv`). That of e0fcb400 adds saved queries, sparse signals, a
+site and a link (`saved.sql`, `saved.csv`). A new release needs entries in `READERS` and `FILES` of `test_samples.py`.
 
 A second argument `us` or `ns` creates `us.tar.xz` and `us.csv`, or the same for `ns`: one node with that precision.
 

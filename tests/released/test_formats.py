@@ -1,4 +1,4 @@
-"""Fragment messages, meta logs and backup repositories, against the bytes that release 0.5.0 produced."""
+"""Fragment messages, meta logs and backup repositories, against the bytes that release 0.6.0 produced."""
 
 from ast import literal_eval
 from collections.abc import Iterator
@@ -13,6 +13,7 @@ import zstandard
 from iotdb_cluster.backup.repository.layout import SNAPSHOTS, SPARES, Repository
 from iotdb_cluster.backup.repository.stores import RetryPolicy
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.query import codec
 from iotdb_cluster.tables.scans.fragments import Fragment, FragmentResponse, deserialize_table
 from tests.released import pinned_formats
@@ -21,7 +22,7 @@ from tests.released.test_samples import extract
 from tests.support.simulated_backups import files_below, run_job, target_with
 from tests.support.simulated_sessions import SqlSession
 
-RELEASE = Path(__file__).parent / "568a9a51"
+RELEASE = Path(__file__).parent / "e0fcb400"
 PINNED = {
     name: literal_eval(value)
     for name, value in (line.split("\t") for line in (RELEASE / "formats.txt").read_text().splitlines())
@@ -42,7 +43,10 @@ def test_fragments_can_name_exactly_the_released_operations() -> None:
 
 @pytest.fixture(scope="module")
 def sql() -> Iterator[SqlSession]:
-    with pinned_formats.filled_cluster() as session:
+    with (
+        patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL),
+        pinned_formats.filled_cluster() as session,
+    ):
         yield session
 
 

@@ -19,7 +19,7 @@ READERS = {
     "d08a80a": ("secret2", "SELECT * FROM root.rounded.d1"),
     "51cbfc0": ("secret1", "SELECT COUNT(d), MAX_VALUE(i) FROM root.alpha.d1 GROUP BY ([0, 2000000), 100s)"),
 }
-READERS["742e3cc2"] = READERS["70a8ba32"] = READERS["568a9a51"] = READERS["51cbfc0"]
+READERS["742e3cc2"] = READERS["70a8ba32"] = READERS["568a9a51"] = READERS["e0fcb400"] = READERS["51cbfc0"]
 # By release: a database with files in the first time partition, and the newest version of its chunk files.
 FILES = {
     "d08a80a": ("root.plant", 2),
@@ -27,6 +27,7 @@ FILES = {
     "742e3cc2": ("root.alpha", 3),
     "70a8ba32": ("root.alpha", 4),
     "568a9a51": ("root.alpha", 4),
+    "e0fcb400": ("root.alpha", 4),
 }
 
 
@@ -70,13 +71,16 @@ def check_content(release: Path, queries: Path, cluster: Processes) -> None:
             "-u", "viewer", "-pw", "secret22", "-e", "SELECT LAST * FROM root.now.** ORDER BY TIMESERIES"
         )
         assert last == (release / "viewer.csv").read_text()
-    for name, database in (("tables", "works"), ("views", "farm"), ("corrections", "yard")):
+    for name, database in (("tables", "works"), ("views", "farm"), ("corrections", "yard"), ("saved", "mill")):
         if (release / f"{name}.sql").exists():
             rows = current_dialect("--database", database, "-f", release / f"{name}.sql")
             assert cells(rows) == cells((release / f"{name}.csv").read_text())
     if (release / "corrections.sql").exists():
         _, rule = cells(current_dialect("--database", "yard", "-e", "SHOW MQTT RULES"))
         assert rule[:5] == ["fans", "hall/{hall}/fan", "yard", "fans", "time='ts', time_zone='UTC'"]
+    if (release / "saved.sql").exists():
+        for listing, name in ("SHOW SITES", "west"), ("SHOW LINKS", "up"):
+            assert [row[0] for row in cells(current_dialect("--database", "mill", "-e", listing))[1:]] == [name]
     assert not cluster.complaints()
 
 

@@ -169,7 +169,8 @@ def test_store_round_trips_megabyte_strings() -> None:
 
 def _write_two_shards(disk: SimulatedDisk) -> tuple[int, str]:
     """Write two shards for a corruption test. Return the digest and directory of the first."""
-    with store_model.tiny_pages():
+    # A digest does not read the filters of pages, whose corruption `test_text_conditions.py` covers.
+    with store_model.tiny_pages(), patch("iotdb_cluster.storage.chunk.page_filters.PAGE_VALUES_MIN", 100):
         store = Store.open(disk, "/s")
         shape = shape_of(("a", "t", "f"), (DOUBLE, DataType.TEXT, DataType.BOOLEAN))
         for shard in (SHARD, OTHER_SHARD):
