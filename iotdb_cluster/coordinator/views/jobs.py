@@ -28,7 +28,7 @@ from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_ro
 from iotdb_cluster.coordinator.views.gaps import Interruption
 from iotdb_cluster.coordinator.views.health import INCOMPLETE, STUCK, Defect, find_defect, frozen_suspects, gaps_of
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
-from iotdb_cluster.coordinator.views.suspects import assess_view
+from iotdb_cluster.coordinator.views.suspects import assess_view, needs_assessment
 from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import Table
@@ -88,6 +88,9 @@ class RollupJobs:
             stale_since_ms = view.rollup.stale_since_ms if view.rollup else None
             progress = self.progress.get(view.id) or ViewProgress(view, stale_since_ms or self._clock.wall_ms())
             current[view.id], progress.view = progress, view
+            if progress.failure is None and needs_assessment(self._node, view):  # it must not pass as current meanwhile
+                progress.completed = 0
+                progress.due_ms = 0
             jobs.append(RecurringJob(("view", view.id), self._delay_ms(progress), partial(self._catch_up, progress)))
         self.progress = current if self._node.meta.leads else {}
         return jobs

@@ -24,11 +24,15 @@ def suspect_windows(node: NodeContext, view: Table) -> Intervals:
     return current_view(node.meta.state, view.database, view.id)[1].suspect or ()
 
 
+def needs_assessment(node: NodeContext, view: Table) -> bool:
+    return view.rollup is not None and view.rollup.suspect is UNSET and node.meta.state.features.suspect_windows
+
+
 async def assess_view(services: RefreshServices, view: Table) -> None:
     """Decide once, when no node runs 0.6.0 any more, whether the windows of an older view are suspect."""
     node = services.node
-    view, rollup = current_view(node.meta.state, view.database, view.id)
-    if rollup.suspect is not UNSET or not node.meta.state.features.suspect_windows:
+    view, _ = current_view(node.meta.state, view.database, view.id)
+    if not needs_assessment(node, view):
         return
     queries = []
     source: Table | None = view

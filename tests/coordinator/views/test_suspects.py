@@ -7,6 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
+from iotdb_cluster.meta import ALL_FEATURES, MetaState
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.table_sql.views.long_lists import depended_on_row_order
 from tests.coordinator.views.support import CREATE_HOURLY, DAY, WEEK, create_meters, insert, refreshed
@@ -127,3 +128,11 @@ def test_a_restored_view_of_an_affected_view_is_reported(old: Trial) -> None:
         assert not run_job(target, "restore")["failure"]
         assert (values(target, "daily"), values(target, "copy")) == (RIGHT, [WRONG, 0, 30])
         assert named_by_doctor(target) == ["copy"]
+
+
+def test_views_are_corrected_as_soon_as_the_level_rises(old: Trial) -> None:
+    with patch.multiple("iotdb_cluster.coordinator.views.jobs", PAUSE_MS_MIN=45_000):
+        assert values(old, "daily") == [WRONG] * 3
+        with patch.object(MetaState, "features", ALL_FEATURES):
+            old.simulation.run_until(3_000)
+            assert SqlSession(old)("SELECT kw FROM daily ORDER BY time") == [(kw,) for kw in RIGHT]
