@@ -243,7 +243,7 @@ def test_a_view_that_loses_its_source_removes_nothing(pair: LinkedClusters, loss
     send(pair, *statements[loss], *refreshes)
     for view in ("hourly", "chained"):
         assert len(keys(pair, view)) == 3
-        assert "which the edge has deleted" in link_status(pair.edge, view)["error"]
+        assert "repeat the edge's DELETE" in link_status(pair.edge, view)["error"]
         assert verify(pair)[view] == ("DIFFERENT", 0, 0, 0, 3)
 
 
