@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from hypothesis import given, settings
@@ -565,7 +565,8 @@ def reconcilers(
         meta=SimpleNamespace(state=state, leads=drop is not None),
         proposals=SimpleNamespace(propose_when_ready=propose_when_ready),
     )
-    return Reconcilers(node, SimpleNamespace(register=register), None)  # type: ignore[arg-type]
+    registration = SimpleNamespace(register=register, identify_cluster=AsyncMock())
+    return Reconcilers(node, registration, None)  # type: ignore[arg-type]
 
 
 def test_slow_reconciler_does_not_block_the_others() -> None:
