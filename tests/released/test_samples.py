@@ -79,8 +79,8 @@ def check_content(release: Path, queries: Path, cluster: Processes) -> None:
         _, rule = cells(current_dialect("--database", "yard", "-e", "SHOW MQTT RULES"))
         assert rule[:5] == ["fans", "hall/{hall}/fan", "yard", "fans", "time='ts', time_zone='UTC'"]
     if (release / "saved.sql").exists():
-        for listing, name in ("SHOW SITES", "west"), ("SHOW LINKS", "up"):
-            assert [row[0] for row in cells(current_dialect("--database", "mill", "-e", listing))[1:]] == [name]
+        for listing, names in ("SHOW SITES", ["west"]), ("SHOW LINKS", ["up", "up"]):  # a row for each table
+            assert [row[0] for row in cells(current_dialect("--database", "mill", "-e", listing))[1:]] == names
     assert not cluster.complaints()
 
 

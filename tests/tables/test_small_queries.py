@@ -34,6 +34,7 @@ def trial():
         sql("CREATE DATABASE plant")
         sql("CREATE TABLE m (site TAG, unit TAG, v DOUBLE)")
         sql("INSERT INTO m VALUES (1, 'n', 'a', 1.0), (11, 'n', 'a', 3.0), (2, 'n', 'b', 4.0)")
+        trial.simulation.run_until(1_000)  # a follower leaves the fast path until it has applied the first device
         yield trial
 
 
