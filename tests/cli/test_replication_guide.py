@@ -45,7 +45,8 @@ def test_replication_guide_commands_run_as_written(tmp_path: Path) -> None:
         "EQUAL",
     ]
     assert re.search(r"(?s)the center holds the deletes.*HELD.*held_deletes\W+3\b", outputs["Held deletes"])
-    assert "EQUAL" in outputs["TLS"]
+    verified = dict(zip(*(row.split() for row in rows_of(outputs["TLS"])[:2]), strict=False))
+    assert [verified[name] for name in ("result", "repaired", "surplus", "kept")] == ["DIFFERENT", "0", "0", "1"]
     last_rows = {
         "An outage": "5 29.0",
         "Held deletes": "3",
