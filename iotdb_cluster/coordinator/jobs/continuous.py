@@ -41,6 +41,8 @@ from iotdb_cluster.sql.names import display_path
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.read.continuous")
 
+CLOCKS_WAIT_MS_MAX = 5_000
+CLOCKS_POLL_MS = 100
 _CQ_EXISTS, _CQ_MISSING = 1402, 1400  # status codes for 1.0+ clients
 
 
@@ -69,7 +71,11 @@ class ContinuousQueryRunner:
     async def create(self, session: Session, statement: CreateContinuousQuery, deadline: Deadline) -> None:
         meta = self._node.meta
         await meta.barrier(deadline)
+        patience = deadline.within(CLOCKS_WAIT_MS_MAX)
         now = self._now()
+        while now is None and not patience.passed:  # a node that has just started has no reports yet
+            await asyncio.sleep(CLOCKS_POLL_MS / 1000)
+            now = self._now()
         if now is None:
             raise CallerError(Status.CONSISTENCY_FAILURE, "too few nodes have reported their clocks: try again later")
         # The last run time that has passed; no run comes before the boundary.
