@@ -11,7 +11,6 @@ import numpy as np
 from iotdb_cluster.common.columns import Float64Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.chunk.reader import ChunkFile
-from iotdb_cluster.storage.maintenance.rewrite import gets_row_groups
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.shards.shard import HiddenShare, Shard, applied_position
 from iotdb_cluster.storage.shared.parts import ShardFile, whole_file
@@ -36,15 +35,6 @@ def unsurveyed_files(shard: Shard) -> list[ShardFile]:
         if is_touched or file not in shard.outdated:
             files.append(file)
     return files
-
-
-def _is_outdated(file: ChunkFile) -> bool:
-    """Return whether an older file has devices that a rewrite would store in multi-device groups with statistics."""
-    index = file.outdated_index()
-    if index is None:
-        return False
-    rows = np.bincount(index.groups["device"], index.groups["rows"]).astype(np.int64)
-    return bool(index.multi_device_groups) or not gets_row_groups(rows).all()
 
 
 class _ColumnExtents:
@@ -125,7 +115,7 @@ class CompactionSurvey:
                 self._corrupt += [(target.shard, str(error)) for target, _ in members]
 
     def _examine(self, chunk_file: ChunkFile, members: Sequence[tuple[SurveyTarget, ShardFile]]) -> None:
-        is_outdated = _is_outdated(chunk_file)
+        is_outdated = chunk_file.outdated_index() is not None
         self._outdated += [(target.shard, file, is_outdated) for target, file in members]
         extents = None
         for (shard, reader), file in members:

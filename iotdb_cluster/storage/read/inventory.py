@@ -20,7 +20,6 @@ from iotdb_cluster.storage.chunk.reader import RowGroup
 from iotdb_cluster.storage.read.device_scan import MultiDeviceScan, scan_pieces
 from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.sources import ScanPiece, file_uses, reporting_corruption, scan_sources
-from iotdb_cluster.storage.rows import grouping
 from iotdb_cluster.storage.rows.device_names import sorted_union
 from iotdb_cluster.storage.rows.device_set import device_shape, group_starts, intersection
 from iotdb_cluster.storage.rows.grouping import SeriesKey, SharedTimes, cluster_series_sets, time_column_groups
@@ -181,15 +180,6 @@ class Inventory:
         if whole.is_dense or (whole.is_wide_and_sparse and census.in_all_rows):
             return [whole]
         return list(self.key_groups(self.names[positions[0]]))  # what suits one of these devices suits the others too
-
-    def wide_and_sparse(self, selected: BoolArray) -> BoolArray:
-        """Return which of the selected devices have series that form a wide and sparse group."""
-        census = self._census(selected)
-        result = np.zeros_like(selected)
-        for keys, positions in census.series_sets(selected):
-            if len(keys) > grouping.NARROW_SERIES_MAX:
-                result[positions] = any(part.is_wide_and_sparse for part in self._divide(census, keys, positions))
-        return result
 
     def _plan_groups(self, selected: BoolArray) -> list[_PlannedGroup]:
         census = self._census(selected)
