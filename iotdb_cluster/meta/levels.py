@@ -41,6 +41,7 @@ class Features(NamedTuple):
     cluster_id: bool  # the meta group stores a random identity of the cluster
     shard_spills: bool  # the changes to a corrupt shard can leave the log, and replicas salvage it together
     batch_receipts: bool  # a receipt records the progress of its batch, from which a resend continues
+    file_summaries: bool  # chunk files have version 5, with summaries and a device directory in blocks
 
 
 FEATURE_LEVELS: Final = {
@@ -56,6 +57,7 @@ FEATURE_LEVELS: Final = {
     "cluster_id": 9,
     "shard_spills": 9,
     "batch_receipts": 9,
+    "file_summaries": 9,
 }
 
 

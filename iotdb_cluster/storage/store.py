@@ -22,6 +22,7 @@ from iotdb_cluster.common.limits import (
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.runtime.world import FileSystem, read_file
 from iotdb_cluster.storage.chunk.caches import FileCache
+from iotdb_cluster.storage.chunk.layout import SUMMARIES_VERSION
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.disk.durable import disk_faults, make_directory, replace_atomically
 from iotdb_cluster.storage.disk.filenames import (
@@ -94,6 +95,8 @@ class Store:
         # The number of a database's sparse shards from which a flush writes a shared file. 0 disables sharing, for
         # older releases.
         self.shared_shards_min = 0
+        self.file_version = SUMMARIES_VERSION  # of new chunk files; every node of the cluster must be able to read it
+        self.ticks_per_second = 1_000  # the unit of the timestamps
         self.last_points = LatestCache()
         self.corrupt: dict[ShardId, str] = {}
         self.missing: set[ShardId] = set()  # the corrupt shards of which no manifest was found at startup

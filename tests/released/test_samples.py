@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from bench.harness.thrift import execute_as_0_12
-from iotdb_cluster.storage.chunk.layout import STATISTICS_VERSION
+from iotdb_cluster.storage.chunk.layout import SUMMARIES_VERSION
 from tests.released.fleet_load import FleetLoad, chunk_versions, compact
 from tests.support.commands import run_iotdb
 from tests.support.processes import Processes
@@ -91,7 +91,7 @@ def compact_with_a_fleet(cluster: Processes, database: str) -> None:
     for port in ports:
         fleet.write(port)
     compact(ports)
-    assert max(chunk_versions(cluster.directory)) == STATISTICS_VERSION
+    assert max(chunk_versions(cluster.directory)) == SUMMARIES_VERSION
     fleet.check(ports[0])
     execute_as_0_12(ports[0], f"DELETE TIMESERIES {fleet.prefix}")
 

@@ -202,6 +202,7 @@ class Checkpointer:
         self._free_pinned()
         for machine in self._node.machines.values():
             machine.data.store.shared_shards_min = self._node.settings.shared_shards_min
+            self._node.set_file_format(machine.data.store)
         self._log_usage = self._measure_log_usage()
         self._track_log_growth()
         await self._maintain_meta()

@@ -433,6 +433,7 @@ class SnapshotReceiver:
                 return _open_replica(self._node.world, group.id, directory, (index, term))
 
             data = await self._run_on_worker(incoming, finish)
+            self._node.set_file_format(data.store)
             if index > group.raw.commit:
                 machine.set_candidate(data, term)
             else:  # the replica has caught up through the log in the meantime

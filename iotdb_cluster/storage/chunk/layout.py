@@ -12,7 +12,8 @@ from iotdb_cluster.common.tunables import tunable
 ROW_GROUPS_VERSION = 2  # no longer written
 MULTI_DEVICE_VERSION = 3  # adds multi-device groups
 STATISTICS_VERSION = 4  # adds statistics to multi-device groups, and the LINES codec
-VERSIONS = (ROW_GROUPS_VERSION, MULTI_DEVICE_VERSION, STATISTICS_VERSION)
+SUMMARIES_VERSION = 5  # adds summaries, and divides the device directory into blocks
+VERSIONS = (ROW_GROUPS_VERSION, MULTI_DEVICE_VERSION, STATISTICS_VERSION, SUMMARIES_VERSION)
 # At most; a reader of one device decodes a whole page.
 MULTI_DEVICE_PAGE_ROWS = tunable(8_192, tiny_pages=5, small_groups=8, statistics=24)
 MAGIC = b"ITSCHUNK"

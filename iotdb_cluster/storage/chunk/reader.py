@@ -115,7 +115,8 @@ class ChunkFile:
             if file.read(0, layout.HEADER.size) == layout.HEADER.pack(layout.MAGIC, layout.STATISTICS_VERSION):
                 return None
         with closing(PageReader(self._files, self.info.path, self.cache)) as pages:
-            return load_index(self._files, self.info, pages)
+            index = load_index(self._files, self.info, pages)
+        return index if index.version < layout.STATISTICS_VERSION else None
 
     def row_groups(self) -> dict[str, list[int]]:
         """Return the numbers of each device's row groups, in time order."""

@@ -72,11 +72,14 @@ class ChunkWriter:
         level: int,
         page_rows: int,
         *,
+        version: int = layout.SUMMARIES_VERSION,
+        ticks_per_second: int = 1_000,
         page_statistics: bool = True,
         page_filters: bool = False,
     ) -> None:
         self.page_statistics = page_statistics
-        self._version = layout.STATISTICS_VERSION if page_statistics else layout.MULTI_DEVICE_VERSION
+        self.version = version if page_statistics else layout.MULTI_DEVICE_VERSION
+        self.ticks_per_second = ticks_per_second  # the unit of the timestamps
         self._page_rows = page_rows
         self._out = _ChunkOutput(files, path)
         self._level = level
@@ -87,7 +90,7 @@ class ChunkWriter:
         self._multi_device_groups: list[tuple[layout.MultiDeviceRecord, Int64Array, Int64Array]] = []
         self.directory: tuple[bytes, list[int]] = b"", []  # set by `finish`: its bytes, and the device count per group
         self._directory_names: Sequence[str] = ()
-        self._out.append(layout.HEADER.pack(layout.MAGIC, self._version))
+        self._out.append(layout.HEADER.pack(layout.MAGIC, self.version))
 
     @property
     def is_empty(self) -> bool:
@@ -194,7 +197,7 @@ class ChunkWriter:
         )
         packed: bytes = lz4.block.compress(plain, store_size=False)
         offset = self._out.append(packed)
-        trailer = layout.TRAILER.pack(offset, len(packed), len(plain), crc32c(packed), self._version, layout.END_MAGIC)
+        trailer = layout.TRAILER.pack(offset, len(packed), len(plain), crc32c(packed), self.version, layout.END_MAGIC)
         self._out.append(trailer + crc32c(trailer).to_bytes(4, "little"))
         self._out.file.close_synced()
         return self.size, self._out.crc

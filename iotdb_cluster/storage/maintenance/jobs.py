@@ -34,6 +34,8 @@ class JobStore(Protocol):
     options: StoreOptions
     cache: FileCache
     shared: SharedFiles
+    file_version: int
+    ticks_per_second: int
 
     def flush_finished(self, shard: Shard, upto: SealedMemtable) -> None: ...
     def compaction_finished(self, shard: Shard, old: Sequence[ShardFile], new: ShardFile | None) -> None: ...
@@ -65,7 +67,15 @@ def write_file(
     This generator yields the size so far whenever `fill` yields. Closing it early discards the file. Without
     `sync_name`, the caller must sync the directory before a manifest lists the file.
     """
-    writer = ChunkWriter(store.files, path, level, page_rows, page_filters=True)
+    writer = ChunkWriter(
+        store.files,
+        path,
+        level,
+        page_rows,
+        version=store.file_version,
+        ticks_per_second=store.ticks_per_second,
+        page_filters=True,
+    )
     try:
         for _ in fill(writer):
             yield writer.size
