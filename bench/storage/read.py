@@ -15,14 +15,16 @@ import numpy as np
 
 from bench.storage import support
 from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.query.requests import Aggregate, AggregateOutput, DevicePart, MeasurementInfo
+from iotdb_cluster.query.shard_reads import aggregation
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import ShardReader, Store, StoreOptions, latest_points
 from iotdb_cluster.storage.latest.search import SeriesPoints
-from iotdb_cluster.storage.read.series_statistics import series_states
 from iotdb_cluster.storage.statistics.blocks import stored_needs
-from iotdb_cluster.storage.statistics.states import Needs, Partials, dense, merge_states, state_kind
-from iotdb_cluster.storage.statistics.window_plan import SeriesWindowPlan
+from iotdb_cluster.storage.statistics.states import Partials, dense
 
 LIMIT_S = 300
 POINTS = 10_000_000
@@ -42,11 +44,12 @@ TARGETS = {
 
 def aggregate(reader: ShardReader, starts: Int64Array, ends: Int64Array) -> Partials:
     """Return the aggregation state of the series in each window."""
-    kind = SERIES[2]
-    needs = stored_needs(kind) | Needs.ENDS
-    plan = SeriesWindowPlan.of(kind, starts, ends, needs, None)
-    states = series_states([reader], [SERIES], np.zeros(1, np.int64), plan)
-    return dense(states and merge_states(states), state_kind(kind, needs), 0, len(starts))
+    device, name, kind = SERIES
+    needs = stored_needs(kind)
+    outputs = (AggregateOutput(0, needs, 0),)
+    part = DevicePart(0, INT64_MIN, [device], (MeasurementInfo(name, kind, kind.name),), outputs=outputs)
+    states = aggregation.aggregate([ReadableShard(reader)], Aggregate((part,), True, starts, ends))
+    return dense(states.get((kind, needs)), (kind, needs), 0, len(starts))
 
 
 def scan(reader: ShardReader) -> int:

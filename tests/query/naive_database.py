@@ -26,9 +26,6 @@ from iotdb_cluster.query.shard_reads import cursors
 from iotdb_cluster.schema import Glob, PathPattern, split_device, split_path
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast import statements as st
-from iotdb_cluster.storage.rows.merge import MemorySource
-from iotdb_cluster.storage.rows.row_set import RowSet
-from iotdb_cluster.storage.statistics.windows import BlockSource
 from tests.query import naive_points
 
 DEFAULT_ENCODING = {
@@ -80,21 +77,6 @@ class NaiveReader:
                     for column, (_, kind) in zip(columns, wanted, strict=True)
                 ],
             )
-
-    def shared_parts(self) -> None:
-        return None
-
-    def file_spans(self) -> list[tuple[int, int]]:
-        return []
-
-    def series_totals(self, series: Sequence[Any]) -> list[None]:
-        return [None] * len(series)
-
-    def sources(self, device: str, measurement: str, kind: DataType, low: int, high: int) -> list[BlockSource]:
-        cells = self.cells(device, measurement, low, high)
-        column = Column.of(kind, [value for _, value in cells])
-        table = RowSet(np.array([time for time, _ in cells], np.int64), [column])
-        return [BlockSource(MemorySource(table), None)] if cells else []
 
 
 @dataclass

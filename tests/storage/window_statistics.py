@@ -4,25 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import numpy as np
-
 from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.storage.read.interface import ReadInterface
-from iotdb_cluster.storage.read.series_statistics import series_states
+from iotdb_cluster.query.requests import Aggregate, AggregateOutput, DevicePart, MeasurementInfo
+from iotdb_cluster.query.shard_reads import aggregation
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard
+from iotdb_cluster.storage import ShardReader
 from iotdb_cluster.storage.statistics.blocks import stored_needs
 from iotdb_cluster.storage.statistics.states import (
     Needs,
     Partials,
     dense,
-    merge_states,
     state_kind,
 )
-from iotdb_cluster.storage.statistics.window_plan import SeriesWindowPlan
 
 
 def statistics_of(
-    readers: Sequence[ReadInterface],
+    readers: Sequence[ShardReader],
     series: Sequence[tuple[str, str, DataType]],
     starts: Int64Array,
     ends: Int64Array,
@@ -37,6 +36,18 @@ def statistics_of(
     """
     kind = series[0][2]
     needs = stored_needs(kind) | Needs.ENDS if needs is None else needs
-    keys = np.arange(len(series)) * len(starts)
-    states = series_states(readers, series, keys, SeriesWindowPlan.of(kind, starts, ends, needs, decimals))
-    return dense(states and merge_states(states), state_kind(kind, needs), 0, len(series) * len(starts))
+    (windows,) = (starts <= ends).nonzero()
+    parts = tuple(
+        DevicePart(
+            *(0, INT64_MIN, [device], (MeasurementInfo(name, kind, kind.name, decimals=decimals),)),
+            outputs=(AggregateOutput(0, needs, number),),
+        )
+        for number, (device, name, _) in enumerate(series)
+    )
+    states = None
+    if len(windows):
+        request = Aggregate(parts, True, starts[windows], ends[windows])
+        states = aggregation.aggregate(list(map(ReadableShard, readers)), request).get(state_kind(kind, needs))
+    if states is not None:
+        states.keys = states.keys // len(windows) * len(starts) + windows[states.keys % len(windows)]
+    return dense(states, state_kind(kind, needs), 0, len(series) * len(starts))

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import combinations, islice, product
+from itertools import combinations
 
 import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.common.sparse_columns import SparseColumn, stacks_of, take_rows_of
-from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, segments_of, sort_by_group
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
@@ -34,11 +33,9 @@ from iotdb_cluster.storage import (
     DeviceTotals,
     ScanCounters,
     ShardReader,
-    has_long_history,
     statistics_enabled,
     summarize_shards,
 )
-from iotdb_cluster.storage.read.series_statistics import series_states
 from iotdb_cluster.storage.rows.packed_names import names_at
 from iotdb_cluster.storage.statistics.blocks import block_states, blocks_suffice, inexact_blocks
 from iotdb_cluster.storage.statistics.states import (
@@ -50,15 +47,8 @@ from iotdb_cluster.storage.statistics.states import (
     run_starts,
     sparse,
 )
-from iotdb_cluster.storage.statistics.window_plan import SeriesWindowPlan
 
-# Up to this many series are read faster one by one than by a scan.
-SEPARATE_SERIES_MAX = tunable(2, tests=(0, 1_000_000))
-CACHED_TOTALS_MAX = tunable(128, tests=(0,))  # series times shards whose cached totals are looked up one by one
-# With more, filling that cache would cost much more than one scan.
-CACHED_DEVICES_MAX = tunable(8, tests=(0, 1_000_000))
-BLOCK_STATES_MAX = 1 << 16  # series times windows that are computed from blocks at a time
-BLOCK_STATE_BYTES = 270  # working memory for each such state
+LAYER_STATES_MAX = 1 << 16  # series times shards whose time ranges are compared at a time
 
 _Compute = Callable[[Int64Array, Sequence[Column]], Sequence[Column]]
 
@@ -94,22 +84,15 @@ class _Aggregation:
         elif scanned := [output for output in part.outputs if not _statistics_suffice(part, output)]:
             self._add_rows(_with_outputs(part, scanned))
             self.add(_with_outputs(part, [output for output in part.outputs if _statistics_suffice(part, output)]))
-        elif self._is_small(part):
-            self._add_blocks(readers, part)
         else:
-            may_scan = self._window_count > 1 and len(part.devices) > CACHED_DEVICES_MAX
-            windows = (self._request.starts, self._request.ends) if may_scan else None
-            is_long = has_long_history(readers, part.devices, windows)
-            for chosen, add in ((is_long, self._add_blocks), (~is_long, self._add_summary)):
-                if len(positions := chosen.nonzero()[0]):
-                    add(readers, _with_devices(part, positions))
+            self._add_summary(readers, part)
 
     def _add_layered(self, part: DevicePart) -> None:
         """Aggregate a part with layers. A device's rows in a shard are scanned if one layer may hide another there."""
         low, high = max(self._span[0], part.visible_from), self._span[1]
         shards = [shard for shard in self._shards if shard.low <= high and shard.high >= low]
         plain = structs.replace(part, layers=())
-        step = max(1, scale_to_budget(BLOCK_STATES_MAX) // (len(part.devices) * sum(map(len, part.layers))))
+        step = max(1, scale_to_budget(LAYER_STATES_MAX) // (len(part.devices) * sum(map(len, part.layers))))
         for start in interruptible(range(0, len(shards), step)):
             batch = shards[start : start + step]
             starts = np.array([max(low, shard.low) for shard in batch])
@@ -129,15 +112,6 @@ class _Aggregation:
         aggregation = _Aggregation(shards, self._request, self._counters)
         aggregation.collector = self.collector
         return aggregation
-
-    def _is_small(self, part: DevicePart) -> bool:
-        """Return whether a part has so few series that setting up a scan would cost more than reading each."""
-        series, shards = len(part.devices) * len(part.outputs), self._shards
-        if series <= SEPARATE_SERIES_MAX:
-            return True
-        low, high = self._span
-        is_whole = self._window_count == 1 and max(low, part.visible_from) <= shards[0].low and shards[-1].high <= high
-        return is_whole and len(part.devices) <= CACHED_DEVICES_MAX and series * len(shards) <= CACHED_TOTALS_MAX
 
     def _add_rows(self, part: DevicePart) -> None:
         """Aggregate a part by scanning its rows."""
@@ -260,35 +234,6 @@ class _Aggregation:
             states.count = totals.counts[position]
             self.collector.add((states.type, needs), sparse(keys + output_index * self._window_count, states))
         return True
-
-    def _add_blocks(self, readers: Sequence[ShardReader], part: DevicePart) -> None:
-        """Aggregate series by series, from cached totals and the statistics blocks of row groups."""
-        outputs_by_kind: dict[tuple[DataType, Needs, int | None], list[tuple[str, int]]] = {}
-        for position, needs, output_index in part.outputs:
-            measurement = part.measurements[position]
-            outputs_by_kind.setdefault((measurement.type, needs, measurement.decimals), []).append(
-                (measurement.name, output_index)
-            )
-        windows, devices = self._window_count, list(zip(part.devices, groups_of(part).tolist(), strict=True))
-        starts, step = (
-            np.maximum(self._request.starts, part.visible_from),
-            scale_to_budget(BLOCK_STATES_MAX) // (windows + 16),
-        )
-        points = 0
-        for (kind, needs, decimals), outputs in outputs_by_kind.items():
-            pairs, plan = (
-                product(devices, outputs),
-                SeriesWindowPlan.of(kind, starts, self._request.ends, needs, decimals),
-            )
-            while batch := list(islice(pairs, max(1, step))):
-                series = [(device, name, kind) for (device, _), (name, _) in batch]
-                keys = np.array([(group + output_index) * windows for (_, group), (_, output_index) in batch])
-                with Reservation("aggregation states", BLOCK_STATE_BYTES * len(batch) * windows):
-                    states = series_states(readers, series, keys, plan)
-                if states is not None:
-                    self.collector.add((states.partials.type, needs), states)
-                    points += int(states.partials.count.sum())
-        self._counters.rows_read += points // len(part.outputs)
 
 
 def _layer_overlaps(shards: Sequence[ReadableShard], windows: Aggregate, part: DevicePart) -> BoolArray:

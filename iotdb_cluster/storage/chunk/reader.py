@@ -2,38 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from operator import itemgetter
-from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, concat_columns
+from iotdb_cluster.common.columns import Array, Column, Int64Array, TextColumn
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.runtime.world import FileSystem, file_checksum
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.index import DeviceDirectory, FileIndex, load_directory, load_index
 from iotdb_cluster.storage.chunk.multi_device_reader import DeviceSource, MultiDeviceGroup
 from iotdb_cluster.storage.chunk.pages import FieldReader, PageReader, PageRecord
-from iotdb_cluster.storage.codecs.numbers import PageRanges
 from iotdb_cluster.storage.disk.durable import open_listed_file
 from iotdb_cluster.storage.rows.device_set import device_shape
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.packed_names import names_at
 from iotdb_cluster.storage.rows.row_set import RowSet
-from iotdb_cluster.storage.statistics.blocks import SeriesTotal, total_of_blocks, total_of_points, unpack_blocks
+from iotdb_cluster.storage.statistics.blocks import unpack_blocks
 from iotdb_cluster.storage.tombstones import TimeRangeSet
 from iotdb_cluster.storage.types import FileInfo, Position
 
-SMALL_FILE_BYTES = tunable(64 * 1024, tests=(0,))  # a file up to this size loads the totals of all its series at once
-RANGE_STATISTICS_BYTES = 500  # memory of the cached statistics of one time range, with their key
 INDEX_BYTES = 600  # approximate memory of a column's index, and of each page in it
 TOTALS_BYTES, TOTAL_BYTES = 300, 250  # approximate memory of a series' list of totals, and of each total
 
@@ -228,59 +223,6 @@ class ChunkFile:
 
         return index, blocks
 
-    def totals(self, device: str, key: tuple[str, DataType]) -> list[SeriesTotal]:
-        """Return the statistics of a series in this file: one total per group that has values, in time order.
-
-        A small file loads those of all series at once: sparse data has many files, and is usually queried in full.
-        """
-        numbers = self.row_groups().get(device)
-        if not numbers:  # a file never has a device in both kinds of groups
-            if not self.has_device(device):
-                return []
-            return self.cache.get((self.info.path, device, key), lambda: self._load_multi_device_totals(device, key))
-        if self.info.bytes <= SMALL_FILE_BYTES:
-            return self.cache.get((self.info.path, "totals"), self._load_all_totals).get((device, key), [])
-        return self.cache.get((self.info.path, device, key), lambda: self._load_totals(numbers, key))
-
-    def _load_totals(self, numbers: Sequence[int], key: tuple[str, DataType]) -> tuple[list[SeriesTotal], int]:
-        interruption_point()
-        totals: list[SeriesTotal] = []
-        for number in numbers:
-            group = self.group(number)
-            column_index = group.column_indexes.get(key)
-            if column_index is not None and group.columns[column_index]["count"]:
-                totals.append(total_of_blocks(key[1], self.blocks(group, column_index, evict_first=True)))
-        return totals, TOTALS_BYTES + TOTAL_BYTES * len(totals)
-
-    def _load_multi_device_totals(self, device: str, key: SeriesKey) -> tuple[list[SeriesTotal], int]:
-        totals: list[SeriesTotal] = []
-        for group in self.multi_device_groups((device,)):
-            rows = group.rows_of(device)
-            # Statistics of strings are counts and times only.
-            column = group.column(key, rows) if key[1] is not DataType.TEXT else text_presence(group, key, rows)
-            total = None if column is None else total_of_points(column, group.times(rows))
-            if total is not None:
-                totals.append(total)
-        return totals, TOTALS_BYTES + TOTAL_BYTES * len(totals)
-
-    def _load_all_totals(self) -> tuple[dict[tuple[str, tuple[str, DataType]], list[SeriesTotal]], int]:
-        """Load the totals of all series in the file's row groups. Return them with their size in memory.
-
-        The heads of the groups are not cached, because they would take several times as much memory.
-        """
-        totals: dict[tuple[str, tuple[str, DataType]], list[SeriesTotal]] = {}
-        size = TOTALS_BYTES
-        for device, numbers in self.row_groups().items():
-            interruption_point()
-            for number in numbers:
-                group, _ = self._load_group(number)
-                for key, column_index in group.column_indexes.items():
-                    if group.columns[column_index]["count"]:
-                        blocks = self._read_description(group, column_index)[1]()
-                        totals.setdefault((device, key), []).append(total_of_blocks(key[1], blocks))
-                        size += TOTALS_BYTES + TOTAL_BYTES
-        return totals, size
-
     def shapes(self, device: str) -> Iterator[tuple[Collection[SeriesKey], int, int]]:
         """Yield (series, row count, value count) of a device for each group that has rows of it."""
         for multi_device_group in self.multi_device_groups((device,)):
@@ -334,23 +276,6 @@ class ChunkFile:
         """Return the timestamps of one page of a row group."""
         return self._pages.times(group.time_pages[page], group.page_rows(page))
 
-    def times_into(self, group: RowGroup, page: int, ranges: PageRanges, out: Int64Array) -> None:
-        """Decode the timestamps of selected row ranges of a page into `out`."""
-        self._pages.ranges_into(DataType.INT64, group.time_pages[page], ranges, out)
-
-    def cells_into(
-        self, group: RowGroup, column_index: int, kind: DataType, page: int, ranges: PageRanges, out: Array
-    ) -> bool:
-        """Decode the values of selected row ranges of a page into `out`.
-
-        Returns False without decoding if the page has nulls or is not numeric.
-        """
-        index = self.column(group, column_index)
-        if not kind.is_numeric or index.bitmaps[page][1] or not index.pages[page][1]:
-            return False
-        self._pages.ranges_into(kind, index.pages[page], ranges, out)
-        return True
-
     def page_filter(self, group: RowGroup, column_index: int, page: int) -> bytes:
         """Return the bits of the filter of a page of strings; none if it has no filter."""
         return self._pages.page_filter(self.column(group, column_index).pages[page])
@@ -388,76 +313,6 @@ class RowGroupSource:
         rows = self._load(page)
         self._loaded = (page, rows)
         return rows
-
-    def statistics(self) -> tuple[Int64Array, Array, BoolArray | None]:
-        """Return the non-empty statistics blocks of the source's single column.
-
-        The result is (block numbers, BLOCK records, mask of the blocks that overlap a deletion, or None).
-        """
-        blocks = self._file.blocks(self._group, self._group.column_indexes[self._wanted[0]])
-        numbers, hidden = np.flatnonzero(blocks["count"]), self._hidden[0]
-        blocks = blocks[numbers]
-        return numbers, blocks, hidden.overlaps_each(blocks["first_time"], blocks["last_time"]) if hidden else None
-
-    def blocks(self, numbers: Int64Array, rows_max: int) -> Iterator[tuple[int, Int64Array, Column]]:
-        """Yield the rows of the given statistics blocks, in ascending batches of (block count, times, cells).
-
-        The source must have a single column. A batch ends with the page that reaches `rows_max` rows. Cells may be
-        null, and tombstones are not applied.
-        """
-        group = self._group
-        block_rows = group.rows_per_page // group.blocks_per_page
-        batch: list[tuple[int, PageRanges]] = []
-        count = 0
-        for part in np.split(numbers, np.flatnonzero(np.diff(numbers // group.blocks_per_page)) + 1):
-            page = int(part[0]) // group.blocks_per_page
-            ranges = PageRanges((part - page * group.blocks_per_page) * block_rows, block_rows, group.page_rows(page))
-            batch.append((page, ranges))
-            count += ranges.cells
-            if count >= rows_max:
-                yield self._read_batch(batch, count)
-                batch, count = [], 0
-        if batch:
-            yield self._read_batch(batch, count)
-
-    def cached_statistics(self, ranges: Sequence[tuple[int, int]]) -> list[bytes | None]:
-        """Return the column's cached statistics for each time range: a BLOCK record, b"" if empty, None on a miss."""
-        column = self._column_key()
-        return self._file.cache.get_many([column + bounds for bounds in ranges])
-
-    def cache_statistics(self, statistics: Iterable[tuple[tuple[int, int], bytes]]) -> None:
-        """Cache the column's statistics for time ranges, given as (range, BLOCK record)."""
-        column = self._column_key()
-        self._file.cache.put(((column + bounds, record) for bounds, record in statistics), RANGE_STATISTICS_BYTES)
-
-    def _column_key(self) -> tuple[Any, ...]:
-        return self._file.info.path, self._group.number, self._wanted[0]
-
-    def _read_batch(self, batch: Sequence[tuple[int, PageRanges]], count: int) -> tuple[int, Int64Array, Column]:
-        """Read `count` rows from selected blocks of several pages. Return (block count, times, cells)."""
-        kind, column_index = self._wanted[0][1], self._group.column_indexes[self._wanted[0]]
-        times = np.empty(count, np.int64)
-        numbers = np.empty(count, kind.dtype) if kind.is_numeric else times
-        columns: list[Column] | None = None
-        offset = blocks = 0
-        for page, ranges in batch:
-            rows = slice(offset, offset + ranges.cells)
-            self._file.times_into(self._group, page, ranges, times[rows])
-            if columns is None and not self._file.cells_into(
-                self._group, column_index, kind, page, ranges, numbers[rows]
-            ):
-                columns = [Column(kind, numbers[:offset])] if offset else []
-            if columns is not None:
-                columns += self._cells_of(page, ranges)
-            offset, blocks = offset + ranges.cells, blocks + len(ranges.starts)
-        return blocks, times, Column(kind, numbers) if columns is None else concat_columns(columns)
-
-    def _cells_of(self, page: int, ranges: PageRanges) -> list[Column]:
-        key = self._wanted[0]
-        column = self._file.cells(self._group, self._group.column_indexes[key], key[1], page)
-        if column is None:
-            raise CorruptData(f"{self._file.info.path}: an empty page has statistics with a nonzero count")
-        return [column[part] for part in ranges.slices()]
 
     def _load(self, page: int) -> RowSet:
         first, last = int(self.firsts[page]), int(self.lasts[page])

@@ -6,8 +6,6 @@ from collections.abc import Sequence
 from operator import itemgetter
 from typing import NamedTuple, TypeAlias
 
-import numpy as np
-
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.tunables import tunable
@@ -20,7 +18,6 @@ from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
 from iotdb_cluster.storage.shared.parts import whole_file
-from iotdb_cluster.storage.statistics.blocks import BLOCK, from_bits
 from iotdb_cluster.storage.types import Point
 
 CACHED_STRING_BYTES_MAX = 1_024
@@ -47,11 +44,13 @@ def has_device(snapshot: ShardSnapshot, device: str) -> bool:
 def device_points(reader: ShardReader, device: str, wanted: Sequence[SeriesKey], bounds: SearchBounds) -> Points:
     """Return the latest or earliest live point within the bounds of each series that has one. Raises CorruptData."""
     low, high, earliest = bounds
-    if not earliest and (low, high) == (INT64_MIN, INT64_MAX):
+    if earliest:
+        return _read(reader, device, wanted, bounds)
+    if (low, high) == (INT64_MIN, INT64_MAX):
         return _cached_latest(reader, device, wanted)
-    points = {} if earliest or high == INT64_MAX else _latest_unflushed(reader.snapshot, device, wanted, high)
+    points = {} if high == INT64_MAX else _latest_unflushed(reader.snapshot, device, wanted, high)
     if others := _without(wanted, points):
-        points |= _earliest(reader, device, others) if earliest else _cached_latest(reader, device, others)
+        points |= _cached_latest(reader, device, others)
     within = {key: point for key, point in points.items() if low <= point[0] <= high}
     if len(within) == len(points):
         return points
@@ -116,20 +115,6 @@ def _add_first_points(points: Points, wanted: Sequence[SeriesKey], rows: RowSet,
             value = column.values[row : row + 1]
         time = rows.times.item(row)
         points[key] = time if earliest else ~time, value.tolist()[0]
-
-
-def _earliest(reader: ShardReader, device: str, wanted: Sequence[SeriesKey]) -> Points:
-    is_joint = _are_read_together(reader.snapshot, device, len(wanted))
-    points: Points = {}
-    unread = []
-    for key in interruptible(wanted):
-        totals = None if is_joint or key[1] is DataType.TEXT else reader.series_totals([(device, *key)])[0]
-        if totals is None:
-            unread.append(key)
-        elif totals:
-            blocks = np.frombuffer(totals, BLOCK)
-            points[key] = blocks["first_time"].item(0), from_bits(key[1], blocks["first"]).item(0)
-    return points | _read(reader, device, unread, SearchBounds(INT64_MIN, INT64_MAX, earliest=True))
 
 
 def _cached_latest(reader: ShardReader, device: str, wanted: Sequence[SeriesKey]) -> Points:

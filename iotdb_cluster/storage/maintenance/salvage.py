@@ -134,5 +134,4 @@ def _open(store: JobStore, cache: FileCache, info: FileInfo, stack: ExitStack) -
         return stack.enter_context(closing(ChunkFile(store.files, info, cache)))
     whole = FileInfo(info.name, info.path, info.part_of[1], info.crc32c, NO_POSITION, NO_POSITION, NO_POSITION, 0, 0)
     shared = SharedFile(stack.enter_context(closing(ChunkFile(store.files, whole, cache))))
-    shared.add(info)
     return FilePart(shared, info)

@@ -33,7 +33,6 @@ from iotdb_cluster.storage.rows.device_set import RowIndex, row_count
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.merge import DeferredSource, MemorySource, PagedSource
 from iotdb_cluster.storage.rows.row_set import RowSet, merge_rows, without_empty_columns
-from iotdb_cluster.storage.statistics.blocks import SeriesTotal
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import Point, Position
 
@@ -342,17 +341,6 @@ class Memtable:
                     if key not in best or point[:2] > best[key][:2]:
                         best[key] = point
         return {key: (time, value) for key, (time, _, value) in best.items()}
-
-    def totals(self, device: str, key: SeriesKey, limit: int) -> list[SeriesTotal] | None:
-        """Return the statistics of a series up to sequence `limit`; None if its rows must be merged for that."""
-        totals: list[SeriesTotal] = []
-        for run, rows in self.device_runs(device, (key,), limit):
-            if run.newest > limit or not run.distinct:
-                return None
-            total = run.total(key, rows)
-            if total is not None:
-                totals.append(total)
-        return totals
 
     def device_sources(
         self,

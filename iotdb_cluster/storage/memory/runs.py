@@ -19,9 +19,7 @@ from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.device_set import RowIndex, ValuedRows, group_starts, sort_rows
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.time_index import TimeIndex
-from iotdb_cluster.storage.statistics.blocks import SeriesTotal, total_of_points
 
-TOTALS_CACHED_MAX = 4_096  # series of a run whose statistics are cached
 INDEXES_MAX = 32  # of a run
 
 
@@ -54,7 +52,7 @@ class SortedRun:
     """
 
     __slots__ = (
-        *("_columns", "_order", "_totals", "all_sequences", "all_times", "devices", "distinct"),
+        *("_columns", "_order", "all_sequences", "all_times", "devices", "distinct"),
         *("first_time", "last_time", "names", "newest", "starts", "_indexes", "device_rows_max"),
     )
 
@@ -75,7 +73,6 @@ class SortedRun:
             self._columns = _join_parts(rows.parts, len(times))
             if any(isinstance(column, SparseColumn) for column in self._columns.values()):
                 self._move_cells()
-        self._totals: dict[tuple[int, SeriesKey], SeriesTotal | None] = {}
         self._indexes: dict[Hashable, Any] = {}
         if owners is None:
             self.device_rows_max = len(times)
@@ -168,17 +165,6 @@ class SortedRun:
         if high < self.last_time:
             end = rows.start + int(self.all_times[rows].searchsorted(high, "right"))
         return slice(begin, end)
-
-    def total(self, key: SeriesKey, rows: slice) -> SeriesTotal | None:
-        """Return the statistics of a device's `rows` in a `distinct` run; None if the column has no value there."""
-        cache_key = (rows.start, key)
-        if cache_key in self._totals:
-            return self._totals[cache_key]
-        column = self.column(key, rows)
-        total = None if column is None else total_of_points(column, self.all_times[rows])
-        if len(self._totals) < TOTALS_CACHED_MAX:
-            self._totals[cache_key] = total
-        return total
 
     def last_cell(self, key: SeriesKey, rows: slice, after: int, limit: int) -> tuple[int, Any] | None:
         """Return the last of some rows that has a value in a column and after < sequence <= limit, and that value."""

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Protocol
 
 from iotdb_cluster.common.columns import Int64Array, RowBatch, Values
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.storage.shared.parts import FilePart
-from iotdb_cluster.storage.statistics.windows import BlockSource
 
 
 class ReadInterface(Protocol):
@@ -53,27 +51,4 @@ class ReadInterface(Protocol):
 
         Rows in which every series is null are omitted. Order and batching are the same as for `read`.
         """
-        ...
-
-    def shared_parts(self) -> Sequence[FilePart] | None:
-        """Return the shard's parts of shared files, or None if it also has own files or tombstones."""
-        ...
-
-    def unflushed_devices(self, devices: Collection[str]) -> set[str]:
-        """Return those of the devices that may have rows in the shard's memtables."""
-        ...
-
-    def file_spans(self) -> Sequence[tuple[int, int]]:
-        """Return the first and last time of each of the shard's files."""
-        ...
-
-    def series_totals(self, series: Sequence[tuple[str, str, DataType]]) -> Sequence[bytes | None]:
-        """Return, for each series, ascending statistics blocks (BLOCK records) that summarize all its points.
-
-        An item is None if the points must be read, because writes or deletions overlap.
-        """
-        ...
-
-    def sources(self, device: str, measurement: str, kind: DataType, low: int, high: int) -> list[BlockSource]:
-        """Return the sources of a series' points with low <= time <= high, with their statistics, in write order."""
         ...

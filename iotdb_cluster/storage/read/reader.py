@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import pairwise
 
 import numpy as np
 
@@ -12,7 +11,6 @@ from iotdb_cluster.common.columns import Int64Array, RowBatch, Values
 from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.common.limits import INT64_MAX, SCAN_BATCH_ROWS
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.storage.chunk.reader import RowGroupSource
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.digest import digest_of, series_of
 from iotdb_cluster.storage.read.latest_cache import LatestCache
@@ -20,9 +18,7 @@ from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.merge import PagedSource, in_batches, merge_sources
 from iotdb_cluster.storage.rows.row_set import RowSet, output_column, without_empty_rows
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
-from iotdb_cluster.storage.shared.parts import FilePart, ShardFile, whole_file
-from iotdb_cluster.storage.statistics.blocks import SeriesTotal
-from iotdb_cluster.storage.statistics.windows import BlockSource, StoredBlocks
+from iotdb_cluster.storage.shared.parts import ShardFile, whole_file
 from iotdb_cluster.storage.tombstones import NOTHING_DELETED, TimeRangeSet, deleted_ranges
 from iotdb_cluster.storage.types import ShardId
 
@@ -161,64 +157,6 @@ class ShardReader:
 
     def _times(self, batch: RowSet, ascending: bool) -> Int64Array:
         return np.ascontiguousarray(batch.times if ascending else ~batch.times)
-
-    def shared_parts(self) -> Sequence[FilePart] | None:
-        """Return the shard's parts of shared files, or None if it also has own files or tombstones."""
-        snapshot = self.snapshot
-        if snapshot.tombstones:
-            return None
-        parts = [file for file in snapshot.files if isinstance(file, FilePart)]
-        return parts if len(parts) == len(snapshot.files) else None
-
-    def unflushed_devices(self, devices: Collection[str]) -> set[str]:
-        """Return those of the devices that may have rows in the shard's memtables."""
-        return set().union(*[memtable.names.listed(devices) for memtable in self.snapshot.memtables])
-
-    def file_spans(self) -> list[tuple[int, int]]:
-        """Return the first and last time of each of the shard's files."""
-        return [(file.info.first_time, file.info.last_time) for file in self.snapshot.files]
-
-    def series_totals(self, series: Sequence[tuple[str, str, DataType]]) -> list[bytes | None]:
-        """Return for each series the statistics blocks that cover all its points, or None if they must be read."""
-        with self._guard():
-            return [self._totals_of(*key) for key in series]
-
-    def _totals_of(self, device: str, measurement: str, kind: DataType) -> bytes | None:
-        snapshot, key = self.snapshot, (measurement, kind)
-        all_totals: list[SeriesTotal] = []
-        for file in snapshot.files:
-            totals = file.totals(device, key)
-            if totals and snapshot.tombstones:
-                (hidden,) = self._deleted_ranges(file, device, [key])
-                totals = [total for total in totals if not hidden.contains(*total[:2])]
-                if any(hidden.overlaps(*total[:2]) for total in totals):
-                    return None
-            all_totals += totals
-        for memtable in snapshot.memtables:
-            newer = memtable.totals(device, key, snapshot.sequence)
-            if newer is None or (newer and any(tombstone.sequence for tombstone in snapshot.tombstones)):
-                return None
-            all_totals += newer
-        if len(all_totals) > 1:
-            all_totals.sort()
-            if any(earlier.last_time >= later.first_time for earlier, later in pairwise(all_totals)):
-                return None
-        return b"".join([total.block for total in all_totals])
-
-    def sources(self, device: str, measurement: str, kind: DataType, low: int, high: int) -> list[BlockSource]:
-        """Return the sources of a series' points in a time range, with their statistics, in write order."""
-        key = (measurement, kind)
-        sources: list[BlockSource] = []
-        with self._guard():
-            for file in self.snapshot.files:
-                for source in self._file_sources(file, device, [key], low, high):
-                    stored = StoredBlocks(source, *source.statistics()) if isinstance(source, RowGroupSource) else None
-                    sources.append(BlockSource(source, stored))
-            for memtable in self.snapshot.memtables:
-                sources += [
-                    BlockSource(each, None) for each in self._memtable_sources(memtable, device, [key], low, high)
-                ]
-        return sources
 
     def device_spans(self, path: str) -> list[tuple[str, int, int, int]]:
         """Return (device, first time, last time, rows) for each device and group in the shard's file at `path`.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import chain, compress, count, filterfalse, repeat
 from operator import getitem
 from typing import NamedTuple
@@ -249,10 +249,6 @@ class GrowingNames(DeviceNames):
             step = devices[begin : begin + NAMES_PER_STEP]
             numbers[begin : begin + len(step)] = np.fromiter(map(self._numbers.get, step, repeat(-1)), np.int64)
         return numbers
-
-    def listed(self, devices: Iterable[str]) -> Iterator[str]:
-        """Yield those of the devices that have a number."""
-        return filter(self._numbers.__contains__, devices)
 
     def add(self, name: str) -> int:
         """Return the number of a device, adding it if it is new."""

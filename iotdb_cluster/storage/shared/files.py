@@ -189,7 +189,6 @@ class SharedFiles:
             shared.users += 1
             shared.shards.append(shard_id)
             shared.live_bytes += info.bytes
-            shared.add(info)
         return FilePart(shared, info)
 
     def release_part(self, part: FilePart) -> list[str]:
