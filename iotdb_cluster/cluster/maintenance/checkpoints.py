@@ -21,6 +21,7 @@ from typing import Any, TypeVar
 from iotdb_cluster.cluster.log import CompactRecord, submit_and_wait
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import DataMachine, LowWaterMarks, MetaMachine, NodeContext, wait_until_current
+from iotdb_cluster.cluster.replicas.file_format import set_file_format
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import FLUSH, FlushRequest
@@ -202,7 +203,7 @@ class Checkpointer:
         self._free_pinned()
         for machine in self._node.machines.values():
             machine.data.store.shared_shards_min = self._node.settings.shared_shards_min
-            self._node.set_file_format(machine.data.store)
+            set_file_format(machine.data.store, self._node.meta.state, self._node.settings)
         self._log_usage = self._measure_log_usage()
         self._track_log_growth()
         await self._maintain_meta()

@@ -35,8 +35,6 @@ from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.query.budget import NodeBudget
 from iotdb_cluster.runtime.tasks import Tasks, completes_within
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.storage.chunk.layout import STATISTICS_VERSION, SUMMARIES_VERSION
-from iotdb_cluster.storage.store import Store
 from iotdb_cluster.tables.line_protocol.counters import LineCounters
 
 
@@ -102,11 +100,6 @@ class NodeContext:
     def partition_interval(self) -> int:
         """The length of the cluster's time partitions in the unit of the timestamps."""
         return self.meta.state.partition_interval
-
-    def set_file_format(self, store: Store) -> None:
-        """Tell a store the unit of the timestamps, and the newest version of chunk files that all nodes can read."""
-        store.file_version = SUMMARIES_VERSION if self.meta.state.features.file_summaries else STATISTICS_VERSION
-        store.ticks_per_second = from_ms(1_000, self.settings.timestamp_precision)
 
     def valid_from(self, now_ms: int, ttl_ms: int | None) -> int:
         """Return the oldest timestamp that has not expired at `now_ms` under a TTL."""

@@ -33,6 +33,7 @@ from iotdb_cluster.cluster.log import (
 from iotdb_cluster.cluster.multiraft import PROMISE_TICKS_LOST, RaftDriver, RaftGroup, read_batch
 from iotdb_cluster.cluster.replicas.admission import AdmissionControl
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
+from iotdb_cluster.cluster.replicas.file_format import set_file_format
 from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.cluster.replicas.snapshots import SnapshotReceiver, SnapshotSender
@@ -320,7 +321,7 @@ class Replicas:
             await submit_and_wait(self._log, InstallRecord(replica, 1, 1, initial_members), configuration)
         base = await self._world.workers.run(self._directory_prefix, record, replica)
         data = await self._world.workers.run(self._load, record, base, view.first_index() - 1)
-        self._node.set_file_format(data.store)
+        set_file_format(data.store, None if self._meta is None else self._meta.state, self._settings)
         data.replay_end = view.last_index()
         data.meta_epoch_of = self._slot_epoch
         machine = DataMachine(data, self._changed)

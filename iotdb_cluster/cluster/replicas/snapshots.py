@@ -24,6 +24,7 @@ from iotdb_cluster.cluster.replicas.bandwidth import Bandwidth
 from iotdb_cluster.cluster.replicas.comparison import ReplicaComparison
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
+from iotdb_cluster.cluster.replicas.file_format import set_file_format
 from iotdb_cluster.cluster.replicas.staging import SnapshotFile, SnapshotStage, reopen_stage, run_syncs
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, ResponseT, messages
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
@@ -433,7 +434,7 @@ class SnapshotReceiver:
                 return _open_replica(self._node.world, group.id, directory, (index, term))
 
             data = await self._run_on_worker(incoming, finish)
-            self._node.set_file_format(data.store)
+            set_file_format(data.store, self._node.meta.state, self._node.settings)
             if index > group.raw.commit:
                 machine.set_candidate(data, term)
             else:  # the replica has caught up through the log in the meantime
