@@ -108,6 +108,7 @@ class Checkup:
                 *self._maintenance.comparison.findings(),
                 *(finding for machine in node.machines.values() for finding in machine.damage.findings()),
                 *self._maintenance.scrubber.findings(),
+                *self._maintenance.compaction.findings(),
             ],
             zone_rules=await node.world.workers.run(load_all_rules, pool=Pool.SHORT),
             local_zone=local_region_name(),

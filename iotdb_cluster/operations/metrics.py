@@ -315,6 +315,8 @@ class MetricsCollector:
         yield _scalar("flush_queue", text, sum(store.sealed_count() for store in stores))
         yield _scalar("compaction_seconds", "Compactions, each merging several chunk files into one", compaction.runs)
         yield _scalar("compaction_written_bytes_total", "Bytes written by compactions", compaction.written_bytes)
+        text = "Size of the chunk files of earlier releases that await conversion"
+        yield _scalar("outdated_file_bytes", text, compaction.outdated_bytes)
         yield _scalar(
             "damaged_units",
             "Shards whose files cannot be read on this node",

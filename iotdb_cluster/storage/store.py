@@ -17,12 +17,13 @@ from iotdb_cluster.common.limits import (
     INT64_MAX,
     INT64_MIN,
     SHARED_COMPACTED_MAX,
+    SHARED_FLUSH_BYTES,
     SHARED_MEMTABLE_BYTES,
 )
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.runtime.world import FileSystem, read_file
 from iotdb_cluster.storage.chunk.caches import FileCache
-from iotdb_cluster.storage.chunk.layout import SUMMARIES_VERSION
+from iotdb_cluster.storage.chunk.layout import SUMMARIES_VERSION, VERSIONS
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.disk.durable import disk_faults, make_directory, replace_atomically
 from iotdb_cluster.storage.disk.filenames import (
@@ -36,12 +37,14 @@ from iotdb_cluster.storage.disk.filenames import (
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState, manifest_bytes
 from iotdb_cluster.storage.maintenance.compaction_policy import (
     CompactionInput,
+    Conditions,
     choose_files,
     expired_up_to,
     is_expiry_worthwhile,
     is_small,
-    next_check_ms,
 )
+from iotdb_cluster.storage.maintenance.conversion import choose_conversion
+from iotdb_cluster.storage.maintenance.file_runs import total_bytes
 from iotdb_cluster.storage.maintenance.jobs import CompactionJob, FlushJob
 from iotdb_cluster.storage.maintenance.shared_jobs import (
     AnyCompactionJob,
@@ -97,6 +100,7 @@ class Store:
         self.shared_shards_min = 0
         self.file_version = SUMMARIES_VERSION  # of new chunk files; every node of the cluster must be able to read it
         self.ticks_per_second = 1_000  # the unit of the timestamps
+        self.current_partition: float = -math.inf  # by the clock; earlier time partitions get only late rows or imports
         self.last_points = LatestCache()
         self.corrupt: dict[ShardId, str] = {}
         self.missing: set[ShardId] = set()  # the corrupt shards of which no manifest was found at startup
@@ -122,7 +126,7 @@ class Store:
         self._by_partition: dict[int, list[tuple[int, ShardId]]] = {}  # by database: sorted (time partition, shard)
         self._read_and_written: dict[ShardId, None] = {}  # an ordered set
         self._backlog = CompactionBacklog()
-        self._backlog_shards_min = 0  # the `shared_shards_min` under which compactions were postponed
+        self._postponed_under: tuple[float, ...] = ()  # the settings under which compactions were postponed
         self._retired: set[int] = set()  # id() of flushed memtables that readers still pin
 
     @classmethod
@@ -210,6 +214,7 @@ class Store:
             )
         self._shards[shard.id] = shard
         shard.backlog = self._backlog
+        shard.report_outdated()
         shard.mark_changed()
 
     def _unregister(self, shard_id: ShardId) -> None:
@@ -220,6 +225,7 @@ class Store:
             del self._by_partition[shard_id.database_id]
         self._backlog.remove(shard_id)
         self._backlog.unsurveyed.pop(shard_id, None)
+        self._backlog.outdated.set_bytes(shard_id, 0)
 
     def _shard(self, shard_id: ShardId) -> Shard:
         shard = self._shards.get(shard_id)
@@ -903,18 +909,64 @@ class Store:
                 shard.abandoned = True
                 shard.mark_changed()
 
-    def pick_compaction(self, now_ms: float = 0.0) -> AnyCompactionJob | None:
+    @property
+    def _writes_latest_version(self) -> bool:
+        return self.file_version == VERSIONS[-1]
+
+    @property
+    def first_open_partition(self) -> float:
+        """Earlier time partitions get their final form. None does while that would have to be converted later."""
+        return self.current_partition if self._writes_latest_version else -math.inf
+
+    @property
+    def outdated_bytes(self) -> int:
+        """The size of the surveyed files that await conversion to the latest version."""
+        return self._backlog.outdated.bytes if self._writes_latest_version else 0
+
+    def newest_outdated_partition(self) -> float:
+        """Return the latest time partition that awaits conversion, or minus infinity."""
+        return next((key_partition(shard.shard_key) for shard in self._backlog.outdated.newest_first()), -math.inf)
+
+    def pick_conversion(self, room_bytes: float = math.inf) -> AnyCompactionJob | None:
+        """Return a job that converts the newest outdated files which fit into `room_bytes` of disk, or None."""
+        outdated = self._backlog.outdated
+        if not self.outdated_bytes or room_bytes <= 0:
+            return None
+        for key in dict.fromkeys(map(_sharing_key, islice(outdated.newest_first(), VISITED_SHARDS_MAX))):
+            shards = (
+                self._shards[shard_id]
+                for _, shard_id in reversed(self._by_partition[key[0]])
+                if shard_id in outdated and _sharing_key(shard_id) == key and self._may_compact(shard_id)
+            )
+            if inputs := choose_conversion(shards, self.options.compaction_bytes_max, room_bytes):
+                return (
+                    self._shared_job(inputs) if self._is_worth_sharing(inputs) else self._single_shard_job(*inputs[0])
+                )
+        return None
+
+    def _may_compact(self, shard_id: ShardId) -> bool:
+        return not (shard_id in self.corrupt or shard_id in self.compaction_paused or self._shards[shard_id].compacting)
+
+    def next_compaction_ms(self, now_ms: float) -> float:
+        """Return the next time at which a wait for compaction ends, or infinity."""
+        return self._backlog.next_due_ms(now_ms)
+
+    def pick_compaction(self, now_ms: float = 0.0, room_bytes: float = math.inf) -> AnyCompactionJob | None:
         """Return the next compaction job, or None. Run it on a worker, then call `finish` on the event loop.
 
         `now_ms` comes from any monotonic clock. Databases, and the shards of each, are served round-robin. Work on
         shared files is combined across the shards of a database. A search ends with the database in which it reaches
-        `VISITED_SHARDS_MAX`; see `is_search_incomplete`.
+        `VISITED_SHARDS_MAX`; see `is_search_incomplete`. Merges that can wait use at most `room_bytes` of disk space.
         """
         for shard in map(self._shards.get, self.shared.take_stranded()):
             if shard is not None:
                 shard.mark_changed()
-        if self._backlog_shards_min != self.shared_shards_min:
-            self._backlog_shards_min = self.shared_shards_min
+        conditions = Conditions(
+            self.options, now_ms, room_bytes, self.first_open_partition, self._writes_latest_version
+        )
+        settings = self.shared_shards_min, self.current_partition, self.file_version
+        if self._postponed_under != settings:
+            self._postponed_under = settings
             self._backlog.make_all_due()
         visited = 0
         self.is_search_incomplete = False
@@ -924,27 +976,31 @@ class Store:
                 break
             shard_ids = self._backlog.shards_of(database_id)
             visited += len(shard_ids)
-            if (job := self._database_compaction(shard_ids, now_ms)) is not None:
+            if (job := self._database_compaction(shard_ids, conditions)) is not None:
                 return job
         return None
 
-    def _database_compaction(self, shard_ids: Sequence[ShardId], now_ms: float) -> AnyCompactionJob | None:
+    def _database_compaction(self, shard_ids: Sequence[ShardId], conditions: Conditions) -> AnyCompactionJob | None:
         """Return a job for some of a database's changed shards, or postpone the database until there can be one."""
         due_ms = math.inf
         for _, bucket in groupby(shard_ids, _sharing_key):
             shared_inputs: list[tuple[Shard, CompactionInput]] = []
+            spare_bytes = min(self.options.compaction_bytes_max, max(conditions.room_bytes, SHARED_FLUSH_BYTES))
             fallback: tuple[Shard, CompactionInput] | None = None  # the first shard that can be compacted by itself
             for shard in map(self._shards.__getitem__, bucket):
-                if shard.id in self.corrupt or shard.id in self.compaction_paused or shard.compacting:
+                if not self._may_compact(shard.id):
                     due_ms = -math.inf
                     continue
-                chosen = choose_files(shard, self.options, now_ms)
+                chosen = choose_files(shard, conditions)
                 if chosen is None:
-                    due_ms = min(due_ms, next_check_ms(shard))
+                    due_ms = min(due_ms, shard.activity.due_ms)
                     if shard.is_compacted:
                         self._backlog.remove(shard.id)
                     continue
                 if chosen.sparse or all(isinstance(file, FilePart) for file in chosen.files):
+                    spare_bytes -= total_bytes(chosen.files)
+                    if shared_inputs and spare_bytes < 0:
+                        break
                     shared_inputs.append((shard, chosen))
                 elif fallback is None:
                     return self._single_shard_job(shard, chosen)
@@ -953,9 +1009,7 @@ class Store:
                 if len(shared_inputs) == SHARED_COMPACTED_MAX:
                     break
             if self._is_worth_sharing(shared_inputs):
-                self._backlog.record_served(shared_inputs[-1][0].id)
-                shared_inputs.sort(key=lambda item: item[0].id)
-                return SharedCompactionJob(self, [(*item, self._reader_for(*item)) for item in shared_inputs])
+                return self._shared_job(shared_inputs)
             if fallback is not None:
                 return self._single_shard_job(*fallback)
         self._backlog.postpone(shard_ids[0].database_id, due_ms)
@@ -971,11 +1025,18 @@ class Store:
             shard.manifest is None and not chosen.sparse and is_small(shard) for shard, chosen in inputs
         )
 
+    def _shared_job(self, inputs: Sequence[tuple[Shard, CompactionInput]]) -> SharedCompactionJob:
+        self._backlog.record_served(inputs[-1][0].id)
+        ordered = sorted(inputs, key=lambda item: item[0].id)
+        return SharedCompactionJob(self, [(*item, self._take_input(*item)) for item in ordered])
+
     def _single_shard_job(self, shard: Shard, chosen: CompactionInput) -> CompactionJob:
         self._backlog.record_served(shard.id)
-        return CompactionJob(self, shard, chosen.files, self._reader_for(shard, chosen))
+        return CompactionJob(self, shard, chosen.files, self._take_input(shard, chosen), interim=chosen.interim)
 
-    def _reader_for(self, shard: Shard, chosen: CompactionInput) -> ShardReader | None:
+    def _take_input(self, shard: Shard, chosen: CompactionInput) -> ShardReader | None:
+        """Record that a job takes these files, and return the reader that pins them, unless they have expired."""
+        shard.activity.consolidations += chosen.consolidates
         return None if chosen.expired else self._open_reader(shard, chosen.files, ())
 
     def request_merge(self, request: MergeRequest) -> None:

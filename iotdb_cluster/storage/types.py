@@ -35,7 +35,7 @@ class StoreOptions:
     flush_level: int = 4  # pcodec level at flush
     compaction_level: int = 8  # pcodec level at compaction
     compaction_files_min: int = 4  # adjacent files of one size tier that trigger a merge
-    compaction_bytes_max: int = 512 * MIB  # largest total input of a merge
+    compaction_bytes_max: int = 1024 * MIB  # largest total input of a merge
     tombstones_max: int = 16  # with more tombstones, a shard's files are rewritten to apply them
     cache_bytes_max: int = 64 * MIB  # parsed indexes of chunk files, and their latest values
 

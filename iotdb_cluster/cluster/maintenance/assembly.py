@@ -83,7 +83,7 @@ class Maintenance:
         admission = AdmissionControl(
             node.settings, node.memory.memtables, node.id, gossip.free_bytes, partial(stores_view, node)
         )
-        self.compaction = Compaction(node, checkpointer, admission.lacks_space)
+        self.compaction = Compaction(node, checkpointer, lambda: disk.free_bytes)
         ComparedInserts(node, WriteServing(node, admission))
         replicas.connect(self.sender, receiver, admission, ForcedRecovery(node, checkpointer.checkpoint))
         replicas.on_close(

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -17,6 +18,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import MERGE, CompactionRequest
 from iotdb_cluster.common.errors import CorruptData, SystemFault
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_text
@@ -29,6 +31,10 @@ logger = logging.getLogger(__name__)
 
 PAUSE_MS = 200  # pause after a round that ran a job
 IDLE_MS = 2_000  # pause after a round that found no work
+WAITING_MS = 500  # the same, if a shard's wait ends within `WAITING_HORIZON_MS`; its next flush may shorten that
+WAITING_HORIZON_MS = 120_000
+CONVERSION_PAUSE_FACTOR = 4  # conversions take at most about a quarter of the time
+LAST_FLUSH_MARGIN_MS = 600_000  # beyond the maximum age of memtables, until a partition that has ended is in files
 STEP_BYTES = 1 * MIB
 SURVEY_PAUSE_FACTOR = 10  # surveys of deletions take at most about a tenth of the time
 
@@ -42,9 +48,10 @@ class _RunningJob:
 class Compaction:
     """Merges chunk files, and removes replaced ones once no reader uses them."""
 
-    def __init__(self, node: NodeContext, checkpoints: Checkpointer, lacks_space: Callable[[int], bool]) -> None:
-        """Register the MERGE handler. `lacks_space(node)` returns whether a node is low on disk space."""
-        self._lacks_space = lacks_space
+    def __init__(self, node: NodeContext, checkpoints: Checkpointer, free_bytes: Callable[[], int]) -> None:
+        """Register the MERGE handler. `free_bytes` returns the node's free disk space, as last measured."""
+        self._free_bytes = free_bytes
+        self._convert_from_ms = -math.inf
         self._survey_from_ms: dict[int, float] = {}  # by group: earliest time of the next survey
         self._node = node
         self._checkpoints = checkpoints
@@ -65,19 +72,63 @@ class Compaction:
             for group_id, machine in list(self._node.machines.items()):
                 if self._node.machines.get(group_id) is machine:
                     await self._survey(group_id, machine.data.store)
-                if self._node.machines.get(group_id) is not machine:
-                    continue
-                store = machine.data.store
-                if self._lacks_space(self._node.id):  # the node may be unable to accept the log up to the drop entry
-                    store.abandon(self._is_dropped)
-                job = store.pick_compaction(self._node.world.clock.monotonic_ms())
-                busy |= store.is_search_incomplete
-                if job is not None:
-                    busy = True
-                    await self._run_job(store, job)
-                if store.has_garbage:  # also after drops, and after the last reader of a replaced file has closed
-                    await self._checkpoints.collect_garbage(group_id)
-            await completes_within(self._requested.wait(), PAUSE_MS if busy else IDLE_MS)
+                if self._node.machines.get(group_id) is machine:
+                    busy |= await self._compact(group_id, machine.data.store)
+            busy |= await self._convert()
+            await completes_within(self._requested.wait(), PAUSE_MS if busy else self._idle_ms())
+
+    async def _compact(self, group_id: int, store: Store) -> bool:
+        """Run a store's next job, and return whether it may have more work."""
+        if self._room_bytes() < 0:  # the node may be unable to accept the log up to the drop entry
+            store.abandon(self._is_dropped)
+        settings = self._node.settings
+        flushed_until_ms = self._node.world.clock.wall_ms() - settings.memtable_flush_age_ms - LAST_FLUSH_MARGIN_MS
+        store.current_partition = flushed_until_ms // settings.partition_interval_ms
+        job = store.pick_compaction(self._node.world.clock.monotonic_ms(), self._room_bytes())
+        if job is not None:
+            await self._run_job(store, job)
+        if store.has_garbage:  # also after drops, and after the last reader of a replaced file has closed
+            await self._checkpoints.collect_garbage(group_id)
+        return job is not None or store.is_search_incomplete
+
+    async def _convert(self) -> bool:
+        """Convert the node's newest outdated files, if that is due. Return whether a job ran."""
+        clock = self._node.world.clock
+        began_ms = clock.monotonic_ms()
+        if began_ms < self._convert_from_ms:
+            return False
+        for store in sorted(self._stores(), key=Store.newest_outdated_partition, reverse=True):
+            if (job := store.pick_conversion(self._room_bytes())) is not None:
+                await self._run_job(store, job)
+                self._convert_from_ms = began_ms + CONVERSION_PAUSE_FACTOR * (clock.monotonic_ms() - began_ms)
+                return True
+        return False
+
+    def _stores(self) -> list[Store]:
+        return [machine.data.store for machine in self._node.machines.values()]
+
+    def _room_bytes(self) -> float:
+        """Return half of the disk space above the reserve, so that a job leaves room for the inserts meanwhile."""
+        return (self._free_bytes() - self._node.settings.disk_free_min_bytes) / 2
+
+    def _idle_ms(self) -> int:
+        now_ms = self._node.world.clock.monotonic_ms()
+        is_waiting = any(store.next_compaction_ms(now_ms) <= now_ms + WAITING_HORIZON_MS for store in self._stores())
+        return WAITING_MS if is_waiting else IDLE_MS
+
+    @property
+    def outdated_bytes(self) -> int:
+        """The size of the node's chunk files that await conversion to the latest version."""
+        return sum(store.outdated_bytes for store in self._stores())
+
+    def findings(self) -> list[Finding]:
+        """Return advice for `iotdb doctor` while files await conversion."""
+        if not (size := self.outdated_bytes):
+            return []
+        description = (
+            f"{math.ceil(size / MIB):,} MiB of data files await conversion, and are slower to query until then"
+        )
+        return [Finding(False, description, "wait; if the amount does not fall, free disk space")]
 
     def _is_dropped(self, database_id: int) -> bool:
         state = self._node.meta.state

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import closing
 from dataclasses import dataclass
 from operator import itemgetter
 
@@ -102,16 +101,12 @@ class ChunkFile:
             self._index = load_index(self._files, self.info, self._pages)
         return self._index
 
-    def outdated_index(self) -> FileIndex | None:
-        """Return the index of a file in an older format without caching it, or None if the format is current."""
+    def is_outdated(self) -> bool:
+        """Return whether the file has an earlier version than the latest. This reads at most its header."""
         if self._index is not None:
-            return self._index if self._index.version < layout.STATISTICS_VERSION else None
+            return self._index.version < layout.VERSIONS[-1]
         with open_listed_file(self._files, self.info.path) as file:
-            if file.read(0, layout.HEADER.size) == layout.HEADER.pack(layout.MAGIC, layout.STATISTICS_VERSION):
-                return None
-        with closing(PageReader(self._files, self.info.path, self.cache)) as pages:
-            index = load_index(self._files, self.info, pages)
-        return index if index.version < layout.STATISTICS_VERSION else None
+            return file.read(0, layout.HEADER.size) != layout.HEADER.pack(layout.MAGIC, layout.VERSIONS[-1])
 
     def row_groups(self) -> dict[str, list[int]]:
         """Return the numbers of each device's row groups, in time order."""

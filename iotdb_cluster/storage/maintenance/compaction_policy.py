@@ -1,43 +1,70 @@
 """Chooses the files of a shard that are worth compacting. This module does no I/O.
 
-Only files that are adjacent in write order may be merged. Expensive work waits until the shard is idle: without a write
-or delete for a minute, plus a second for each MiB to be rewritten. So a shard that is always busy costs nothing, and
-one that changes occasionally costs a bounded rate. Files with many deleted points do not wait.
+A growing shard merges files of similar size. Once its time partition is over, or it is idle, it is *consolidated*: all
+its files become one. The less a merge gains for what it rewrites, the longer the shard must have been idle, so that
+occasional changes cost a bounded rate. Files with many deleted points do not wait.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from itertools import combinations
 from typing import NamedTuple
 
-from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.storage.maintenance.file_runs import (
+    TIER_BYTES,
+    bounded_runs,
+    imbalance,
+    overlap_only_slightly,
+    overlapping_run,
+    same_tier_run,
+    smallest_run,
+    total_bytes,
+)
 from iotdb_cluster.storage.shards.shard import Shard, applied_position
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile, whole_file
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, MergeRequest, StoreOptions
 
-TIER_BYTES = 64 * KIB  # upper bound of the lowest size tier
-TIER_FACTOR = 4  # ratio between the bounds of successive tiers
 IDLE_MS = 60_000.0
 IDLE_MS_PER_MIB = 1_000.0
-# Successive flushes usually overlap at their ends. That costs readers little, whereas a merge rewrites the shard.
-SLIGHT_OVERLAP_SHARE = 0.1  # of a file's time range
-SLIGHT_OVERLAP_IDLE_MS = 3_600_000.0
+OPEN_PARTITION_IDLE_MS = 3_600_000.0  # more rows are likely, and files that hardly overlap cost readers little
+FINISHED_IDLE_MS = 500.0  # before the first consolidation of a finished partition
+BACKOFF_FACTOR = 4  # by which each consolidation lengthens the wait for the next
+BACKOFF_STEPS_MAX = 4
+IMBALANCE_MAX = 3  # a merge is balanced if its largest file has at most this many times the bytes of the others
+IMBALANCE_WAIT_FACTOR_MAX = 64
+LOADING_MS = 120_000.0  # a finished partition counts as being loaded for this long after it has grown
+MERGED_FILES_MAX = 16  # a merge keeps a decoded page of each input in memory
+LOADING_SPARED_FILES = 8  # the newest files of a load stay as they are, so that its consolidation is balanced
 HIDDEN_SHARE_MIN = 0.25  # a file is rewritten at once if deletions hide this share of its points
+
+
+class Conditions(NamedTuple):
+    """What a search for compaction work must know besides the shard."""
+
+    options: StoreOptions
+    now_ms: float  # from any monotonic clock
+    room_bytes: float  # disk space that a consolidation may use
+    first_open_partition: float  # earlier time partitions are finished
+    writes_latest_version: bool  # if not, a consolidated file would have to be converted later
 
 
 class CompactionInput(NamedTuple):
     """The input files of a compaction, which are adjacent in write order.
 
     With `expired`, they have no live points and need not be adjacent. With `sparse`, they are all files of a sparse
-    shard, which are worth rewriting only into a file that several such shards share.
+    shard, which are worth rewriting only into a file that several such shards share. With `interim`, the result will
+    soon be merged again, so it is not worth compressing well. `consolidates` marks the last step of a consolidation.
     """
 
     files: list[ShardFile]
     expired: bool = False
     sparse: bool = False
+    interim: bool = False
+    consolidates: bool = False
 
 
 def expired_up_to(info: FileInfo, tombstones: Sequence[Tombstone], pattern: str | None = None) -> int | None:
@@ -57,13 +84,16 @@ def is_expiry_worthwhile(info: FileInfo, expired_until: int | None) -> bool:
     return expired_until is not None and expired_until - info.first_time >= (info.last_time - info.first_time) / 2
 
 
-def choose_files(shard: Shard, options: StoreOptions, now_ms: float) -> CompactionInput | None:
-    """Choose the files of a shard to compact next, or return None. `now_ms` comes from any monotonic clock."""
+def choose_files(shard: Shard, conditions: Conditions) -> CompactionInput | None:
+    """Choose the files of a shard to compact next, or return None and leave the end of any wait in its `activity`."""
+    options = conditions.options
+    has_rows = any(memtable.has_rows for memtable in shard.memtables())
+    shard.activity.observe(conditions.now_ms, shard.position, total_bytes(shard.files), has_unflushed_rows=has_rows)
     if shard.abandoned and shard.files:
         return CompactionInput(list(shard.files), expired=True)
     stranded = stranded_parts(shard)
     few = len(shard.files) < min(2, options.compaction_files_min)
-    if few and not (shard.tombstones or shard.merge or stranded or _is_sparse(shard) or any(shard.outdated.values())):
+    if few and not (shard.tombstones or shard.merge or stranded or _is_sparse(shard)):
         shard.is_compacted = True
         return None
     # Unflushed tombstones count too: they are committed, and an idle or full node may not flush for a long time.
@@ -77,10 +107,9 @@ def choose_files(shard: Shard, options: StoreOptions, now_ms: float) -> Compacti
         return CompactionInput([most_hidden])
     requested = _requested_files(shard, tombstones)
     if requested:
-        return CompactionInput(requested)
-    same_tier = _same_tier_files(shard.files, options)
-    if same_tier:
-        return CompactionInput(same_tier)
+        return first_merge(requested)
+    if (merge := _choose_by_size(shard, conditions)) is not None:
+        return merge
     for file, bound in expired_until.items():
         if is_expiry_worthwhile(file.info, bound) or file in stranded:
             return CompactionInput([file])
@@ -90,7 +119,7 @@ def choose_files(shard: Shard, options: StoreOptions, now_ms: float) -> Compacti
         return None
     if sum(tombstone.position <= shard.flushed for tombstone in tombstones) > options.tombstones_max:
         return CompactionInput([oldest])
-    return _choose_when_idle(shard, tombstones, oldest, options, now_ms)
+    return _choose_when_idle(shard, oldest, conditions)
 
 
 def stranded_parts(shard: Shard) -> list[ShardFile]:
@@ -107,103 +136,104 @@ def _requested_files(shard: Shard, tombstones: Sequence[Tombstone]) -> list[Shar
         )
         files = list(shard.files) if len(shard.files) > 1 or hidden else []
     elif shard.merge is MergeRequest.OVERLAPPING:
-        files = _overlapping_files(shard.files, None)
+        files = overlapping_run(shard.files, math.inf)
     if not files:
         shard.merge = MergeRequest.NONE
     return files
 
 
-def _same_tier_files(files: Sequence[ShardFile], options: StoreOptions) -> list[ShardFile]:
-    """Return the smallest run of adjacent files that has enough files of one size tier and none of a higher.
-
-    A larger file is never merged with a few smaller ones, because it would be rewritten over and over.
-    """
-    best: list[ShardFile] = []
-    best_bytes = options.compaction_bytes_max + 1
-    for begin, first in enumerate(files):
-        tier = _tier(first.info.bytes)
-        total = in_tier = 0
-        for end in range(begin, len(files)):
-            file_tier = _tier(files[end].info.bytes)
-            total += files[end].info.bytes
-            if file_tier > tier or total >= best_bytes:
-                break
-            in_tier += file_tier == tier
-            if file_tier == tier and in_tier >= options.compaction_files_min:
-                best, best_bytes = list(files[begin : end + 1]), total
-                break
-    return best
+def first_merge(files: list[ShardFile]) -> CompactionInput:
+    """Return the merge of a run of files or, if they are too many for one job, the cheapest step towards it."""
+    if len(files) <= MERGED_FILES_MAX or total_bytes(files) <= len(files) * TIER_BYTES:
+        return CompactionInput(files)
+    return CompactionInput(smallest_run(files, min(MERGED_FILES_MAX, len(files) - MERGED_FILES_MAX + 1)))
 
 
-def _overlapping_files(files: Sequence[ShardFile], bytes_max: int | None) -> list[ShardFile]:
-    """Return the first run of adjacent files, within `bytes_max`, that overlapping times link together, or []."""
-    for begin, first in enumerate(files):
-        linked = [first]
-        total = first.info.bytes
-        for end in range(begin + 1, len(files)):
-            total += files[end].info.bytes
-            if bytes_max is not None and total > bytes_max:
-                break
-            if any(_overlap_share(file.info, files[end].info) > 0 for file in linked):
-                linked = list(files[begin : end + 1])
-        if len(linked) > 1:
-            return linked
-    return []
+def _is_finished(shard: Shard, conditions: Conditions) -> bool:
+    return key_partition(shard.id.shard_key) < conditions.first_open_partition
 
 
-def _overlap_share(left: FileInfo, right: FileInfo) -> float:
-    """Return the share of the shorter file's time range that the other covers; at most 0 if they are disjoint."""
-    common = min(left.last_time, right.last_time) - max(left.first_time, right.first_time) + 1
-    return common / (min(left.last_time - left.first_time, right.last_time - right.first_time) + 1)
+def _backoff(shard: Shard) -> float:
+    return math.pow(BACKOFF_FACTOR, min(shard.activity.consolidations, BACKOFF_STEPS_MAX))
 
 
-def _choose_when_idle(
-    shard: Shard, tombstones: Sequence[Tombstone], oldest: ShardFile, options: StoreOptions, now_ms: float
-) -> CompactionInput | None:
-    """Choose work for an idle shard: apply deletions, merge overlapping files, add statistics, or share a file."""
-    hidden = any(
-        tombstone.pattern is not None and tombstone.position > applied_position(oldest.info) for tombstone in tombstones
-    )
-    files = [oldest] if hidden else _overlapping_files(shard.files, options.compaction_bytes_max)
-    is_slight = (
-        len(files) > 1
-        and not (is_small(shard) or any(shard.outdated.values()))
-        and all(_overlap_share(a.info, b.info) <= SLIGHT_OVERLAP_SHARE for a, b in combinations(shard.files, 2))
-    )
-    files = files or [file for file in shard.files if shard.outdated.get(file)][:1]
-    sparse = not files and _is_sparse(shard)
-    if sparse:
-        files = list(shard.files)
-    shard.is_compacted = not files
-    if not files or any(memtable.has_rows for memtable in shard.memtables()):
-        shard.idle_since_ms = None
+def _consolidation_runs(shard: Shard, conditions: Conditions) -> list[list[ShardFile]]:
+    """Return the runs of files that should each become one file, as far as the disk has room."""
+    if any(shard.outdated.values()) and conditions.writes_latest_version:
+        return []  # their conversion merges them, at its own rate
+    bytes_max = min(conditions.options.compaction_bytes_max, conditions.room_bytes)
+    if conditions.room_bytes < total_bytes(shard.files):
+        shard.activity.due_ms = min(shard.activity.due_ms, conditions.now_ms + IDLE_MS)
+    if conditions.writes_latest_version:
+        return [run for run in bounded_runs(shard.files, bytes_max) if len(run) > 1]
+    return list(filter(None, [overlapping_run(shard.files, bytes_max)]))
+
+
+def _choose_by_size(shard: Shard, conditions: Conditions) -> CompactionInput | None:
+    """Choose the consolidation of a finished partition, or else a merge of files of one size tier."""
+    options = conditions.options
+    activity = shard.activity
+    if _is_finished(shard, conditions) and not is_small(shard):
+        if any(shard.outdated.values()) and len(shard.files) <= MERGED_FILES_MAX:
+            return None  # its conversion merges them
+        is_loading = not (
+            activity.is_idle_for(FINISHED_IDLE_MS * _backoff(shard), conditions.now_ms)
+            or activity.has_reached(activity.grown_ms + LOADING_MS, conditions.now_ms)
+        )
+        if is_loading:
+            run = same_tier_run(shard.files[:-LOADING_SPARED_FILES], MERGED_FILES_MAX, options.compaction_bytes_max)
+            return _towards_consolidation(run, shard.files, conditions) if run else None
+        for run in _consolidation_runs(shard, conditions):
+            if imbalance(run) <= IMBALANCE_MAX or (not activity.consolidations and run == shard.files):
+                return _towards_consolidation(run, run, conditions)
+    run = same_tier_run(shard.files, options.compaction_files_min, options.compaction_bytes_max)
+    return first_merge(run) if run else None
+
+
+def _towards_consolidation(run: list[ShardFile], whole: list[ShardFile], conditions: Conditions) -> CompactionInput:
+    """Return the first merge of a run. It is interim if a balanced merge with others of `whole` can follow."""
+    files = first_merge(run).files
+    size = total_bytes(files)
+    bytes_max = min(conditions.options.compaction_bytes_max, conditions.room_bytes)
+    is_minor = size <= min(IMBALANCE_MAX * (total_bytes(whole) - size), bytes_max / 4)
+    return CompactionInput(files, interim=is_minor and imbalance(whole) <= IMBALANCE_MAX, consolidates=files == whole)
+
+
+def _choose_when_idle(shard: Shard, oldest: ShardFile, conditions: Conditions) -> CompactionInput | None:
+    """Choose work for an idle shard: apply deletions, consolidate it, or let it share a file."""
+    since = applied_position(oldest.info)
+    if any(tombstone.pattern is not None and tombstone.position > since for tombstone in shard.tombstones):
+        chosen = CompactionInput([oldest])
+        wait_ms = IDLE_MS + IDLE_MS_PER_MIB * oldest.info.bytes / MIB
+    elif runs := _consolidation_runs(shard, conditions):
+        chosen = _towards_consolidation(runs[0], runs[0], conditions)
+        wait_ms = _consolidation_wait_ms(shard, runs[0], conditions)
+    elif _is_sparse(shard):
+        chosen = CompactionInput(list(shard.files), sparse=True)
+        wait_ms = IDLE_MS
+    else:
+        shard.is_compacted = shard.activity.due_ms == math.inf
         return None
-    version = (shard.position, len(shard.files))
-    if shard.idle_since_ms is None or shard.idle_version != version:
-        shard.idle_since_ms, shard.idle_version = now_ms, version
-    wait_ms = SLIGHT_OVERLAP_IDLE_MS if is_slight else IDLE_MS
-    wait_ms += IDLE_MS_PER_MIB * sum(file.info.bytes for file in files) / MIB
-    return CompactionInput(files, sparse=sparse) if now_ms - shard.idle_since_ms >= wait_ms else None
+    return chosen if shard.activity.is_idle_for(wait_ms, conditions.now_ms) else None
 
 
-def next_check_ms(shard: Shard) -> float:
-    """Return the earliest time at which a shard without work can get some, unless it changes."""
-    return math.inf if shard.is_compacted or shard.idle_since_ms is None else shard.idle_since_ms + IDLE_MS
+def _consolidation_wait_ms(shard: Shard, run: Sequence[ShardFile], conditions: Conditions) -> float:
+    """Return for how long a shard must be idle before a run of its files is merged."""
+    if is_small(shard):
+        return IDLE_MS
+    wait_ms = IDLE_MS_PER_MIB * total_bytes(run) / MIB
+    if imbalance(run) > IMBALANCE_MAX:
+        wait_ms *= min(imbalance(run), IMBALANCE_WAIT_FACTOR_MAX) * _backoff(shard)
+    expects_more = not _is_finished(shard, conditions) and overlap_only_slightly(run)
+    return wait_ms + (OPEN_PARTITION_IDLE_MS if expects_more else IDLE_MS)
 
 
 def is_small(shard: Shard) -> bool:
     """Return whether a shard's files together are in the lowest size tier."""
-    return sum(file.info.bytes for file in shard.files) <= TIER_BYTES
+    return total_bytes(shard.files) <= TIER_BYTES
 
 
 def _is_sparse(shard: Shard) -> bool:
     """Return whether a shard is small enough to share a file, but has files with only its own rows."""
     has_own = any(file.info.bytes == whole_file(file).info.bytes for file in shard.files)
     return has_own and shard.adopted_index is None and is_small(shard)
-
-
-def _tier(size: int) -> int:
-    tier, bound = 0, TIER_BYTES
-    while size > bound:
-        tier, bound = tier + 1, bound * TIER_FACTOR
-    return tier

@@ -7,12 +7,14 @@ from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from typing import NamedTuple, Protocol, TypeVar
 
 from iotdb_cluster.common.errors import SystemFault
-from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS, PAGE_ROWS
+from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS, MIB, PAGE_ROWS
+from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.index import cache_directory
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
+from iotdb_cluster.storage.codecs.numbers import BIT_PACKING_LEVEL
 from iotdb_cluster.storage.disk.durable import disk_faults, make_directory
 from iotdb_cluster.storage.disk.filenames import chunk_name
 from iotdb_cluster.storage.disk.manifest import Manifest
@@ -25,6 +27,7 @@ from iotdb_cluster.storage.shared.parts import ShardFile
 from iotdb_cluster.storage.types import FileInfo, Position, ShardId, StoreOptions
 
 T = TypeVar("T")
+INTERIM_MEMTABLE_BYTES_MIN = 8 * MIB  # a smaller memtable of a finished partition has late rows rather than a load
 
 
 class JobStore(Protocol):
@@ -37,6 +40,8 @@ class JobStore(Protocol):
     file_version: int
     ticks_per_second: int
 
+    @property
+    def first_open_partition(self) -> float: ...
     def flush_finished(self, shard: Shard, upto: SealedMemtable) -> None: ...
     def compaction_finished(self, shard: Shard, old: Sequence[ShardFile], new: ShardFile | None) -> None: ...
     def discard(self, path: str) -> None: ...
@@ -196,6 +201,13 @@ class FlushJob(_FileJob):
         super().__init__(store, shard)
         self._sealed = sealed
         sealed.has_job = True
+        # The files of a load into a finished partition are merged as soon as it ends, so their size matters little.
+        is_interim = (
+            key_partition(shard.id.shard_key) < store.first_open_partition
+            and sealed.memtable.bytes >= INTERIM_MEMTABLE_BYTES_MIN
+            and len(shard.files) + len(shard.sealed) > 1
+        )
+        self._level = BIT_PACKING_LEVEL if is_interim else store.options.flush_level
 
     @property
     def bytes(self) -> int:
@@ -219,7 +231,7 @@ class FlushJob(_FileJob):
         if memtable.low is not None:
             written = run_to_completion(
                 self._write(
-                    self._store.options.flush_level,
+                    self._level,
                     PAGE_ROWS,
                     lambda writer: write_memtable(writer, self.shard, memtable),
                     memtable.low,
@@ -267,11 +279,20 @@ def write_memtable(writer: ChunkWriter, shard: ShardId, memtable: Memtable) -> I
 class CompactionJob(SteppedJob, _FileJob):
     """Merges adjacent files of a shard into one and applies tombstones, or drops files that have expired."""
 
-    def __init__(self, store: JobStore, shard: Shard, inputs: Sequence[ShardFile], reader: ShardReader | None) -> None:
+    def __init__(
+        self,
+        store: JobStore,
+        shard: Shard,
+        inputs: Sequence[ShardFile],
+        reader: ShardReader | None,
+        *,
+        interim: bool = False,
+    ) -> None:
         """Prepare the compaction of `inputs`. If `reader` is None, they have no live points and are only removed."""
         SteppedJob.__init__(self)
         _FileJob.__init__(self, store, shard)
         self._inputs = inputs
+        self._level = BIT_PACKING_LEVEL if interim else store.options.compaction_level
         self._reader = reader
         self._new: ChunkFile | None = None
         self._done = False
@@ -298,7 +319,7 @@ class CompactionJob(SteppedJob, _FileJob):
         written = None
         if self._reader is not None:
             written = yield from self._write(
-                self._store.options.compaction_level,
+                self._level,
                 COMPACTED_PAGE_ROWS,
                 self._merge,
                 min(info.low for info in infos),

@@ -1,4 +1,4 @@
-"""Reads file indexes for compaction: how much of each file deletions hide, and which files lack statistics."""
+"""Reads file indexes for compaction: how much of each file deletions hide, and which files are outdated."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ class CompactionSurvey:
                 self._corrupt += [(target.shard, str(error)) for target, _ in members]
 
     def _examine(self, chunk_file: ChunkFile, members: Sequence[tuple[SurveyTarget, ShardFile]]) -> None:
-        is_outdated = chunk_file.outdated_index() is not None
+        is_outdated = chunk_file.is_outdated()
         self._outdated += [(target.shard, file, is_outdated) for target, file in members]
         extents = None
         for (shard, reader), file in members:
@@ -131,8 +131,7 @@ class CompactionSurvey:
         for shard, file, is_outdated in self._outdated:
             if file in shard.files:
                 shard.outdated[file] = is_outdated
-                if is_outdated:
-                    shard.mark_changed()
+                shard.report_outdated()
         for shard, file, share in self._shares:
             if file in shard.files:
                 shard.hidden[file] = share

@@ -3,9 +3,36 @@
 from __future__ import annotations
 
 import math
+from bisect import bisect_left, insort
+from collections.abc import Iterator
 
-from iotdb_cluster.common.shard_keys import key_bucket
+from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.storage.types import ShardId
+
+
+class OutdatedShards:
+    """The shards that have files of earlier versions, and the total size of those files."""
+
+    def __init__(self) -> None:
+        self.bytes = 0
+        self._bytes_by_shard: dict[ShardId, int] = {}
+        self._by_partition: list[tuple[int, ShardId]] = []  # sorted
+
+    def __contains__(self, shard_id: ShardId) -> bool:
+        return shard_id in self._bytes_by_shard
+
+    def set_bytes(self, shard_id: ShardId, size: int) -> None:
+        entry = key_partition(shard_id.shard_key), shard_id
+        if shard_id in self:
+            self.bytes -= self._bytes_by_shard.pop(shard_id)
+            del self._by_partition[bisect_left(self._by_partition, entry)]
+        if size:
+            self.bytes += size
+            self._bytes_by_shard[shard_id] = size
+            insort(self._by_partition, entry)
+
+    def newest_first(self) -> Iterator[ShardId]:
+        return (shard_id for _, shard_id in reversed(self._by_partition))
 
 
 class CompactionBacklog:
@@ -13,6 +40,7 @@ class CompactionBacklog:
 
     def __init__(self) -> None:
         self.unsurveyed: dict[ShardId, None] = {}  # an ordered set
+        self.outdated = OutdatedShards()
         self._shards: dict[int, set[ShardId]] = {}
         self._due_ms: dict[int, float] = {}  # by database, least recently served first
         self._last_served: dict[int, ShardId] = {}
@@ -33,6 +61,10 @@ class CompactionBacklog:
 
     def make_all_due(self) -> None:
         self._due_ms = dict.fromkeys(self._shards, -math.inf)
+
+    def next_due_ms(self, now_ms: float) -> float:
+        """Return the earliest future time until which a database is postponed; infinity if there is none."""
+        return min((due_ms for due_ms in self._due_ms.values() if due_ms > now_ms), default=math.inf)
 
     def due_databases(self, now_ms: float) -> list[int]:
         return [database_id for database_id, due_ms in self._due_ms.items() if due_ms <= now_ms]

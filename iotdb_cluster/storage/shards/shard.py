@@ -14,6 +14,7 @@ from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.storage.disk.filenames import GENERATION_SHIFT, directory_number
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
 from iotdb_cluster.storage.memory.memtable import Memtable
+from iotdb_cluster.storage.shards.activity import ShardActivity
 from iotdb_cluster.storage.shards.backlog import CompactionBacklog
 from iotdb_cluster.storage.shards.spill import Spill
 from iotdb_cluster.storage.shared.parts import ShardFile
@@ -99,9 +100,7 @@ class Shard:
         self.merge = MergeRequest.NONE  # the pending MERGE request
         self.is_compacted = False  # compaction has nothing to do here until files, deletions or `merge` change
         self.backlog: CompactionBacklog | None = None  # that of its store, while the shard is open
-        # (position, file count) when compaction last saw a change
-        self.idle_version: tuple[Position, int] | None = None
-        self.idle_since_ms: float | None = None  # when compaction saw that change
+        self.activity = ShardActivity(consolidations=1 if state.files else 0)
         self.job_count = 0  # jobs that may touch the directory
         self.readers = 0
         self.adopted_index: int | None = None  # index of the entry that moved it here; replayed until it has a manifest
@@ -116,7 +115,7 @@ class Shard:
         self.instance_id = next(_INSTANCE_IDS)  # unique within this process
         self.files: list[ShardFile] = []
         self.hidden: dict[ShardFile, HiddenShare] = {}  # estimated share of deleted points, for each surveyed file
-        self.outdated: dict[ShardFile, bool] = {}  # of the surveyed files: whether a rewrite would add statistics
+        self.outdated: dict[ShardFile, bool] = {}  # of the surveyed files: whether they have an earlier version
         self.abandoned = False  # its database is dropped, but this replica has not applied that yet
         self.is_confirmed = False  # since it was loaded, a majority of the replicas has found no point missing
         self.active = Memtable(key_partition(self.id.shard_key))
@@ -159,6 +158,13 @@ class Shard:
         self.files.sort(key=lambda file: file.info.high)
         self.hidden = {file: share for file, share in self.hidden.items() if file in self.files}
         self.outdated = {file: self.outdated[file] for file in self.files if file in self.outdated}
+        self.report_outdated()
+
+    def report_outdated(self) -> None:
+        """Tell the backlog how many of the shard's bytes are in files of earlier versions."""
+        if self.backlog is not None and not self.dropped:
+            size = sum(file.info.bytes for file, is_outdated in self.outdated.items() if is_outdated)
+            self.backlog.outdated.set_bytes(self.id, size)
 
     def prune_tombstones(self) -> None:
         """Discard the tombstones that no longer apply to any file or memtable."""

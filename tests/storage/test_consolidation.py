@@ -1,0 +1,223 @@
+"""Finished partitions become one file, at a bounded cost, and files of earlier versions are converted."""
+
+from __future__ import annotations
+
+import math
+import random
+
+import numpy as np
+import pytest
+
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.runtime.world import read_file
+from iotdb_cluster.simulation.disk import SimulatedDisk
+from iotdb_cluster.storage import AnyCompactionJob, ShardId, Store, StoreOptions
+from iotdb_cluster.storage.chunk import layout
+from iotdb_cluster.storage.maintenance import compaction_policy, jobs
+from iotdb_cluster.storage.read.device_scan import scan_devices
+from tests.storage.store_model import flush
+
+CURRENT_PARTITION = 100
+FLUSH_ROWS = 12_000  # above the lowest size tier
+MINUTE_MS = 60_000
+HOUR_MS = 60 * MINUTE_MS
+DEVICE = "root.sg.d"
+SHAPE = shape_of(("v",), (DataType.INT64,))
+
+
+class Replica:
+    """A store with a clock, the values that were written to it, and the compactions that it has run."""
+
+    def __init__(self, options: StoreOptions | None = None) -> None:
+        self.disk = SimulatedDisk(random.Random(1))
+        self.options = options
+        self.values: dict[int, list[np.ndarray]] = {}
+        self.jobs: list[AnyCompactionJob] = []
+        self.index = 0
+        self.now_ms = 0.0
+        self.restart()
+
+    def restart(self) -> None:
+        self.store = Store.open(self.disk, "/s", self.options)
+        self.store.current_partition = CURRENT_PARTITION
+
+    def write(self, partition: int, rows: int = FLUSH_ROWS, *, compressible: bool = False) -> None:
+        self.index += 1
+        values = np.random.default_rng(self.index).integers(0, 1 << 60, rows)
+        if compressible:
+            values[values % 4 > 0] %= 16
+        written = self.values.setdefault(partition, [])
+        times = (partition << 32) + sum(map(len, written)) + np.arange(rows)
+        written.append(values)
+        self.store.open_shard(ShardId(1, partition), (1, 0))
+        tablet = Tablet(DEVICE, SHAPE, times, [Column(DataType.INT64, values)])
+        self.store.write(ShardId(1, partition), 1, self.index, [tablet])
+
+    def add_files(self, partition: int, count: int, rows: int = FLUSH_ROWS) -> None:
+        for _ in range(count):
+            self.write(partition, rows)
+            flush(self.store)
+
+    def run(self, job: AnyCompactionJob | None) -> bool:
+        if job is not None:
+            job.run()
+            job.finish()
+            self.store.collect_garbage()
+            self.jobs.append(job)
+        return job is not None
+
+    def wait(self, duration_ms: float, room_bytes: float = math.inf) -> None:
+        """Run the compactions that are due now, and those that are due after a time."""
+        for step_ms in (0, duration_ms):
+            self.now_ms += step_ms
+            if (survey := self.store.survey()) is not None:
+                survey.run()
+                assert not survey.finish()
+            while self.run(self.store.pick_compaction(self.now_ms, room_bytes)):
+                pass
+
+    def sizes(self, partition: int) -> list[int]:
+        return [info.bytes for info in self.store.files_of(ShardId(1, partition))]
+
+    def passes(self) -> float:
+        """Return the bytes that compaction has written, as a multiple of those that are stored."""
+        return sum(job.written for job in self.jobs) / sum(info.bytes for _, info in self.store.all_files())
+
+    def versions(self) -> list[int]:
+        paths = {info.path for _, info in self.store.all_files()}
+        return sorted(layout.HEADER.unpack_from(read_file(self.disk, path))[1] for path in paths)
+
+    def check_values(self) -> None:
+        for partition, written in self.values.items():
+            with self.store.reader(ShardId(1, partition)) as reader:
+                slices = scan_devices([reader], [DEVICE], [("v", DataType.INT64)], INT64_MIN, INT64_MAX)
+                stored = np.concatenate([np.asarray(rows.columns[0].values) for rows in slices])
+            assert np.array_equal(stored, np.concatenate(written))
+
+
+@pytest.mark.parametrize(("flushes", "passes_max"), [(2, 1), (5, 1), (16, 1), (17, 1.2), (24, 1.7), (86, 2)])
+def test_load_in_time_order_ends_in_one_file_after_few_passes(flushes: int, passes_max: float) -> None:
+    replica = Replica()
+    for _ in range(flushes):
+        flush(replica.store)
+        replica.write(1)
+        replica.wait(2_000)
+        assert len(replica.sizes(1)) < 30
+    flush(replica.store)
+    replica.wait(500)
+    assert len(replica.sizes(1)) == 1
+    assert replica.passes() <= passes_max
+    assert max(job.file_count for job in replica.jobs) <= compaction_policy.MERGED_FILES_MAX
+    replica.check_values()
+
+
+@pytest.mark.parametrize("flushes", [1, 2, 17, 25])
+def test_interim_files_are_compressed_even_after_a_restart(flushes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(jobs, "INTERIM_MEMTABLE_BYTES_MIN", 0)
+    replica = Replica()
+    for _ in range(flushes):
+        replica.write(1, compressible=True)
+        replica.wait(2_000)
+        flush(replica.store)
+    assert (sum(replica.sizes(1)) > 4 * flushes * FLUSH_ROWS) == (flushes > 1)
+    replica.restart()
+    replica.wait(2 * MINUTE_MS)
+    (size,) = replica.sizes(1)
+    assert size < 3 * flushes * FLUSH_ROWS
+    replica.check_values()
+
+
+def test_partition_is_consolidated_when_the_clock_passes_it_and_not_when_a_device_does() -> None:
+    replica = Replica()
+    replica.add_files(CURRENT_PARTITION, 3)
+    replica.add_files(CURRENT_PARTITION + 500, 1)
+    replica.wait(10 * MINUTE_MS)
+    assert not replica.jobs
+    replica.write(CURRENT_PARTITION, 1)  # a late row in memory does not delay it
+    replica.store.current_partition += 1
+    replica.wait(0)
+    assert len(replica.sizes(CURRENT_PARTITION)) == 1
+
+
+def test_open_partition_is_consolidated_after_an_idle_hour() -> None:
+    replica = Replica()
+    replica.add_files(CURRENT_PARTITION, 3)
+    replica.wait(HOUR_MS + MINUTE_MS)
+    assert len(replica.sizes(CURRENT_PARTITION)) == 1
+
+
+def test_trickle_of_late_rows_rarely_rewrites_a_large_file() -> None:
+    replica = Replica()
+    replica.add_files(1, 2, 100_000)
+    replica.wait(500)
+    for _ in range(50):
+        replica.add_files(1, 1, 3)
+        replica.wait(HOUR_MS)
+        assert len(replica.sizes(1)) <= 4
+    assert replica.passes() < 3.1
+    replica.wait(24 * HOUR_MS)
+    assert len(replica.sizes(1)) == 1
+    replica.check_values()
+
+
+@pytest.mark.parametrize("pause_ms", [1_000, 30_000, 5 * MINUTE_MS])
+def test_backfill_with_pauses_has_bounded_write_amplification(pause_ms: int) -> None:
+    replica = Replica()
+    for _ in range(64):
+        replica.add_files(1, 1)
+        replica.wait(pause_ms)
+    assert replica.passes() < 5
+
+
+def test_consolidation_stays_within_the_size_limit_and_waits_for_disk_space() -> None:
+    replica = Replica(StoreOptions(compaction_bytes_max=300_000))
+    replica.add_files(1, 6)
+    replica.wait(HOUR_MS, room_bytes=100_000)
+    assert not replica.jobs
+    replica.wait(MINUTE_MS)
+    assert [job.file_count for job in replica.jobs] == [3, 3]
+
+
+def test_old_files_are_converted_newest_first_in_one_pass_once_the_version_allows() -> None:
+    replica = Replica()
+    store = replica.store
+    store.file_version = layout.STATISTICS_VERSION
+    for partition, count in ((2, 3), (CURRENT_PARTITION, 2), (1, 1)):
+        replica.add_files(partition, count)
+    replica.wait(24 * HOUR_MS)
+    assert store.pick_conversion() is None
+    assert store.outdated_bytes == 0
+    store.file_version = layout.SUMMARIES_VERSION
+    replica.wait(24 * HOUR_MS)
+    assert not replica.jobs
+    assert store.outdated_bytes == sum(info.bytes for _, info in store.all_files())
+    assert store.pick_conversion(room_bytes=1_000) is None
+    replica.write(CURRENT_PARTITION)
+    while replica.run(store.pick_conversion()):
+        replica.wait(0)
+    assert [job.shard.shard_key for job in replica.jobs] == [CURRENT_PARTITION, 2, 1]
+    assert replica.versions() == [layout.SUMMARIES_VERSION] * 3
+    assert store.outdated_bytes == 0
+    replica.check_values()
+
+
+def test_shared_files_are_converted_into_a_shared_file_without_dropped_shards() -> None:
+    replica = Replica()
+    replica.store.shared_shards_min = 4
+    replica.store.file_version = layout.STATISTICS_VERSION
+    for _ in range(2):
+        for partition in range(10):
+            replica.write(partition, 20)
+        flush(replica.store)
+    replica.restart()
+    replica.store.shared_shards_min = 4
+    replica.wait(0)
+    replica.store.drop_shard(ShardId(1, 9))
+    del replica.values[9]
+    assert replica.run(replica.store.pick_conversion())
+    assert replica.versions() == [layout.SUMMARIES_VERSION]
+    assert replica.store.outdated_bytes == 0
+    replica.check_values()
