@@ -1,4 +1,4 @@
-"""Measures the CPU time, memory and open files of processes on Linux."""
+"""Measures the CPU time, memory, I/O and open files of processes on Linux."""
 
 from __future__ import annotations
 
@@ -33,6 +33,12 @@ def resident_bytes(pid: int) -> int:
         return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * 4096
     except (OSError, IndexError):
         return 0
+
+
+def io_bytes(counter: str, *pids: int) -> int:
+    """Return the sum of a counter of /proc/PID/io: `rchar` for all reads, `read_bytes` or `write_bytes` for disks."""
+    lines = (line for pid in pids for line in Path(f"/proc/{pid}/io").read_text().splitlines())
+    return sum(int(line.split()[1]) for line in lines if line.startswith(f"{counter}:"))
 
 
 def open_files(pid: int) -> int:
