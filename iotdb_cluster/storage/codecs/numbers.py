@@ -160,6 +160,8 @@ class FastNumberEncoder(NumberEncoder):
         self._pages = self._misses = 0
 
     def encode(self, values: Array) -> Encoded:
+        if self._level == BIT_PACKING_LEVEL:
+            return super().encode(values)
         self._pages += 1
         if self._pages % (BIT_PACKED_PAGES_MAX + 1) == 0:
             self._misses = 0
@@ -168,7 +170,7 @@ class FastNumberEncoder(NumberEncoder):
             if len(packed[1]) <= SLOW_PLAN_FACTOR * self._coded_bytes * len(values):
                 self._misses = 0
                 return packed
-            self._misses += 1
+            self._misses += 1 if len(packed[1]) <= GROWTH_MAX * self._coded_bytes * len(values) else 2
         encoded = super().encode(values)
         self._coded_bytes = len(encoded[1]) / len(values)
         return encoded
@@ -210,6 +212,8 @@ def _encode(values: Array, plan: _EncodingPlan, level: int) -> Encoded:
 
 
 def _sample(values: Array, level: int) -> Array:
+    if level == BIT_PACKING_LEVEL:  # the extremes decide the size, and a sample would miss them
+        return values
     return values[: 8 * SAMPLE_CELLS if level >= THOROUGH_LEVEL else SAMPLE_CELLS]
 
 
@@ -228,7 +232,7 @@ def _choose_plan(values: Array, level: int, exponent: int | None) -> _EncodingPl
     plans += [_EncodingPlan(order) for order in orders]
     if thorough and values.dtype.kind == "i":
         plans += [_EncodingPlan(order, trend=True) for order in (0, 1)]
-    if len(values) >= AUTO_CELLS_MIN:
+    if len(values) >= AUTO_CELLS_MIN and level != BIT_PACKING_LEVEL:
         plans.append(_EncodingPlan(None))
     return min(plans, key=lambda plan: plan.weight * len(_encode(sample, plan, level)[1]))
 
@@ -270,14 +274,15 @@ def _encode_decimal(values: Array, exponent: int, delta: int | None, level: int)
                 break
         else:
             return None
-    exception_indexes = np.flatnonzero(different) if count else np.empty(0, np.int64)
-    if count:
-        # Replace each exception by the preceding value, so that the deltas stay small.
-        last_exact = np.maximum.accumulate(np.where(different, 0, np.arange(len(values))))
-        integers = integers[last_exact]
-        if different[0]:
-            integers[: int(np.argmin(different))] = integers[int(np.argmin(different))]
     head = _DECIMAL.pack(exponent, integers.dtype.itemsize, count)
+    if not count:
+        return Codec.DECIMAL, head + pack_nested(_encode_pco(integers, level, delta))
+    exception_indexes = np.flatnonzero(different)
+    # Replace each exception by the preceding value, so that the deltas stay small.
+    last_exact = np.maximum.accumulate(np.where(different, 0, np.arange(len(values))))
+    integers = integers[last_exact]
+    if different[0]:
+        integers[: int(np.argmin(different))] = integers[int(np.argmin(different))]
     return Codec.DECIMAL, b"".join(
         (
             head,
