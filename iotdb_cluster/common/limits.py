@@ -201,9 +201,8 @@ RESULT_COLUMNS_MAX = 100_000  # for 0.13+ clients, while that key has its defaul
 SERIES_CACHE_MAX = 1_000_000  # resolved series that a coordinator caches
 
 # --- storage ----------------------------------------------------------------------------------------------------------
-STATISTICS_ROWS = 1_024  # rows of a statistics block
-PAGE_ROWS = 10_240  # rows of a page, a multiple of STATISTICS_ROWS
-COMPACTED_PAGE_ROWS = 32_768  # rows of a page in compacted files: 2 % smaller, and still decoded in 0.1 ms
+PAGE_ROWS = 10_240  # rows of a long page in flushed files
+COMPACTED_PAGE_ROWS = 32_768  # the same in compacted files: 2 % smaller, and still decoded in 0.1 ms
 LATEST_CACHE_BYTES = 48 * MIB  # cached latest points, per replica
 PAGE_CACHE_BYTES = 32 * MIB  # decoded pages that a replica caches; a page that is read only once is not cached
 MEMTABLE_FLUSH_BYTES = 64 * MIB  # a shard's memtable of this size is sealed

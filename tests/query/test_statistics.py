@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Iterator
+from contextlib import nullcontext
 from fractions import Fraction
 from random import Random
 from typing import Any
@@ -22,11 +23,12 @@ from iotdb_cluster.rpc.handler import InsertKind
 from iotdb_cluster.simulation.thresholds import preset, use_thresholds
 from iotdb_cluster.storage import statistics_disabled
 from tests.query.naive_points import rounded
+from tests.storage.old_files import OldFormat, old_files
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 
 TICK, SHARD_TICKS, TICKS = 3_600_000, 40, 160
-DEVICES = [f"d{number}" for number in range(10)]  # d0 has enough rows for row groups, and d9 goes silent
+DEVICES = [f"d{number}" for number in range(10)]  # d0 has the most rows, and d9 goes silent
 TYPES = {
     "k": DataType.INT32,  # in every row, and never negative
     "x": DataType.DOUBLE,
@@ -39,7 +41,8 @@ TYPES = {
 class History:
     """Applies random changes to the tree `root.t`, the table `m`, and the dicts in `rows`."""
 
-    def __init__(self, trial: Trial, seed: int) -> None:
+    def __init__(self, trial: Trial, seed: int, old_share: float = 0) -> None:
+        self.old_share = old_share  # of the flushes that write files as an earlier release did
         self.trial, self.random = trial, Random(seed)
         self.tree, self.table = SqlSession(trial, tables=False), SqlSession(trial)
         self.start = (trial.world.clock.wall_ms() // (SHARD_TICKS * TICK) * SHARD_TICKS - TICKS) * TICK
@@ -75,11 +78,16 @@ class History:
         fields = [(name, ClientType[kind.name], FIELD) for name, kind in TYPES.items()]
         self.table.insert("m", [("device", ClientType.STRING, TAG), *fields], table_rows)
 
+    def flush(self) -> None:
+        is_old = self.random.random() < self.old_share
+        with old_files(OldFormat.drawn(self.random.getrandbits(32))) if is_old else nullcontext():
+            self.tree("FLUSH")
+
     def load(self) -> None:
         for first in range(0, TICKS, SHARD_TICKS):
             ticks, devices = range(first, first + SHARD_TICKS), DEVICES[:-1] if first else DEVICES
             self.write({name: self.random.sample(ticks, 38 if name == "d0" else 20) for name in devices})
-            self.tree("FLUSH")
+            self.flush()
 
     def disturb(self) -> None:
         """Write late rows, overwrite rows and delete rows; some of that stays in memtables."""
@@ -92,10 +100,10 @@ class History:
             self.table(f"DELETE FROM m WHERE device = '{device}' AND time >= {low} AND time <= {high}")
             self.rows[device] = {time: row for time, row in self.rows[device].items() if not low <= time <= high}
             if flush:
-                self.tree("FLUSH")
+                self.flush()
 
     def compact_and_expire(self) -> None:
-        self.tree("FLUSH")
+        self.flush()
         self.trial.execute("FULL MERGE")
         self.trial.simulation.run_until(5_000)
         oldest = self.time(self.random.randrange(SHARD_TICKS + 5, SHARD_TICKS + 20)) + TICK // 2
@@ -187,12 +195,13 @@ def check_equivalence(history: History) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("STATISTICS_SEEDS", "1"))))
-def test_statistics_and_redundant_conditions_change_no_result(seed: int) -> None:
+@pytest.mark.parametrize("old_share", [0, 0.5, 1], ids=["new files", "mixed files", "old files"])
+def test_statistics_and_redundant_conditions_change_no_result(seed: int, old_share: float) -> None:
     with (
         use_thresholds(preset("statistics")),
         Trial(seed, nodes=1, replication=1, partition_interval_ms=SHARD_TICKS * TICK) as trial,
     ):
-        history = History(trial, seed)
+        history = History(trial, seed, old_share)
         for change in (history.load, history.disturb, history.compact_and_expire):
             change()
             check_against_model(history)

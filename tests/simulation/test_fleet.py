@@ -2,7 +2,7 @@
 
 import random
 from collections.abc import Iterator
-from unittest.mock import patch
+from contextlib import nullcontext
 
 import pytest
 
@@ -10,7 +10,7 @@ from iotdb_cluster.simulation.client import InsertRow
 from iotdb_cluster.simulation.history import ClientOperation, DeleteCells, SeriesHistory, WriteCell
 from iotdb_cluster.simulation.linearizability import count_bounds
 from iotdb_cluster.simulation.nodes import FLEET_NODE, small_groups
-from iotdb_cluster.storage.chunk.writer import ChunkWriter
+from tests.storage.old_files import OldFormat, old_files
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
 
@@ -18,21 +18,12 @@ DEVICES, PARTITIONS = 30, 4
 WEEK_MS = SETTINGS["partition_interval_ms"]
 
 
-@pytest.fixture
-def both_kinds_of_group() -> Iterator[None]:
-    """Use the simulation's thresholds, and check that the test wrote row groups and multi-device groups."""
-    with (
-        small_groups(),
-        patch.object(
-            ChunkWriter, "write_row_groups", autospec=True, side_effect=ChunkWriter.write_row_groups
-        ) as row_groups,
-        patch.object(
-            ChunkWriter, "write_multi_device_groups", autospec=True, side_effect=ChunkWriter.write_multi_device_groups
-        ) as table_groups,
-    ):
+@pytest.fixture(params=["new", "old"])
+def either_format(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Use the simulation's thresholds. With the parameter "old", files have row groups for half of the devices."""
+    mixed = OldFormat(has_row_groups=lambda device: device[-1] in "02468")
+    with small_groups(), old_files(mixed) if request.param == "old" else nullcontext():
         yield
-    assert row_groups.called
-    assert table_groups.called
 
 
 def write_ticks(trial: Trial, ticks: range) -> None:
@@ -62,7 +53,7 @@ def fill(trial: Trial) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("both_kinds_of_group")
+@pytest.mark.usefixtures("either_format")
 def test_fleet_data_moves_to_a_new_node() -> None:
     with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as trial:
         fill(trial)
@@ -82,7 +73,7 @@ def test_fleet_data_moves_to_a_new_node() -> None:
         trial.verify()
 
 
-@pytest.mark.usefixtures("both_kinds_of_group")
+@pytest.mark.usefixtures("either_format")
 def test_fleet_data_is_restored_from_a_backup() -> None:
     with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK_MS) as source:
         fill(source)

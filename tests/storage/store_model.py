@@ -7,7 +7,6 @@ import re
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from functools import partial
 from hashlib import blake2b
 from typing import Any
 from unittest.mock import patch
@@ -20,7 +19,6 @@ from iotdb_cluster.common.sparse_columns import compact as compact_column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.thresholds import preset, use_thresholds
 from iotdb_cluster.storage import ReadInterface, ShardId, ShardReader, Store, digest_of, scan_devices
-from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.latest.search import SCALAR_DEVICES_MAX
 from iotdb_cluster.storage.statistics.states import Needs
 from tests.storage.latest_lookup import latest_by_series, latest_of
@@ -356,17 +354,15 @@ def expected_digest(points: dict[Series, dict[int, Any]]) -> int:
 
 @contextmanager
 def tiny_pages() -> Iterator[None]:
-    """Shrink pages to 8 rows (12 if compacted) and statistics blocks to 2, so that small data has many of both.
+    """Shrink pages to 8 rows (12 if compacted), so that small data has many.
 
-    Other limits shrink too, so that a few rows take every path and files have both kinds of groups.
+    Other limits shrink too, so that a few rows take every path.
     """
     base = "iotdb_cluster.storage."
     with ExitStack() as stack:
-        for module in ("chunk.writer", "rows.merge", "maintenance.jobs"):
+        for module in ("rows.merge", "maintenance.jobs"):
             stack.enter_context(patch(f"{base}{module}.PAGE_ROWS", 8))
         stack.enter_context(patch(f"{base}maintenance.jobs.COMPACTED_PAGE_ROWS", 12))
-        stack.enter_context(patch(f"{base}chunk.writer.STATISTICS_ROWS", 2))
-        stack.enter_context(patch(f"{base}chunk.writer.GROUP_ROWS_MAX", 24))
         stack.enter_context(patch(f"{base}read.shard_scan.PAGE_CACHE_BYTES", 600))
         stack.enter_context(patch(f"{base}latest.multi_device.SLICE_CELLS", 20))
         stack.enter_context(use_thresholds(preset("tiny_pages")))
@@ -376,13 +372,6 @@ def tiny_pages() -> Iterator[None]:
 def sparse_limits() -> AbstractContextManager[None]:
     """Make stores treat a column with a few nulls as sparse, and a device with three such columns as wide."""
     return use_thresholds(preset("sparse"))
-
-
-@contextmanager
-def page_statistics(*, enabled: bool) -> Iterator[None]:
-    """Make stores write chunk files with statistics, or without them as release 0.2.0 did."""
-    with patch("iotdb_cluster.storage.maintenance.jobs.ChunkWriter", partial(ChunkWriter, page_statistics=enabled)):
-        yield
 
 
 def flush(store: Store, shards: Sequence[ShardId] | None = None) -> None:

@@ -20,6 +20,7 @@ from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store, StoreOptions, describe_chunk_file
 from tests.storage import store_model
+from tests.storage.old_files import OldFormat, old_files
 from tests.storage.window_statistics import statistics_of
 
 SHARD = ShardId(1, 0)
@@ -41,19 +42,18 @@ def fill(store: Store, rows: int) -> None:
     store.write(SHARD, 1, 1, [Tablet("root.sg.d", shape_of(NAMES, KINDS), np.arange(rows) * 1000, columns)])
 
 
-@pytest.mark.parametrize("compacted", [False, True])
-def test_chunk_viewer_reports_the_statistics_of_the_written_data(tmp_path: Path, compacted: bool) -> None:
+@pytest.mark.parametrize("page_rows", [10_240, 32_768])
+def test_chunk_viewer_reports_the_statistics_of_row_groups(tmp_path: Path, page_rows: int) -> None:
     store = Store.open(RealFileSystem(), str(tmp_path), StoreOptions(compaction_files_min=1))
     fill(store, 70_000)
-    store_model.flush(store)
-    if compacted:
-        store_model.compact(store)
+    with old_files(OldFormat(block_rows=1_024, page_rows=page_rows, group_rows=1 << 20)):
+        store_model.flush(store)
     (info,) = store.files_of(SHARD)
     facts = list(describe_chunk_file(RealFileSystem(), info.path, check=True, blocks=True))
     assert facts[0]["crc32c"] == f"{info.crc32c:08x}"
     assert facts[-1]["what"] == "checked"
     (group,) = [fact for fact in facts if fact["what"] == "row group"]
-    assert (group["rows"], group["page_rows"]) == (70_000, 32_768 if compacted else 10_240)
+    assert (group["rows"], group["page_rows"]) == (70_000, page_rows)
     chunks = {fact["measurement"]: fact for fact in facts if fact["what"] == "chunk"}
     assert set(chunks) == set(NAMES)
     with store.reader(SHARD) as reader:
@@ -78,7 +78,7 @@ def test_chunk_file_command_exit_codes_distinguish_valid_corrupt_and_missing_fil
     assert shown.exit_code == 0
     assert shown.output.splitlines()[-1].startswith("checked")
     lines = CliRunner().invoke(main, [info.path, "--json"]).output.splitlines()
-    assert {json.loads(line)["what"] for line in lines} == {"file", "row group", "chunk", "page"}
+    assert {json.loads(line)["what"] for line in lines} == {"file", "table group", "chunk", "page"}
     data = bytearray(Path(info.path).read_bytes())
     data[100] ^= 1
     Path(info.path).write_bytes(data)

@@ -18,7 +18,6 @@ from iotdb_cluster.storage import (
     ShardId,
     Store,
     describe_chunk_file,
-    has_long_history,
     scan_devices,
     summarize_shards,
 )
@@ -88,16 +87,10 @@ def test_series_with_their_own_times_do_not_share_a_time_column(fleet: Fleet) ->
     assert [(group["rows"], group["columns"]) for group in fleet.flushed("table group")] == [(100, 1)] * 8
 
 
-def test_only_a_device_with_a_long_history_gets_its_own_row_groups(fleet: Fleet) -> None:
+def test_a_device_with_a_long_history_shares_a_group_with_the_others(fleet: Fleet) -> None:
     fleet.write(names(50), 1, ["a"])
     fleet.write(["root.sg.d7"] * 300, np.arange(300), ["a"])
-    assert [group["device"] for group in fleet.flushed("row group")] == ["root.sg.d7"]
-    with fleet.store.reader(SHARD) as reader:
-        assert np.flatnonzero(has_long_history([reader], names(50))).tolist() == [7]
-        for width, expected in ((100, []), (100_000, [7])):  # short windows are faster to scan
-            starts = np.arange(3) * width
-            is_long = has_long_history([reader], names(50), (starts, starts + width - 1))
-            assert np.flatnonzero(is_long).tolist() == expected
+    assert [(group["devices"], group["rows"]) for group in fleet.flushed("table group")] == [(50, 349)]
 
 
 def test_a_flush_writes_chunk_version_4(fleet: Fleet) -> None:

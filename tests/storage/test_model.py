@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import re
+from contextlib import nullcontext
 from itertools import product
 from typing import Any
 
@@ -18,6 +19,7 @@ from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import PinnedShard, RowKeys, ShardId, Store, StoreOptions
 from tests.storage import store_model
+from tests.storage.old_files import OldFormat, old_files
 from tests.support.packed_names import pack_all_names
 
 SHARD = ShardId(7, -2)
@@ -216,7 +218,7 @@ def run_history(script: list[tuple[str, int]], seed: int) -> None:
                 apply(store, entry)
                 apply_to_model(model, entry)
             elif op == "flush":
-                with store_model.page_statistics(enabled=argument % 4 > 0):  # also older files
+                with old_files(OldFormat.drawn(argument)) if argument % 2 else nullcontext():
                     store_model.flush(store)
                 assert old or store.memory_bytes() == 0
             elif op == "half":  # sealed, run but not finished: a snapshot is taken in between

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Iterator
+from contextlib import nullcontext
 from typing import Any
 from unittest.mock import patch
 
@@ -30,11 +31,10 @@ from iotdb_cluster.storage import (
 )
 from iotdb_cluster.storage.chunk import layout, multi_device_reader, multi_device_statistics
 from iotdb_cluster.storage.codecs.numbers import decode_numbers, encode_lines
-from iotdb_cluster.storage.maintenance import rewrite
 from iotdb_cluster.storage.read import computed_totals, shard_scan
 from tests.storage import store_model
+from tests.storage.old_files import OldFormat, old_files
 from tests.storage.scan_checks import Cells, ScanCheck, cells_of
-from tests.storage.store_model import page_statistics
 
 SHARD = ShardId(1, 0)
 DEVICES = [f"root.sg.d{number}" for number in range(6)]
@@ -111,17 +111,15 @@ def history() -> Iterator[History]:
         patch.multiple(
             multi_device_statistics, TOTALS_DEVICE_ROWS_MIN=4, TOTALS_GROUP_ROWS_MIN=4, TOTALS_SHARE_MAX=100
         ),
-        patch.multiple("iotdb_cluster.storage.chunk.writer", STATISTICS_ROWS=2),
         patch("iotdb_cluster.storage.maintenance.jobs.PAGE_ROWS", 4),
     ):
         yield History()
 
 
 @pytest.fixture(params=["table groups", "row groups"])
-def either(request: pytest.FixtureRequest, history: History, monkeypatch: pytest.MonkeyPatch) -> History:
-    if request.param == "row groups":
-        monkeypatch.setattr(rewrite, "SHORT_ROWS", 5)
-    return history
+def either(request: pytest.FixtureRequest, history: History) -> Iterator[History]:
+    with old_files(OldFormat(page_rows=4)) if request.param == "row groups" else nullcontext():
+        yield history
 
 
 @pytest.mark.parametrize("scan", [scan_devices, scan_shards])
@@ -271,7 +269,7 @@ def test_page_skipping_and_totals_match_the_model_after_random_changes(either: H
 @pytest.mark.parametrize("shared_shards_min", [0, 1])
 def test_older_files_gain_statistics_once_when_idle(history: History, shared_shards_min: int) -> None:
     history.store.shared_shards_min = shared_shards_min
-    with page_statistics(enabled=False):
+    with old_files(OldFormat(version=3, has_row_groups=lambda _: False)):
         history.fill()
     assert history.facts()[0]["version"] == 3
     assert [history.compact(now_ms) for now_ms in (2, 1e5, 2e5, 3e5)] == [0, 1, 0, 0]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, nullcontext
 from typing import Any
 from unittest.mock import patch
 
@@ -22,9 +22,9 @@ from iotdb_cluster.storage.chunk import index, layout, page_filters
 from iotdb_cluster.storage.codecs.ids import Codec
 from iotdb_cluster.storage.codecs.string_hashes import string_hashes
 from iotdb_cluster.storage.disk.verification import verify_chunk_file
-from iotdb_cluster.storage.maintenance import rewrite
 from iotdb_cluster.storage.read import rare_values, text_matching
 from iotdb_cluster.storage.read.text_matching import may_match
+from tests.storage.old_files import OldFormat, old_files
 from tests.storage.scan_checks import Cells, ScanCheck, cells_of
 from tests.storage.test_skipping import DEVICES, END, SHARD, History
 from tests.support.text_conditions import random_text_condition
@@ -118,9 +118,10 @@ class TextHistory(History):
 def serials(request: pytest.FixtureRequest) -> Iterator[TextHistory]:
     with (
         patch.object(layout, "MULTI_DEVICE_PAGE_ROWS", PAGE_ROWS),
-        patch("iotdb_cluster.storage.chunk.writer.STATISTICS_ROWS", PAGE_ROWS),
         patch("iotdb_cluster.storage.maintenance.jobs.PAGE_ROWS", PAGE_ROWS),
-        patch.object(rewrite, "SHORT_ROWS", 5 if request.param == "row groups" else END),
+        old_files(OldFormat(block_rows=PAGE_ROWS, page_rows=PAGE_ROWS, group_rows=END))
+        if request.param == "row groups"
+        else nullcontext(),
         patch.object(rare_values, "GROUP_ROWS_MIN", 1 if request.param == "indexed table groups" else END),
     ):
         history = TextHistory()

@@ -17,7 +17,8 @@ from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.multi_device_statistics import column_totals
 from iotdb_cluster.storage.chunk.page_filters import WORD_BYTES, filter_admits, probes_of
-from iotdb_cluster.storage.chunk.reader import ChunkFile, RowGroup, text_presence
+from iotdb_cluster.storage.chunk.reader import ChunkFile, text_presence
+from iotdb_cluster.storage.chunk.row_groups import RowGroup
 from iotdb_cluster.storage.codecs.ids import Codec
 from iotdb_cluster.storage.disk.durable import open_file
 from iotdb_cluster.storage.rows.grouping import SeriesKey
@@ -41,21 +42,21 @@ def describe_chunk_file(
         files, FileInfo(path, path, size, crc, NO_POSITION, NO_POSITION, NO_POSITION, 0, 0), FileCache(64 * MIB)
     )
     try:
-        devices = file.row_groups()
-        multi_device_groups = file.multi_device_groups()
-        groups = sorted((number, device) for device, numbers in devices.items() for number in numbers)
+        groups = sorted(file.multi_device_groups(), key=lambda group: group.number)
+        row_groups = [group for group in groups if isinstance(group, RowGroup)]
+        multi_device_groups = [group for group in groups if not isinstance(group, RowGroup)]
         yield {
             "what": "file",
             "path": path,
             "bytes": size,
             "crc32c": f"{crc:08x}",
             "version": file.index.version,
-            "devices": len(devices) + (len(multi_device_groups[0].names) if multi_device_groups else 0),
-            "row_groups": len(groups),
+            "devices": len(file.index.row_groups) + (len(multi_device_groups[0].names) if multi_device_groups else 0),
+            "row_groups": len(row_groups),
             "table_groups": len(multi_device_groups),
         }
-        for number, device in groups:
-            yield from _describe_row_group(file, file.group(number), device, check, blocks)
+        for number, row_group in enumerate(row_groups):
+            yield from _describe_row_group(row_group, number, check, blocks)
         for group in multi_device_groups:
             yield from _describe_multi_device_group(group, check, blocks)
         if check:
@@ -64,38 +65,37 @@ def describe_chunk_file(
         file.close()
 
 
-def _describe_row_group(
-    file: ChunkFile, group: RowGroup, device: str, check: bool, blocks: bool
-) -> Iterator[dict[str, Any]]:
-    first, last = file.group_times(group.number)
+def _describe_row_group(group: RowGroup, group_number: int, check: bool, blocks: bool) -> Iterator[dict[str, Any]]:
+    head = group.descriptions.head
     yield {
         "what": "row group",
-        "number": group.number,
-        "device": device,
-        "rows": group.rows,
-        "page_rows": group.rows_per_page,
-        "first_time": first,
-        "last_time": last,
-        "first_write": group.low,
-        "last_write": group.high,
-        "columns": len(group.column_indexes),
+        "number": group_number,
+        "device": group.names.names[group.devices[0]],
+        "rows": group.starts.item(-1),
+        "page_rows": head.page_rows,
+        "first_time": group.first_time,
+        "last_time": group.last_time,
+        "first_write": head.first_write,
+        "last_write": head.last_write,
+        "columns": len(head.numbers),
     }
-    for number, record in enumerate(group.time_pages):
+    for number, record in enumerate(head.times.tolist()):
         yield _describe_page("times", number, record)
     if check:
-        _check_times(file, group, first, last)
-    for (name, kind), column_index in group.column_indexes.items():
-        index, stored = file.column(group, column_index), file.blocks(group, column_index)
+        _check_times(group, group_number)
+    for (name, kind), column in head.numbers.items():
+        records = group.descriptions.records(column)
+        stored = group.descriptions.blocks((name, kind))
         used = stored[stored["count"] > 0]
         yield {
             "what": "chunk",
             "measurement": name,
             "type": kind.name,
             "cells": int(used["count"].sum()),
-            "bytes": sum(record[1] for record in (*index.pages, *index.bitmaps)),
+            "bytes": int(records["length"].sum()),
             **_statistics(kind, used),
         }
-        for number, (page, bitmap) in enumerate(zip(index.pages, index.bitmaps, strict=True)):
+        for number, (page, bitmap) in enumerate(records.T.tolist()):
             yield _describe_page(name, number, page)
             if bitmap[1]:
                 yield _describe_page(f"{name} (bitmap)", number, bitmap)
@@ -105,7 +105,7 @@ def _describe_row_group(
                 if block["count"][0]:
                     yield {"what": "block", "of": name, "number": number, **_statistics(kind, block)}
         if check:
-            _check_column(file, group, column_index, (name, kind))
+            _check_column(group, group_number, (name, kind))
 
 
 def _describe_multi_device_group(group: MultiDeviceGroup, check: bool, blocks: bool) -> Iterator[dict[str, Any]]:
@@ -199,7 +199,7 @@ def _check_multi_device_group(group: MultiDeviceGroup) -> None:
                 if not np.array_equal([*bounds.values()], [values.min(), values.max()], equal_nan=True):
                     raise _mismatch(group, f"bounds of page {page} of {key[0] if key else 'the times'}")
             if key is not None and column is not None:
-                bits = group.pages.page_filter(group.head.values.item(group.head.columns[key], page))
+                bits = group.pages.page_filter(group.head.values[group.head.columns[key]].item(page))
                 if not _is_covered(column, bits):
                     raise _mismatch(group, f"bits of the filter of page {page} of {key[0]}")
     if group.has_totals:
@@ -237,48 +237,34 @@ def _mismatch(group: MultiDeviceGroup, what: str) -> CorruptData:
     return CorruptData(f"{group.pages.path}: the {what} in table group {group.number} do not match its rows")
 
 
-def _check_times(file: ChunkFile, group: RowGroup, first: int, last: int) -> None:
-    times = np.concatenate([file.times(group, page) for page in range(len(group.time_pages))])
-    block_rows = group.rows_per_page // group.blocks_per_page
-    starts = np.arange(0, len(times), block_rows)
+def _check_times(group: RowGroup, number: int) -> None:
+    head = group.descriptions.head
+    times = group.times(slice(0, group.starts.item(-1)))
+    starts = np.arange(0, len(times), head.block_rows)
     ends = np.append(starts[1:], len(times)) - 1
-    ascending = bool((times[1:] > times[:-1]).all()) and (int(times[0]), int(times[-1])) == (first, last)
-    if not ascending or not (
-        np.array_equal(times[starts], group.first_times) and np.array_equal(times[ends], group.last_times)
-    ):
-        raise CorruptData(f"{file.info.path}: the timestamps of row group {group.number} do not match its header")
+    ascending = (times[1:] > times[:-1]).all() and (times[0], times[-1]) == (group.first_time, group.last_time)
+    if not ascending or not np.array_equal((times[starts], times[ends]), head.block_times):
+        raise CorruptData(f"{group.pages.path}: the timestamps of row group {number} do not match its header")
 
 
-def _check_column(file: ChunkFile, group: RowGroup, column_index: int, key: tuple[str, DataType]) -> None:
-    name, kind = key
-    blocks = file.blocks(group, column_index)
-    block_rows = group.rows_per_page // group.blocks_per_page
-    for page in range(len(group.time_pages)):
-        begin = page * group.blocks_per_page
-        stored = blocks[begin : begin + group.blocks_per_page]
+def _check_column(group: RowGroup, number: int, key: SeriesKey) -> None:
+    head = group.descriptions.head
+    blocks = group.descriptions.blocks(key)
+    for page, (begin, end) in enumerate(pairwise(group.head.page_starts)):
+        mismatch = f"in row group {number} does not match the page's content"
+        stored = blocks[begin // head.block_rows : -(-end // head.block_rows)]
         expected = np.zeros(len(stored), BLOCK)
-        column = file.cells(group, column_index, kind, page)
+        column = group.page_cells(key[1], head.numbers[key], page, end - begin)
         if column is not None:
-            if not _is_covered(column, file.page_filter(group, column_index, page)):
-                raise CorruptData(
-                    f"{file.info.path}: the filter of page {page} of {name} in row group {group.number} does not match "
-                    "the page's content"
-                )
-            times, values = file.times(group, page), column.values
+            if not _is_covered(column, group.pages.page_filter(group.head.values[head.numbers[key]].item(page))):
+                raise CorruptData(f"{group.pages.path}: the filter of page {page} of {key[0]} {mismatch}")
             present = np.flatnonzero(column.mask())
-            begins = np.searchsorted(present, np.arange(0, len(times), block_rows))
+            begins = np.searchsorted(present, np.arange(0, end - begin, head.block_rows))
             used = np.flatnonzero(np.diff(begins, append=len(present)))
-            cells = values[present]
+            cells = column.values[present]
             matrix = None if isinstance(cells, TextColumn) else np.ascontiguousarray(cells)[None, :]
-            expected[used] = block_statistics(kind, matrix, times[present], begins[used])[0]
+            expected[used] = block_statistics(key[1], matrix, group.times(present + begin), begins[used])[0]
+        counted = (stored["count"] > 0) | (expected["count"] > 0)
         for field in BLOCK.names or ():
-            counted = stored["count"] > 0
             if not np.array_equal(stored[field][counted], expected[field][counted], equal_nan=field.startswith("sum")):
-                raise CorruptData(
-                    f"{file.info.path}: {field} of {name} in page {page} of row group {group.number} does not match "
-                    "the page's content"
-                )
-        if not np.array_equal(stored["count"], expected["count"]):
-            raise CorruptData(
-                f"{file.info.path}: the count of {name} in page {page} of row group {group.number} differs"
-            )
+                raise CorruptData(f"{group.pages.path}: {field} of page {page} of {key[0]} {mismatch}")

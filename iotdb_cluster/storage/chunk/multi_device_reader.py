@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Collection, Hashable, Iterator, Sequence
+from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import pairwise
@@ -49,8 +49,8 @@ class MultiDeviceHead:
     columns: dict[SeriesKey, int]
     page_starts: list[int]
     times: Array  # PAGE[pages]
-    values: Array  # PAGE[columns, pages]
-    bitmaps: Array  # PAGE[columns, pages]
+    values: Array | Mapping[int, Array]  # the same for each column, by its number
+    bitmaps: Array | Mapping[int, Array]
     text_bytes: dict[SeriesKey, Int64Array]  # of TEXT columns: the bytes before each page, and in total
     cell_counts: list[int]
     page_offsets: Int64Array  # `page_starts` as an array
@@ -87,12 +87,13 @@ class MultiDeviceGroup:
     Implements `DeviceSetRows`. Each read has its own instances.
     """
 
+    counters: ScanCounters | None = None
+    _cached = True
+    _last_pages: dict[int, tuple[int, Column | None]] | None = None  # by column
+
     def __init__(
         self, pages: PageReader, number: int, record: layout.MultiDeviceRecord, directory: DeviceDirectory, version: int
     ) -> None:
-        self.counters: ScanCounters | None = None
-        self._cached = True
-        self._last_pages: dict[int, tuple[int, Column | None]] | None = None  # by column
         self.pages = pages
         self.number = number
         self.names = directory.names
@@ -130,13 +131,13 @@ class MultiDeviceGroup:
         return self.head.cell_counts[self.head.columns[key]]
 
     def text_bytes(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array | None:
-        totals = [self.head.text_bytes[key] for key in wanted if key in self.head.text_bytes]
+        totals = [self.head.text_bytes[key] for key in wanted if key[1] is DataType.TEXT and key in self.keys]
         return np.interp(rows, self.head.page_starts, np.sum(totals, axis=0)).astype(np.int64) if totals else None
 
     def held_cells(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array:
         head = self.head
         numbers = [head.columns[key] for key in wanted if key in head.columns]
-        values = head.values["count"][numbers]
+        values = np.asarray(head.values)["count"][numbers]
         by_page = np.minimum(SPARSE_VALUE_CELLS * values.astype(np.int64), np.diff(head.page_offsets)).sum(axis=0)
         return np.interp(rows, head.page_offsets, offsets_of(by_page)).astype(np.int64)
 
@@ -226,7 +227,7 @@ class MultiDeviceGroup:
     def _records(self, number: int, page: int) -> tuple[PageRecord, PageRecord]:
         if number == _TIMES:
             return self.head.times.item(page), NO_BITMAP
-        return self.head.values.item(number, page), self.head.bitmaps.item(number, page)
+        return self.head.values[number].item(page), self.head.bitmaps[number].item(page)
 
     def _count_page(self, number: int) -> None:
         if self.counters is not None and number != _TIMES:
@@ -290,7 +291,26 @@ class MultiDeviceGroup:
         pages = self.pages_with(indexes)
         return bool(np.count_nonzero(pages) >= INDEXED_PAGES_SHARE_MIN * len(pages))
 
+    def page_offsets(self) -> Int64Array:
+        return self.head.page_offsets
+
+    def rows_around(self, indexes: Int64Array, low: int, high: int) -> tuple[Int64Array, Int64Array]:
+        begins, ends = self.starts[indexes], self.starts[1:][indexes]
+        if (statistics := self.head.statistics) is None:
+            return begins, ends
+        # A device's times ascend, so a page outside the range also rules out the device's rows beyond that page.
+        offsets = self.head.page_offsets
+        if low > self.first_time and len(early := (statistics.time_bounds[1] < low).nonzero()[0]):
+            limits = np.concatenate(([0], offsets[early + 1]))[offsets[early].searchsorted(ends)]
+            begins = np.minimum(np.maximum(begins, limits), ends)
+        if high < self.last_time and len(late := (statistics.time_bounds[0] > high).nonzero()[0]):
+            limits = np.concatenate((offsets[late], offsets[-1:]))[offsets[late + 1].searchsorted(begins, "right")]
+            ends = np.maximum(np.minimum(ends, limits), begins)
+        return begins, ends
+
     def time_index(self, indexes: Int64Array) -> TimeIndex | None:
+        if self.head.statistics is not None and len(self.devices) <= len(self.head.times):
+            return None  # the time bounds of the pages serve as well
         index: TimeIndex | None = self.cached_index("times")
         if index is None and self._is_worth_indexing(indexes):
             pages = (self.times(slice(*rows)) for rows in pairwise(self.head.page_starts))
@@ -310,7 +330,9 @@ class MultiDeviceGroup:
 
     def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
         key = self.pages.path, "spans", self.number
-        if not (self.has_totals or self.pages.cache.find(key) or self._is_worth_indexing(indexes)):
+        if len(self.devices) == 1 or not (
+            self.has_totals or self.pages.cache.find(key) or self._is_worth_indexing(indexes)
+        ):
             return np.full(len(indexes), self.first_time), np.full(len(indexes), self.last_time)
 
         def load() -> tuple[list[Int64Array], int]:
@@ -341,6 +363,8 @@ class MultiDeviceGroup:
 
     def cell_counts(self, key: SeriesKey) -> Array:
         """Return each device's number of non-null values in a column, reading only the null bitmaps."""
+        if len(self.devices) == 1:
+            return np.array([self.cell_count(key)])
 
         def load() -> tuple[Array, int]:
             before = np.zeros(len(self.starts), np.int64)  # the values before each device's rows, and in total
@@ -423,6 +447,8 @@ class DeviceSource:
         statistics = group.head.statistics
         # Only the first and the last page can have rows of other devices, which their stored time bounds include.
         decoded = range(len(inner) + 1) if statistics is None or len(inner) < 2 else (0, len(inner))
+        if inner and statistics is not None and len(group.devices) == 1:
+            decoded = ()
         self._times = {page: group.times(self._rows_of(page)) for page in decoded}
         if not inner:
             self.firsts, self.lasts = self._times[0][:1], self._times[0][-1:]
@@ -454,6 +480,9 @@ class DeviceSource:
         return slice(*self._bounds[page : page + 2])
 
     def load(self, page: int) -> RowSet:
+        span = self.firsts.item(page), self.lasts.item(page)
+        if all(hidden and hidden.contains(*span) for hidden in self._hidden):
+            return RowSet(self.firsts[:0], [None] * len(self._wanted))
         rows = self._rows_of(page)
         times = self._times[page] if page in self._times else self._group.times(rows)
         begin = int(times.searchsorted(self._low, "left"))

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 import lz4.block
 import numpy as np
 from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Column, Int64Array, TextColumn, native
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
@@ -22,6 +24,12 @@ from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits, encode_
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets
 
+# A head is read as a whole, so a group ends with the device that reaches one of these limits, or at twice the limit.
+GROUP_ROWS_MAX = tunable(1 << 22, tiny_pages=20)
+GROUP_PAGES_MAX = 1 << 15  # of all columns
+LONG_PAGE_SECONDS_MAX = 12 * 3_600
+LONG_PAGE_COLUMN_BYTES = tunable(64 << 10, tiny_pages=50)  # a long page of many columns may have this much for each
+LONG_PAGE_BYTES_MAX = 32 << 20
 PAGE_BYTES_MAX = tunable(4 << 20, tiny_pages=200)  # a page of all columns ends early at this size in memory
 # The pages of a wide and sparse group have more rows, so that each column has enough values to compress.
 SPARSE_PAGE_VALUES = tunable(1_024, sparse=3)
@@ -29,6 +37,16 @@ SPARSE_PAGE_ROWS_MAX = 1 << 17
 SPARSE_PAGE_BYTES_MAX = tunable(32 << 20, sparse=600)
 SMALL_BITMAP_SHARE = 0.1  # a bitmap below this share of its values' size is not worth a slower codec
 NO_PAGE: PageRecord = (0, 0, 0, 0, 0, CODEC_VERSION, 0)
+
+
+class LongPages(NamedTuple):
+    """The limits up to which a page grows beyond the usual size, as long as its times ascend.
+
+    Long pages are smaller and faster to scan. They cover a short time, so few of their rows are decoded in vain.
+    """
+
+    rows_max: int
+    duration_max: int
 
 
 class MultiDeviceWriter:
@@ -43,10 +61,12 @@ class MultiDeviceWriter:
         statistics: StatisticsWriter | None,
         density: float,
         text_pages: TextPages,
+        long_pages: LongPages,
     ) -> None:
         """Start an empty group. Without `statistics`, it is written in the format of file version 3."""
         self._statistics = statistics
         self._text_pages = text_pages
+        self._long_pages = long_pages
         self._page_rows_max = layout.MULTI_DEVICE_PAGE_ROWS
         self._page_bytes_max = PAGE_BYTES_MAX
         if density < 1:
@@ -93,12 +113,33 @@ class MultiDeviceWriter:
         """Return whether the last appended row belongs to this device."""
         return bool(self._devices[-1][-1] == device)
 
+    def ends_before(self, device: int) -> bool:
+        """Return whether the group is so large that the next rows, of this device, belong into a new one."""
+        fullness = max(self.rows / GROUP_ROWS_MAX, len(self._times) * len(self._keys) / GROUP_PAGES_MAX)
+        return fullness >= (2 if self.continues(device) else 1)
+
+    def _page_end(self, times: Int64Array, row_ends: Int64Array, begin: int) -> int:
+        """Return the row before which a page ends. It is beyond the given rows if the page has room for more."""
+        before = row_ends.item(begin - 1) if begin else 0
+
+        def end_at(rows_max: int, bytes_max: int) -> int:
+            return min(begin + rows_max, int(row_ends.searchsorted(before + bytes_max)) + 1)
+
+        end = end_at(self._page_rows_max, self._page_bytes_max)
+        latest = times.item(begin) + self._long_pages.duration_max
+        if end > len(times) or times.item(end - 1) > latest:
+            return end
+        bytes_max = max(self._page_bytes_max, min(LONG_PAGE_COLUMN_BYTES * len(self._keys), LONG_PAGE_BYTES_MAX))
+        long_end = end_at(self._long_pages.rows_max, bytes_max)
+        page = times[begin:long_end]
+        is_beyond = (page[1:] <= page[:-1]) | (page[1:] > min(latest, INT64_MAX))
+        return max(end, begin + 1 + int(is_beyond.argmax()) if is_beyond.any() else long_end)
+
     def _write_pages(self, *, final: bool) -> None:
         rows, begin = concat_row_sets(self._pending), 0
         ends = _row_ends(rows)
         while begin < len(rows):
-            before = int(ends[begin - 1]) if begin else 0
-            end = min(begin + self._page_rows_max, int(ends.searchsorted(before + self._page_bytes_max)) + 1)
+            end = self._page_end(rows.times, ends, begin)
             if end > len(rows) and not final:
                 break
             self._write_page(rows[begin:end])

@@ -169,11 +169,12 @@ class _Search:
         keys = {number: self._wanted[number] for number in np.flatnonzero(~done.all(axis=1)).tolist()}
         uses = file_uses([reader], bounds.low, bounds.high)
         sources = scan_sources([reader], uses, names, list(keys.values()), bounds.low, bounds.high)
+        if not sources:
+            return
         sources.sort(key=lambda source: ~bounds.best_score(source.device_set.first_time, source.device_set.last_time))
         selection = ScanSelection(names)
         located = Memo[ScanSource, list[LocatedDevices]](lambda source: selection.locate([source]))
-        (with_row_groups,) = selection.with_row_groups(uses).nonzero()
-        for number, key in keys.items() if sources or len(with_row_groups) else ():
+        for number, key in keys.items():
             candidates = PointCandidates(key, ~done[number], bounds)
             for source in interruptible(sources):
                 if key not in source.device_set.keys:
@@ -182,23 +183,8 @@ class _Search:
                     break
                 for item in located[source]:
                     offer_source(candidates, item, reader.latest_cache)
-            if len(with_row_groups):
-                improvable = candidates.improvable(with_row_groups, self._best_file_score(reader))
-                self._offer_row_groups(candidates, reader, with_row_groups[improvable])
             if (best := candidates.result()) is not None:
                 yield SeriesPoints(self._positions[best[0]] + number * len(self._devices), *best[1:])
-
-    def _offer_row_groups(self, candidates: PointCandidates, reader: ShardReader, positions: Int64Array) -> None:
-        """Look up the points of devices with row groups one by one, and offer them as candidates.
-
-        Each lookup covers all sources of the shard, so its result has the highest rank.
-        """
-        names = map(self._names.__getitem__, interruptible(positions.tolist()))
-        key = candidates.key
-        points = [device_points(reader, device, [key], self._bounds).get(key, (0, None)) for device in names]
-        if points:
-            times, values = zip(*points, strict=True)
-            candidates.offer(positions, np.array(times), INT64_MAX, Column.of(key[1], values))
 
 
 def _where(points: SeriesPoints, kept: BoolArray) -> SeriesPoints:

@@ -67,8 +67,7 @@ def _are_read_together(snapshot: ShardSnapshot, device: str, count: int) -> bool
     if count < JOINT_SERIES_MIN:
         return False
     return all(
-        device not in file.row_groups() and JOINT_SERIES_MIN * len(file.multi_device_groups((device,))) <= count
-        for file in map(whole_file, snapshot.files)
+        JOINT_SERIES_MIN * len(file.multi_device_groups((device,))) <= count for file in map(whole_file, snapshot.files)
     )
 
 

@@ -273,7 +273,7 @@ def run_to_completion(work: Generator[int, None, T]) -> T:
 
 def write_memtable(writer: ChunkWriter, shard: ShardId, memtable: Memtable) -> Iterator[None]:
     """Write a frozen memtable to a chunk file, omitting the points that its own tombstones delete."""
-    return rewrite(writer, [ShardReader.of_memtable(shard, memtable)], (memtable.low or memtable.high, memtable.high))
+    return rewrite(writer, [ShardReader.of_memtable(shard, memtable)])
 
 
 class CompactionJob(SteppedJob, _FileJob):
@@ -337,9 +337,7 @@ class CompactionJob(SteppedJob, _FileJob):
         reader = self._reader
         if reader is None:
             return
-        infos = [file.info for file in self._inputs]
-        low, high = min(info.low for info in infos), max(info.high for info in infos)
-        yield from rewrite(writer, [reader], (low, high))
+        yield from rewrite(writer, [reader])
 
     def finish(self) -> None:
         """Replace the input files with the new one, or discard the work if the job is incomplete.

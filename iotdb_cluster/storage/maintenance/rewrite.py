@@ -10,19 +10,16 @@ from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.read.inventory import Inventory, InventoryGroup
 from iotdb_cluster.storage.rows.row_set import RowSet
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
-from iotdb_cluster.storage.types import Position
 
 
 def rewrite(
     writer: ChunkWriter,
     readers: Sequence[SnapshotReader],
-    positions: tuple[Position, Position],
     on_rows: Callable[[Int64Array], None] = lambda _: None,
 ) -> Iterator[None]:
     """Write the live rows of shards to a chunk file, yielding between steps of bounded size.
 
-    The shards must have disjoint, ascending time ranges. `positions` are those of the first and last write. `on_rows`
-    receives the times of all rows that are written.
+    The shards must have disjoint, ascending time ranges. `on_rows` receives the times of all rows that are written.
     """
     inventory = Inventory(readers)
 

@@ -106,7 +106,7 @@ def write_salvaged(
             files = tuple(_open(store, cache, info, stack) for info in infos)
             snapshot = ShardSnapshot(shard, files, (), tombstones, INT64_MAX, 0, 0)
             reader = ShardReader(snapshot, lambda _: None, lambda _: None, LatestCache(0))
-            fill = partial(rewrite, readers=[reader], positions=positions)
+            fill = partial(rewrite, readers=[reader])
             steps = write_file(store, f"{directory}/{name}", store.options.flush_level, COMPACTED_PAGE_ROWS, fill)
             written = run_to_completion(steps)
         if written is not None:

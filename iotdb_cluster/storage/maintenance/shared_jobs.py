@@ -359,11 +359,7 @@ class SharedCompactionJob(SteppedJob):
                 rows.last_time = max(rows.last_time, int(times[end - 1]))
                 rows.count += end - begin
 
-        low, high = (
-            min(member.extent.low for member in self._members),
-            max(member.extent.high for member in self._members),
-        )
-        return rewrite(writer, [reader for _, reader in live], (low, high), count)
+        return rewrite(writer, [reader for _, reader in live], count)
 
     def finish(self) -> None:
         """Replace the input files with the new parts, or discard the work if the job is incomplete.

@@ -41,18 +41,15 @@ class _ColumnExtents:
     """The time range and number of points of each column of each group of a chunk file."""
 
     def __init__(self, file: ChunkFile) -> None:
-        extents = list(file.extents())
-        self._paths = [path for path, *_ in extents]
         self._columns = [(group, key) for group in file.multi_device_groups() for key in group.keys]
-        numbers = [numbers for _, *numbers in extents]
-        numbers += [[group.first_time, group.last_time, group.cell_count(key)] for group, key in self._columns]
+        numbers = [[group.first_time, group.last_time, group.cell_count(key)] for group, key in self._columns]
         # Floats, because differences of 64-bit timestamps can overflow.
         self._first, self._last, self._points = np.array(numbers, float).reshape(-1, 3).T
         self._covered: dict[str | None, Float64Array] = {}
 
     def _covered_shares(self, tombstone: Tombstone) -> Float64Array:
         """Return the share of each column's rows that belong to series which the tombstone covers."""
-        shares = list(map(float, map(tombstone.covers, self._paths)))
+        shares = []
         for group, (name, _) in self._columns:
             (indexes,) = group.names.covered(tombstone, group.devices, [name])
             shares.append(int(np.diff(group.starts)[indexes].sum()) / group.starts.item(-1))
@@ -79,8 +76,7 @@ class _ColumnExtents:
     @cached_property
     def _endings(self) -> set[str]:
         """The file's measurements, each after a dot."""
-        names = {name for _, (name, _) in self._columns} | {path.rpartition(".")[2] for path in self._paths}
-        return {f".{name}" for name in names}
+        return {f".{name}" for _, (name, _) in self._columns}
 
 
 class SurveyTarget(NamedTuple):

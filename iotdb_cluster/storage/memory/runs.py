@@ -11,6 +11,7 @@ import numpy as np
 from iotdb_cluster.common.blocks import Shape, Tablet, shape_of
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, offsets_of
 from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS, SparseColumn, join_columns, take_rows_of
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.memory import deferred_columns
 from iotdb_cluster.storage.memory.deferred_columns import CellPart, DeferredColumns, UnsortedCells, are_wide_and_sparse
@@ -21,6 +22,7 @@ from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.time_index import TimeIndex
 
 INDEXES_MAX = 32  # of a run
+STEP_ROWS = tunable(1_024, tiny_pages=4)  # a device with more rows in a run can be read in parts
 
 
 class WrittenRows(NamedTuple):
@@ -263,6 +265,18 @@ class SortedRun:
         if len(self._indexes) >= INDEXES_MAX:
             self._indexes = {}
         self._indexes[key] = index
+
+    def page_offsets(self) -> Int64Array:
+        inner = np.arange(STEP_ROWS, len(self), STEP_ROWS)
+        return np.concatenate(([0], inner[self.all_times[inner] != self.all_times[inner - 1]], [len(self)]))
+
+    def rows_around(self, indexes: Int64Array, low: int, high: int) -> tuple[Int64Array, Int64Array]:
+        begins, ends = self.starts[indexes], self.starts[1:][indexes]
+        if self.device_rows_max > STEP_ROWS and (low > self.first_time or high < self.last_time):
+            for long in np.flatnonzero(ends - begins > STEP_ROWS).tolist():
+                rows = self.within(slice(begins.item(long), ends.item(long)), low, high)
+                begins[long], ends[long] = rows.start, max(rows.start, rows.stop)
+        return begins, ends
 
     def time_index(self, indexes: Int64Array) -> TimeIndex:
         del indexes

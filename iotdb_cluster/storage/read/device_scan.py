@@ -1,14 +1,15 @@
 """Scans the rows of many devices in the order of device and time.
 
 Devices are read in slices: each source contributes its rows of the slice's devices, which are sorted only if they
-overlap. A device that has row groups, or more rows than a slice holds, is merged page by page instead.
+overlap. A device with more rows than a slice holds is divided by time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, nullcontext
+from dataclasses import dataclass, replace
+from itertools import repeat
 from typing import NamedTuple
 
 import numpy as np
@@ -20,22 +21,22 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
+from iotdb_cluster.storage.read.long_devices import PieceStream, aligned_pieces, overlap_depth
 from iotdb_cluster.storage.read.overlap import overlap_groups
 from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.skipping import PageSkipper
 from iotdb_cluster.storage.read.sources import (
-    FileUse,
     ScanPiece,
+    ScanSource,
     file_uses,
     reporting_corruption,
     scan_sources,
     zero_times,
 )
-from iotdb_cluster.storage.read.sparse_shards import JoinedShards, SparseShards
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows, group_starts, row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets, merge_rows, output_column
+from iotdb_cluster.storage.rows.row_set import concat_row_sets, merge_rows, output_column
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 # Times and values that a scan holds at a time; 8 bytes of strings count as a value.
@@ -43,13 +44,12 @@ SLICE_CELLS = tunable(1 << 19, tests=(64, 512))
 DIRECT_SHARDS_MAX = tunable(2, tests=(0, 1_000_000))  # one device is read from this many shards without planning a scan
 COMBINED_CELLS_MAX = tunable(1 << 16, tests=(8,))  # of its pages that are combined into a slice
 UNCACHED_ROWS_MIN = tunable(1 << 16, tests=(1,))  # that a slice reads from one group
+KEPT_PAGE_CELLS_MAX = 8 << 20  # of the pages that a single pass keeps from one slice to the next
 PLACEHOLDER_CELLS_DIVISOR = 4  # a column without its values takes an eighth of its memory, or half if it is sparse
-_ONE_STREAMED = np.ones(1, np.bool_)
+_FIRST_POSITION = np.zeros(1, np.int64)
 _NO_ROWS = np.empty(0, np.int64)
 _NO_CELLS = {kind: Column.nulls(kind, 0).values for kind in DataType}
-LONG_HISTORY_ROWS = tunable(8_192, tests=(2, 8))  # unflushed rows from which a device's cached statistics beat a scan
-# With fewer rows per window, the window edges touch every page anyway.
-SCANNED_WINDOW_ROWS_MAX = tunable(8_192, tests=(1,))
+LONG_HISTORY_ROWS = tunable(8_192, tests=(2, 8))
 
 
 @dataclass(slots=True)
@@ -85,17 +85,15 @@ class MultiDeviceScan(NamedTuple):
     columns as they are, so the nulls in them do not count towards the size of a slice.
     """
 
-    readers: Sequence[SnapshotReader]
-    device_name: Callable[[int], str]  # maps a position in the scan's device list to the name
     located: Sequence[LocatedDevices]
-    has_row_groups: BoolArray
+    device_count: int  # the positions in `located` are below this
     wanted: Sequence[SeriesKey]
     low: int
     high: int
     presence_only: Collection[SeriesKey]
     slice_cells: int
-    skipper: PageSkipper | None = None
     keeps_sparse: bool = False
+    is_single_pass: bool = False  # nobody will read these pages again soon, so they should not be cached
 
     @classmethod
     def of(
@@ -108,37 +106,79 @@ class MultiDeviceScan(NamedTuple):
         for source, _, _ in located:
             if isinstance(source.device_set, MultiDeviceGroup):
                 source.device_set.counters = skipper.counters
-        streamed, undecoded = selection.with_row_groups(uses), skipper.presence_only
-        return cls(readers, devices.__getitem__, located, streamed, wanted, low, high, undecoded, slice_cells, skipper)
+        return cls(located, len(devices), wanted, low, high, skipper.presence_only, slice_cells)
+
+    def cells_before(self, source: ScanSource, rows: Int64Array) -> Int64Array:
+        """Estimate the size of the kept rows of a source that precede each of these rows, in 8-byte cells."""
+        decoded = [key for key in self.wanted if key not in self.presence_only]
+        undecoded = [key for key in self.wanted if key in self.presence_only]
+        device_set = source.device_set
+
+        def all_before(rows: Int64Array) -> Int64Array:
+            if self.keeps_sparse:
+                cells = rows + device_set.held_cells(decoded, rows)
+                cells += device_set.held_cells(undecoded, rows) // PLACEHOLDER_CELLS_DIVISOR
+            else:
+                cells = rows * (1 + len(decoded) + len(undecoded) // 8)
+            with reporting_corruption(source.readers):
+                text_bytes = device_set.text_bytes(decoded, rows)
+            return cells if text_bytes is None else cells + text_bytes // 8
+
+        kept_rows = source.kept_rows
+        # Rare rows may have far longer strings than the average of their pages.
+        if source.rare is not None and all(kind is not DataType.TEXT for _, kind in decoded):
+            kept_rows = source.rare.rows, source.rare.rows + 1
+        if kept_rows is None:
+            return all_before(rows)
+        if not len(kept_rows[0]):
+            return np.zeros_like(rows)
+        lows, highs = all_before(np.array(kept_rows))
+        nearest = kept_rows[1][:-1].searchsorted(rows)
+        partial = np.maximum(np.minimum(all_before(rows), highs[nearest]) - lows[nearest], 0)
+        return offsets_of(highs - lows)[nearest] + partial
 
     def cells(self, located: Sequence[LocatedDevices]) -> Iterator[Int64Array]:
-        """Yield, for each source, the estimated size of each device's rows in 8-byte cells."""
-        decoded = [key for key in self.wanted if key not in self.presence_only]
-        strings = [key for key in decoded if key[1] is DataType.TEXT]
-        undecoded = [key for key in self.wanted if key in self.presence_only]
-        row_cells = 1 if self.keeps_sparse else 1 + len(decoded) + len(undecoded) // 8
-        for source, _, indexes in located:
-            begins, ends = source.device_set.starts[indexes], source.device_set.starts[1:][indexes]
-            cells = (ends - begins) * row_cells
-            if self.keeps_sparse:
-                for keys, divisor in (decoded, 1), (undecoded, PLACEHOLDER_CELLS_DIVISOR):
-                    held = source.device_set.held_cells(keys, np.stack((begins, ends)))
-                    cells += (held[1] - held[0]) // divisor
-            if strings:
-                before, after = (
-                    source.device_set.text_bytes(strings, begins),
-                    source.device_set.text_bytes(strings, ends),
-                )
-                if before is not None and after is not None:
-                    cells += (after - before) // 8
-            yield cells
+        """Yield, for each source, the estimated size of each device's kept rows in the time range, in 8-byte cells."""
+        for source, _, indexes in interruptible(located):
+            before, after = self.cells_before(source, np.array(source.row_bounds(indexes, self.low, self.high)))
+            yield after - before
+
+    def steps(self, located: LocatedDevices, cells_max: int) -> Iterator[ScanSource]:
+        """Divide a source's rows of one device between pages, into parts of at most `cells_max` or of one page."""
+        source = located.source
+        begins, ends = source.row_bounds(located.indexes, self.low, self.high)
+        offsets = source.device_set.page_offsets()
+        cuts = np.concatenate((begins, offsets[(offsets > begins) & (offsets < ends)], ends))
+        for first, end in bounded_ranges(self.cells_before(source, cuts), cells_max):
+            yield source.within(cuts[first : first + 1], cuts[end : end + 1])
+
+    def piece_cells(self, piece: ScanPiece) -> int:
+        """Return the size of rows that were read, in 8-byte cells."""
+        return max(len(piece.times) * (1 if self.keeps_sparse else 1 + len(piece.columns)), piece.rows.nbytes // 8)
+
+    def fitted(self, piece: ScanPiece) -> Iterator[ScanPiece]:
+        """Divide rows that were read into parts that fit a slice."""
+        return piece.parts(max(1, len(piece.times) * self.slice_cells // self.piece_cells(piece)))
 
     def device_cells(self) -> Int64Array:
         """Return the estimated size of each device's rows across all sources, in 8-byte cells."""
-        cells = np.zeros(len(self.has_row_groups), np.int64)
+        cells = np.zeros(self.device_count, np.int64)
         for item, sizes in zip(self.located, self.cells(self.located), strict=True):
             cells[item.positions] += sizes
         return cells
+
+
+def bounded_ranges(totals: Int64Array, size_max: int) -> Iterator[tuple[int, int]]:
+    """Divide items into ranges of at most `size_max`, or of one item. Ranges of size 0 are left out.
+
+    Item i has the size `totals[i + 1] - totals[i]`.
+    """
+    end = 0
+    while (begin := end) < len(totals) - 1:
+        interruption_point()
+        end = max(begin + 1, int(totals.searchsorted(totals.item(begin) + size_max, "right")) - 1)
+        if totals.item(end) > totals.item(begin):
+            yield begin, end
 
 
 def scan_devices(
@@ -192,55 +232,49 @@ def _rows_of_device(
     readers: Sequence[SnapshotReader], device: str, skipper: PageSkipper, slice_cells: int
 ) -> Iterator[DeviceRows]:
     """Yield the rows of one device page by page, which needs no plan. Small pages are combined."""
-    wanted = skipper.wanted
-    scan = MultiDeviceScan(
-        readers, lambda _: device, (), _ONE_STREAMED, wanted, skipper.low, skipper.high, (), slice_cells, skipper
-    )
-    for rows in _combine_small(_device_pages(scan, readers, device), min(slice_cells, COMBINED_CELLS_MAX)):
-        count = len(rows)
-        columns = [output_column(kind, column, count) for (_, kind), column in zip(wanted, rows.columns, strict=True)]
-        yield DeviceRows(np.zeros(1, np.int32), np.array((0, count)), np.ascontiguousarray(rows.times), columns)
+    scan = MultiDeviceScan((), 1, skipper.wanted, skipper.low, skipper.high, (), slice_cells)
+
+    def pages() -> Iterator[ScanPiece]:
+        for reader in readers:
+            with reporting_corruption((reader,)):
+                for rows in reader.rows(device, scan.wanted, scan.low, scan.high):
+                    skipper.counters.pages_read += sum(column is not None for column in rows.columns)
+                    yield ScanPiece(_FIRST_POSITION, np.array([len(rows)]), rows.times, rows.columns, 0)
+
+    for piece in _resized(scan, pages()):
+        yield DeviceRows.of(piece, scan.wanted)
 
 
-def _combine_small(pages: Iterator[tuple[RowSet, int]], cells_max: int) -> Iterator[RowSet]:
-    pending: list[RowSet] = []
+def _resized(scan: MultiDeviceScan, pieces: Iterator[ScanPiece]) -> Iterator[ScanPiece]:
+    """Combine the small ones among consecutive pieces of one device, and divide those that exceed a slice."""
+    cells_max = min(scan.slice_cells, COMBINED_CELLS_MAX)
+    pending: list[ScanPiece] = []
     total = 0
-    for rows, cells in pages:
+    for piece in pieces:
+        cells = scan.piece_cells(piece)
         if pending and total + cells > cells_max:
-            yield concat_row_sets(pending)
+            yield _concatenated(pending)
             pending = []
             total = 0
-        pending.append(rows)
-        total += cells
+        if cells >= cells_max:
+            yield from scan.fitted(piece)
+        else:
+            pending.append(piece)
+            total += cells
     if pending:
-        yield concat_row_sets(pending)
+        yield _concatenated(pending)
 
 
-def has_long_history(
-    readers: Sequence[SnapshotReader], devices: Sequence[str], windows: tuple[Int64Array, Int64Array] | None = None
-) -> BoolArray:
-    """Return for each device whether it has so many rows that `series_states` aggregates it faster than a scan.
+def _concatenated(pieces: Sequence[ScanPiece]) -> ScanPiece:
+    if len(pieces) == 1:
+        return pieces[0]
+    rows = concat_row_sets([piece.rows for piece in pieces])
+    return ScanPiece(pieces[0].positions, np.array([len(rows)]), rows.times, rows.columns, 0)
 
-    With the starts and ends of `windows`, a row group counts only if it has many rows per window.
-    """
-    unflushed_max = sum([memtable.device_rows_max() for reader in readers for memtable in reader.snapshot.memtables])
-    runs = [
-        source
-        for source in scan_sources(readers if unflushed_max >= LONG_HISTORY_ROWS else (), (), devices, None)
-        if source.device_set.starts.item(-1) * 8 >= LONG_HISTORY_ROWS * len(source.device_set.devices)
-    ]
-    selection, rows = ScanSelection(devices), np.zeros(len(devices), np.int64)
-    for source, positions, indexes in selection.locate(runs):
-        rows[positions] += np.diff(source.device_set.starts)[indexes]
-    is_long = rows >= LONG_HISTORY_ROWS
-    if windows is None:
-        return is_long | selection.with_row_groups(file_uses(readers))
-    starts, ends = windows
-    low, high = starts.item(0), ends.item(-1)
-    uses, width = file_uses(readers, low, high), (high - low + 1) / len(starts)
-    for position in interruptible(np.flatnonzero(selection.with_row_groups(uses) & ~is_long).tolist()):
-        is_long[position] = any(_has_full_windows(use, devices[position], low, high, width) for use in uses)
-    return is_long
+
+def has_long_history(readers: Sequence[SnapshotReader], devices: Sequence[str]) -> BoolArray:
+    """Return for each device whether it has many rows."""
+    return has_many_cells(readers, devices, SLICE_CELLS, LONG_HISTORY_ROWS)
 
 
 def has_many_cells(readers: Sequence[SnapshotReader], devices: Sequence[str], columns: int, rows_min: int) -> BoolArray:
@@ -254,49 +288,75 @@ def has_many_cells(readers: Sequence[SnapshotReader], devices: Sequence[str], co
     return rows >= max(rows_min, SLICE_CELLS // columns)
 
 
-def _has_full_windows(use: FileUse, device: str, low: int, high: int, width: float) -> bool:
-    """Return whether a device has a row group within [low, high] that puts many rows into a window of this width."""
-    with reporting_corruption(use.readers):
-        for number in use.file.row_groups().get(device, ()):
-            first, last = use.file.group_times(number)
-            if first > high or last < low:
-                continue
-            if use.file.group(number).rows * width > SCANNED_WINDOW_ROWS_MAX * (last - first + 1):
-                return True
-    return False
-
-
 def scan_pieces(scan: MultiDeviceScan) -> Iterator[ScanPiece]:
-    """Yield the merged live rows of a scan, slice by slice."""
+    """Yield the merged live rows of a scan, slice by slice. Only the kept rows of each source take part."""
     complete = _complete_columns(scan)
-    read = [key for key in scan.wanted if key not in complete]
+    columns_read = [key for key in scan.wanted if key not in complete]
+
+    def read(source: ScanSource, positions: Int64Array, indexes: Int64Array) -> ScanPiece | None:
+        with _bypassing_cache_if_large(scan, source.device_set, indexes):
+            return source.read(
+                positions, indexes, columns_read, scan.low, scan.high, scan.presence_only, empty_rows=bool(complete)
+            )
+
+    def read_in_steps(item: LocatedDevices, cells_max: int) -> Iterator[ScanPiece]:
+        for step in scan.steps(item, cells_max):
+            if (piece := read(step, item.positions, item.indexes)) is not None:
+                yield piece
+
+    def merge(pieces: Sequence[ScanPiece], distinct: bool) -> ScanPiece:
+        merged = merge_pieces(pieces, distinct=distinct)
+        if not complete:
+            return merged
+        columns = iter(merged.columns)
+        full = Column(DataType.BOOLEAN, np.zeros(len(merged.times), np.bool_))
+        return replace(merged, columns=[full if key in complete else next(columns) for key in scan.wanted])
+
+    for located, cells in _keeping_pages(scan) if scan.is_single_pass else _slices(scan):
+        distinct = all(item.source.distinct for item in located)
+        if cells > scan.slice_cells:
+            share = scan.slice_cells // overlap_depth([item.source.device_set for item in located])
+            streams = [PieceStream(item.source.device_set.first_time, read_in_steps(item, share)) for item in located]
+            yield from _resized(scan, map(merge, aligned_pieces(streams), repeat(distinct)))
+        elif pieces := [piece for item in located if (piece := read(*item)) is not None]:
+            yield merge(pieces, distinct)
+
+
+def _slices(scan: MultiDeviceScan) -> Iterator[tuple[list[LocatedDevices], int]]:
+    """Yield the sources of consecutive devices by their first time, and their size. Only one device exceeds a slice."""
     located = sorted(scan.located, key=lambda item: item.source.device_set.first_time)
-    shards = None
-    for begin, end, is_streamed in _slices(scan):
-        interruption_point()
-        if is_streamed:
-            shards = shards or JoinedShards(scan.readers)
-            yield from device_pieces(scan, shards, begin)
-            continue
-        pieces, distinct = [], True
-        for source, positions, indexes in located:
+    lowest = np.array([item.positions.item(0) for item in located])
+    highest = np.array([item.positions.item(-1) for item in located])
+    totals = offsets_of(scan.device_cells())
+    for begin, end in bounded_ranges(totals, scan.slice_cells):
+        selected = []
+        for number in ((lowest < end) & (highest >= begin)).nonzero()[0].tolist():
+            source, positions, indexes = located[number]
             first, last = positions.searchsorted((begin, end)).tolist()
             if first < last:
-                selected = positions[first:last], indexes[first:last]
-                with _bypassing_cache_if_large(scan, source.device_set, selected[1]):
-                    piece = source.read(
-                        *selected, read, scan.low, scan.high, scan.presence_only, empty_rows=bool(complete)
-                    )
-                if piece is not None:
-                    pieces.append(piece)
-                    distinct = distinct and source.distinct
-        if not pieces:
-            continue
-        merged = merge_pieces(pieces, distinct=distinct)
-        if complete:
-            columns, full = iter(merged.columns), Column(DataType.BOOLEAN, np.zeros(len(merged.times), np.bool_))
-            merged.columns = [full if key in complete else next(columns) for key in scan.wanted]
-        yield merged
+                selected.append(LocatedDevices(source, positions[first:last], indexes[first:last]))
+        yield selected, totals.item(end) - totals.item(begin)
+
+
+def _keeping_pages(scan: MultiDeviceScan) -> Iterator[tuple[list[LocatedDevices], int]]:
+    """Yield the slices of a scan while their groups keep their current pages, which would otherwise be cached."""
+    kept: dict[MultiDeviceGroup, tuple[ExitStack, int]] = {}
+    held_cells = 0
+    with ExitStack() as all_kept:
+        for located, cells in _slices(scan):
+            for group in kept.keys() - {item.source.device_set for item in located}:
+                keeping, page_cells = kept.pop(group)
+                keeping.close()
+                held_cells -= page_cells
+            for source, _, _ in located:
+                stored = source.device_set
+                if isinstance(stored, MultiDeviceGroup) and stored not in kept and held_cells < KEPT_PAGE_CELLS_MAX:
+                    page_cells = int(np.diff(scan.cells_before(source, stored.head.page_offsets)).max())
+                    keeping = all_kept.enter_context(ExitStack())
+                    keeping.enter_context(stored.sequential(cached=False))
+                    kept[stored] = keeping, page_cells
+                    held_cells += page_cells
+            yield located, cells
 
 
 def _bypassing_cache_if_large(
@@ -324,68 +384,6 @@ def _complete_columns(scan: MultiDeviceScan) -> set[SeriesKey]:
             for device_set in device_sets
         )
     }
-
-
-def _slices(scan: MultiDeviceScan) -> Iterator[tuple[int, int, bool]]:
-    """Yield ranges of device positions, and whether the range is a single device that must be streamed."""
-    cells = scan.device_cells()
-    streamed = np.flatnonzero(scan.has_row_groups | (cells > scan.slice_cells)).tolist()
-    totals, begin = offsets_of(cells), 0
-    for stop in [*streamed, len(cells)]:
-        while begin < stop:
-            end = min(stop, int(totals.searchsorted(totals.item(begin) + scan.slice_cells, "right")) - 1)
-            if totals.item(end) > totals.item(begin):
-                yield begin, end, False
-            begin = end
-        if stop < len(cells):
-            yield stop, stop + 1, True
-        begin = stop + 1
-
-
-def device_pieces(scan: MultiDeviceScan, shards: JoinedShards, position: int) -> Iterator[ScanPiece]:
-    """Yield the rows of one device from all of its sources, merged page by page."""
-    device = scan.device_name(position)
-    for rows, _ in _device_pages(scan, shards.of_device(device), device):
-        yield ScanPiece(np.array([position]), np.array([len(rows)]), rows.times, rows.columns, 0)
-
-
-def _device_pages(
-    scan: MultiDeviceScan, shards: Sequence[SnapshotReader | SparseShards], device: str
-) -> Iterator[tuple[RowSet, int]]:
-    """Yield the merged rows of one device in parts that fit a slice, each with its size in cells."""
-    skipper = scan.skipper
-    for reader in shards:
-        with reporting_corruption(reader.readers if isinstance(reader, SparseShards) else (reader,)):
-            ranges = [(scan.low, scan.high)]
-            if skipper is not None and not isinstance(reader, SparseShards):
-                ranges = skipper.time_ranges(reader.snapshot, device)
-            pages = (rows for span in ranges for rows in reader.rows(device, scan.wanted, *span))
-            for rows in pages if skipper is None else skipper.count_and_filter(pages):
-                row_set = _without_values(rows, scan) if scan.presence_only else rows
-                width = 0 if scan.keeps_sparse else len(scan.wanted)
-                cells = max(len(row_set) * (width + 1), row_set.nbytes // 8)
-                step = max(1, len(row_set) * scan.slice_cells // cells)
-                for begin in range(0, len(row_set), step):
-                    yield (
-                        row_set if step >= len(row_set) else row_set[begin : begin + step],
-                        min(cells, scan.slice_cells),
-                    )
-
-
-def _without_values(rows: RowSet, scan: MultiDeviceScan) -> RowSet:
-    """Replace the presence-only columns by placeholders, so the rows can be combined with `ScanSource.read`'s."""
-    zeros = np.zeros(len(rows), np.bool_)
-
-    def placeholder(column: Column) -> Column:
-        if isinstance(column, SparseColumn):
-            return SparseColumn(DataType.BOOLEAN, column.count, column.rows, zeros[: len(column.rows)])
-        return Column(DataType.BOOLEAN, zeros, column.valid)
-
-    columns = [
-        placeholder(column) if column is not None and key in scan.presence_only else column
-        for key, column in zip(scan.wanted, rows.columns, strict=True)
-    ]
-    return RowSet(rows.times, columns)
 
 
 def merge_pieces(pieces: Sequence[ScanPiece], *, distinct: bool = True, with_times: bool = True) -> ScanPiece:

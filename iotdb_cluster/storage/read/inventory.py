@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import ExitStack
-from dataclasses import dataclass, field
-from itertools import compress
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 import numpy as np
@@ -15,8 +13,6 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
-from iotdb_cluster.storage.chunk.reader import RowGroup
 from iotdb_cluster.storage.read.device_scan import MultiDeviceScan, scan_pieces
 from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.sources import ScanPiece, file_uses, reporting_corruption, scan_sources
@@ -28,7 +24,6 @@ from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 GROUP_SLICE_CELLS = tunable(1 << 20, tiny_pages=90)
 # For each column of a wide and sparse group, because each costs Python time in every slice.
 SPARSE_SLICE_VALUES = tunable(512, sparse=2)
-KEPT_PAGE_CELLS_MAX = 8 << 20  # of the pages that a scan keeps from one slice to the next
 SMALL_GROUP_ROWS = 256  # groups with fewer values per series are pooled, ...
 POOLING_GAIN_MIN = tunable(4, sparse=1.2)  # ... if that divides their number of columns by this
 
@@ -59,18 +54,7 @@ class _Census:
                 with_values = positions if cells.all() else positions[cells > 0]
             self.devices_by_series.setdefault(key, []).append(with_values)
         self.cells[positions] += counts * len(complete)
-        self._note_complete(complete)
-
-    def _note_complete(self, keys: set[SeriesKey]) -> None:
-        self.in_all_rows = keys if self.in_all_rows is None else self.in_all_rows & keys
-
-    def add_row_group(self, position: int, group: RowGroup) -> None:
-        self.rows[position] += group.rows
-        self.cells[position] += int(group.columns["count"].sum())
-        positions = np.array([position])
-        for key in compress(group.column_indexes, group.columns["count"].tolist()):
-            self.devices_by_series.setdefault(key, []).append(positions)
-        self._note_complete(set(compress(group.column_indexes, (group.columns["count"] == group.rows).tolist())))
+        self.in_all_rows = complete if self.in_all_rows is None else self.in_all_rows & complete
 
     def shared_times(self, keys: Sequence[SeriesKey], positions: Int64Array) -> SharedTimes:
         """Describe the group that some devices would form if all their series, `keys`, shared a time column."""
@@ -142,25 +126,16 @@ class Inventory:
         self._uses = file_uses(readers)
         sources = scan_sources(readers, self._uses, None, None)
         lists = [names.names[:] for names in dict.fromkeys(source.device_set.names for source in sources)]
-        for use in self._uses:
-            with reporting_corruption(use.readers):
-                lists.append(list(use.file.row_groups()))
         self.names = sorted_union(lists)
         selection = ScanSelection(self.names)
         self._located = selection.locate(sources)
         self._source_bounds = np.array([item.positions[[0, -1]] for item in self._located], np.int64).reshape(-1, 2)
-        self._has_row_groups = selection.with_row_groups(self._uses)
 
     def row_counts(self) -> Int64Array:
         """Estimate the rows of each device; deleted and overwritten rows count."""
         rows = np.zeros(len(self.names))
         for source, positions, indexes in self._located:
             rows[positions] += np.diff(source.device_set.starts)[indexes] * source.share
-        for position in np.flatnonzero(self._has_row_groups).tolist():
-            for use in self._uses:
-                numbers = use.file.row_groups().get(self.names[position])
-                if numbers:
-                    rows[position] += int(use.file.index.groups["rows"][numbers].sum()) * use.share
         return np.ceil(rows).astype(np.int64)
 
     def key_groups(self, device: str) -> Iterator[SharedTimes]:
@@ -223,11 +198,6 @@ class Inventory:
         for item in self._located:
             if selected[item.positions].any():
                 census.add_source(item)
-        for position in interruptible(np.flatnonzero(self._has_row_groups & selected).tolist()):
-            for use in self._uses:
-                with reporting_corruption(use.readers):
-                    for number in use.file.row_groups().get(self.names[position], ()):
-                        census.add_row_group(position, use.file.group(number))
         return census
 
     def scan(self, group: InventoryGroup, *, presence_only: bool = False) -> Iterator[ScanPiece]:
@@ -237,42 +207,12 @@ class Inventory:
             local, rows = intersection(group.positions, positions)
             if len(local):
                 located.append(LocatedDevices(source, local, indexes[rows]))
-
-        def device_name(position: int) -> str:
-            return self.names[group.positions.item(position)]
-
-        streamed, undecoded = self._has_row_groups[group.positions], set(group.keys if presence_only else ())
+        undecoded = set(group.keys if presence_only else ())
         scan = MultiDeviceScan(
-            self._readers,
-            device_name,
-            located,
-            streamed,
-            group.keys,
-            INT64_MIN,
-            INT64_MAX,
-            undecoded,
-            GROUP_SLICE_CELLS,
+            located, len(group.positions), group.keys, INT64_MIN, INT64_MAX, undecoded, GROUP_SLICE_CELLS
         )
         if group.density < 1 and not presence_only:
             slice_cells = max(GROUP_SLICE_CELLS, SPARSE_VALUE_CELLS * SPARSE_SLICE_VALUES * len(group.keys))
             scan = scan._replace(slice_cells=slice_cells, keeps_sparse=True)
-        with ExitStack() as stack:
-            for stored in _groups_with_kept_pages(scan):
-                stack.enter_context(stored.sequential(cached=False))
-            for piece in scan_pieces(scan):
-                piece.positions = group.positions[piece.positions]
-                yield piece
-
-
-def _groups_with_kept_pages(scan: MultiDeviceScan) -> Iterator[MultiDeviceGroup]:
-    """Yield the groups whose current pages should stay decoded. A page that spans slices would otherwise be cached."""
-    cells = 0
-    for source, _, _ in scan.located:
-        if isinstance(group := source.device_set, MultiDeviceGroup):
-            bounds = group.head.page_offsets
-            text_bytes = group.text_bytes(scan.wanted, bounds)
-            held = group.held_cells(scan.wanted, bounds) + (0 if text_bytes is None else text_bytes // 8)
-            cells += int(np.diff(held).max())
-            if cells > KEPT_PAGE_CELLS_MAX:
-                return
-            yield group
+        for piece in scan_pieces(scan._replace(is_single_pass=True)):
+            yield replace(piece, positions=group.positions[piece.positions])

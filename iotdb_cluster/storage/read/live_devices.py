@@ -11,7 +11,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
-from iotdb_cluster.storage.read.sources import FileUse, ScanSource, file_uses, reporting_corruption, scan_sources
+from iotdb_cluster.storage.read.sources import ScanSource, file_uses, scan_sources
 from iotdb_cluster.storage.rows.device_names import NAMES_PER_STEP, DeviceNames
 from iotdb_cluster.storage.rows.device_set import group_starts
 from iotdb_cluster.storage.rows.grouping import SeriesKey
@@ -44,9 +44,6 @@ def live_devices(
             reported[names][numbers] = True
             for start in range(0, len(numbers), NAMES_PER_STEP):
                 yield names_at(names.names, numbers[start : start + NAMES_PER_STEP])
-        for use in uses:
-            with reporting_corruption(use.readers):
-                yield from _in_row_groups(reader, use, wanted, low, high)
 
 
 def has_many_devices(readers: Sequence[SnapshotReader], key: SeriesKey, low: int, high: int, count: int) -> bool:
@@ -111,28 +108,6 @@ def _live_indexes(
         if (piece := source.read(undecided, indexes[undecided], columns, low, high, columns)) is not None:
             is_live[piece.positions] = True
     return indexes[is_live]
-
-
-def _in_row_groups(
-    reader: SnapshotReader, use: FileUse, wanted: Collection[SeriesKey] | None, low: int, high: int
-) -> Iterator[list[str]]:
-    ((part, _),) = use.parts
-    low, high = max(low, part.info.first_time), min(high, part.info.last_time)
-    deletes = any(tombstone.low <= high and tombstone.high >= low for tombstone in reader.snapshot.tombstones)
-
-    def has_points(device: str, number: int) -> bool:
-        first, last = use.file.group_times(number)
-        if first > high or last < low:
-            return False
-        if not deletes and (part is use.file or wanted is not None):
-            return True
-        keys = use.file.group(number).column_indexes if wanted is None else wanted
-        span = max(first, low), min(last, high)
-        return any(len(rows) for key in keys for rows in reader.rows(device, [key], *span))
-
-    for device, numbers in interruptible(use.file.row_groups().items()):
-        if any(has_points(device, number) for number in numbers):
-            yield [device]
 
 
 def is_empty(reader: SnapshotReader) -> bool:

@@ -10,7 +10,7 @@ import numpy as np
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.storage.read.sources import FileUse, ScanSource, reporting_corruption
+from iotdb_cluster.storage.read.sources import ScanSource
 from iotdb_cluster.storage.rows.device_names import NO_DEVICES, DeviceNames, NameMatches
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows, intersection
 from iotdb_cluster.storage.rows.name_lists import NameList
@@ -110,21 +110,6 @@ class ScanSelection:
             order = positions.argsort()
             return positions[order], indexes[order]
         return positions, indexes
-
-    def with_row_groups(self, uses: Sequence[FileUse]) -> BoolArray:
-        """Return for each device whether it has row groups in any of the files."""
-        names: set[str] = set()
-        for use in uses:
-            with reporting_corruption(use.readers):
-                groups = use.file.row_groups()
-            names.update(groups if len(groups) < len(self) else filter(groups.__contains__, self.devices))
-        if not names:
-            return np.zeros(len(self), np.bool_)
-        if self.devices.cache_key is None or NAMES_PER_SEARCH_MIN * len(names) > len(self):
-            return np.fromiter(map(names.__contains__, self.devices), np.bool_, len(self))
-        has_groups = np.zeros(len(self), np.bool_)
-        has_groups[self.devices.find_among(names)[0]] = True
-        return has_groups
 
 
 def _common_numbers(numbers: Int64Array, devices: Int64Array) -> tuple[Int64Array, Int64Array]:

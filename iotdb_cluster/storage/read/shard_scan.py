@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import nullcontext
-from dataclasses import replace
-
-import numpy as np
 
 from iotdb_cluster.common.cache import grown
-from iotdb_cluster.common.columns import BoolArray, Int64Array, offsets_of
+from iotdb_cluster.common.columns import Int64Array, offsets_of
 from iotdb_cluster.common.limits import PAGE_CACHE_BYTES
 from iotdb_cluster.common.tunables import tunable
-from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.read.deletion_masks import with_deletion_mask
@@ -20,7 +17,7 @@ from iotdb_cluster.storage.read.device_scan import (
     SLICE_CELLS,
     DeviceRows,
     MultiDeviceScan,
-    device_pieces,
+    bounded_ranges,
     in_device_order,
     merge_pieces,
     ordered_rows,
@@ -32,13 +29,10 @@ from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.skipping import PageSkipper, statistics_enabled
 from iotdb_cluster.storage.read.sources import (
     ScanPiece,
-    ScanSource,
     file_uses,
-    reporting_corruption,
     scan_sources,
     shard_batches,
 )
-from iotdb_cluster.storage.read.sparse_shards import JoinedShards
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
@@ -106,13 +100,8 @@ def scan_cost(readers: Sequence[SnapshotReader], devices: Sequence[str], low: in
         uses = file_uses(batch, low, high)
         sources = scan_sources(batch, uses, devices, None, low, high)
         for source, _, indexes in ScanSelection(devices).locate(sources):
-            cost += int((source.device_set.starts[indexes + 1] - source.device_set.starts[indexes]).sum())
-        for use in uses:
-            with reporting_corruption(use.readers):
-                groups = use.file.row_groups()
-                for number in (number for device in filter(groups.__contains__, devices) for number in groups[device]):
-                    if (cost := cost + use.file.group(number).rows) > limit:
-                        return cost
+            begins, ends = source.row_bounds(indexes, low, high)
+            cost += int((ends - begins).sum())
     return cost
 
 
@@ -129,31 +118,9 @@ def _edge_cells(scan: MultiDeviceScan) -> int:
 def _scans_per_query(scan: MultiDeviceScan) -> float:
     """Estimate how many scans like this one a query consists of."""
     selected = sum(len(item.indexes) for item in scan.located)
-    if len(scan.has_row_groups) < CHUNKED_DEVICES_MIN or not selected:
+    if scan.device_count < CHUNKED_DEVICES_MIN or not selected:
         return 1
     return sum(len(item.source.device_set.devices) for item in scan.located) / selected
-
-
-def _without(located: Sequence[LocatedDevices], is_left_out: BoolArray) -> list[LocatedDevices]:
-    """Remove the devices at the marked positions from each source, and the sources that have no others."""
-    if not is_left_out.any():
-        return list(located)
-    return [part for item in located for part in item.where(~is_left_out[item.positions])]
-
-
-def _in_row_ranges(source: ScanSource, index: int, count: int) -> Iterator[ScanSource]:
-    """Divide the rows of the device `index` of a source into `count` sources."""
-    if count == 1 or source.rare is not None:
-        yield source
-        return
-    first, end = source.device_set.starts[index : index + 2].tolist()
-    begins, ends = source.kept_rows or (np.array([first]), np.array([end]))
-    step = -(-(end - first) // count)
-    for low in range(first, end, step):
-        lows = np.maximum(begins, low)
-        highs = np.minimum(ends, low + step)
-        if (is_kept := lows < highs).any():
-            yield replace(source, kept_rows=(lows[is_kept], highs[is_kept]))
 
 
 class _ShardScan:
@@ -177,20 +144,9 @@ class _ShardScan:
         for batch in interruptible(batches):
             scan = MultiDeviceScan.of(batch, selection, self._skipper, self._slice_cells)
             scan = scan._replace(keeps_sparse=self._reads_sparse)
-            cells = scan.device_cells()
-            total = int(cells.sum())
-            located = _without(scan.located, scan.has_row_groups)
+            total = int(scan.device_cells().sum())
+            located = list(scan.located)
             groups = [OverlapGroup([], located)] if self._merges_all(located, total) else list(overlap_groups(located))
-            is_streamed = scan.has_row_groups.copy()
-            if (is_long := cells > self._slice_cells).any():  # their rows are too many to be merged in a slice
-                for _, positions, _ in (item for group in groups for item in group.overlapping):
-                    is_streamed[positions] |= is_long[positions]
-                groups = [OverlapGroup(*(_without(items, is_streamed) for items in group)) for group in groups]
-            if streamed := is_streamed.nonzero()[0].tolist():
-                shards = JoinedShards(batch)
-                for piece in (piece for position in streamed for piece in device_pieces(scan, shards, position)):
-                    yield from self._emit(piece)
-                scan = scan._replace(has_row_groups=np.zeros_like(is_streamed))
             # A scan that exceeds the page cache would only evict the pages of other queries.
             query_cells = (total + _edge_cells(scan)) * len(batches) * _scans_per_query(scan)
             cached = 8 * query_cells <= grown(PAGE_CACHE_BYTES)
@@ -238,25 +194,24 @@ class _ShardScan:
         if is_shuffled:
             order = indexes.argsort()
             positions, indexes = positions[order], indexes[order]
-        cells, end = offsets_of(next(scan.cells([LocatedDevices(source, positions, indexes)]))), 0
+        cells = offsets_of(next(scan.cells([LocatedDevices(source, positions, indexes)])))
         with (
             source.device_set.sequential(cached=cached, single_read=cells.item(-1) <= self._slice_cells)
             if isinstance(source.device_set, MultiDeviceGroup)
             else nullcontext()
         ):
-            while (begin := end) < len(indexes):
-                interruption_point()
-                end = max(begin + 1, int(cells.searchsorted(cells.item(begin) + self._slice_cells, "right")) - 1)
+            for begin, end in bounded_ranges(cells, self._slice_cells):
                 selected = positions[begin:end], indexes[begin:end]
-                slices = -(-(cells.item(end) - cells.item(begin)) // self._slice_cells)
-                for part in interruptible(_in_row_ranges(source, indexes.item(begin), slices)):
+                is_long = cells.item(end) - cells.item(begin) > self._slice_cells
+                for part in scan.steps(LocatedDevices(source, *selected), self._slice_cells) if is_long else (source,):
                     piece = part.read(
                         *selected, scan.wanted, scan.low, scan.high, scan.presence_only, with_times=self._with_times
                     )
                     if piece is not None and is_shuffled:
                         piece = in_device_order([piece], with_times=self._with_times)
                     if piece is not None:
-                        yield from self._emit(piece)
+                        for fitted in scan.fitted(piece) if is_long else (piece,):
+                            yield from self._emit(fitted)
 
     def _emit(self, piece: ScanPiece) -> Iterator[DeviceRows]:
         """Yield a batch of scanned rows or, if it is small, buffer it to be combined with other small batches."""

@@ -9,11 +9,8 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
-from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
-from iotdb_cluster.storage.chunk.reader import ChunkFile, RowGroup
 from iotdb_cluster.storage.read.overlap import OverlapGroup
 from iotdb_cluster.storage.read.rare_values import rare_rows
 from iotdb_cluster.storage.read.selection import LocatedDevices
@@ -29,11 +26,6 @@ from iotdb_cluster.storage.read.value_bounds import (
 from iotdb_cluster.storage.rows import grouping
 from iotdb_cluster.storage.rows.device_set import row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.rows.row_set import RowSet
-from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
-from iotdb_cluster.storage.shared.parts import whole_file
-from iotdb_cluster.storage.statistics.blocks import from_bits
-from iotdb_cluster.storage.tombstones import TimeRangeSet
 
 _disabled: list[None] = []  # an entry for each active `statistics_disabled`
 
@@ -119,7 +111,7 @@ class PageSkipper:
             self._count_skipped(device_set, device_set.pages_with(item.indexes) & ~pages)
             if pages.any():
                 kept_rows = _page_rows(device_set, pages)
-                result += item._replace(source=replace(source, kept_rows=kept_rows)).where(_has_rows(item, *kept_rows))
+                result += item._replace(source=source.within(*kept_rows)).where(_has_rows(item, *kept_rows))
         return result
 
     def _restrict_to_rare_rows(
@@ -163,10 +155,8 @@ class PageSkipper:
             return None
         pages: BoolArray = (head.statistics.time_bounds[0] <= self.high) & (head.statistics.time_bounds[1] >= self.low)
         for condition in filters:
-            if isinstance(condition, RangeFilter):
-                pages = admitted_pages(group, condition, pages)
-                continue
-            tested = group.pages_with(item.indexes)  # testing a page of strings reads from the file
+            # Testing a page of strings reads from the file.
+            tested = pages if isinstance(condition, RangeFilter) else group.pages_with(item.indexes)
             with reporting_corruption(item.source.readers):
                 pages = admitted_pages(group, condition, pages & tested) | (pages & ~tested)
         return pages
@@ -198,35 +188,6 @@ class PageSkipper:
                 )
         return [part for item in located for part in item.where(matches[item.positions])]
 
-    def time_ranges(self, snapshot: ShardSnapshot, device: str) -> list[tuple[int, int]]:
-        """Return the ascending, disjoint time ranges in which a device with row groups may have matching rows.
-
-        The caller merges all sources within these ranges, so overwrites need no special care.
-        """
-        ranges = [(self.low, self.high)]
-        if not self.filters:
-            return ranges
-        groups, other_ranges = self._sources(snapshot, device)
-        for condition in self.filters:
-            matching = TimeRangeSet(
-                [*other_ranges, *(span for group in groups for span in self._matching_spans(*group, condition))]
-            )
-            ranges = [part for low, high in ranges for part in matching.within(low, high)]
-        kept = TimeRangeSet(ranges)
-        for _, group in groups:
-            skipped = int(np.count_nonzero(~kept.overlaps_each(*group.page_spans())))
-            self.counters.pages_skipped += skipped * len(group.column_indexes.keys() & self.wanted)
-        return ranges
-
-    def count_and_filter(self, pages: Iterator[RowSet]) -> Iterator[RowSet]:
-        """Count the merged pages of a device as read, and yield their rows that may pass the filters."""
-        for rows in interruptible(pages):
-            self.counters.pages_read += sum(column is not None for column in rows.columns)
-            if (matches := self.merged_matches(rows.columns)) is None:
-                yield rows
-            elif matches.any():
-                yield rows[matches]
-
     def merged_matches(self, columns: Sequence[Column | None]) -> BoolArray | None:
         """Return which merged rows pass the filters, or None if dropping the others is not worthwhile.
 
@@ -242,52 +203,6 @@ class PageSkipper:
             return None
         matches: BoolArray = np.logical_and.reduce(masks)
         return matches if np.count_nonzero(matches) <= SELECTIVE_TEXT_SHARE * len(matches) else None
-
-    def _matching_spans(self, file: ChunkFile, group: RowGroup, condition: ColumnFilter) -> list[tuple[int, int]]:
-        """Return the time range of each run of pages of a row group that may have a match."""
-        if condition.key not in group.column_indexes:
-            return []
-        firsts, lasts = group.page_spans()
-        if isinstance(condition, RangeFilter):
-            pages = _pages_in_range(file, group, condition)
-        else:
-            pages = self._pages_with_text(file, group, condition, (firsts <= self.high) & (lasts >= self.low))
-        begins, ends = _marked_runs(pages)
-        return list(zip(firsts[begins].tolist(), lasts[ends - 1].tolist(), strict=True))
-
-    def _pages_with_text(self, file: ChunkFile, group: RowGroup, condition: TextFilter, pages: BoolArray) -> BoolArray:
-        """Unmark the pages of a row group that have no match.
-
-        The scan decodes the others again, so the search ends once most pages have had a match.
-        """
-        column_index, matched = group.column_indexes[condition.key], 0
-        for tested, page in enumerate(interruptible(pages.nonzero()[0].tolist())):
-            if 2 * matched > tested + 1:
-                break
-            is_admitted = not condition.is_lookup or condition.admits(file.page_filter(group, column_index, page))
-            cells = file.cells(group, column_index, DataType.TEXT, page) if is_admitted else None
-            pages[page] = cells is not None and condition.matches(cells).any()
-            matched += pages.item(page)
-            self.counters.pages_read += cells is not None and not pages.item(page)  # the scan counts the others
-        return pages
-
-    def _sources(
-        self, snapshot: ShardSnapshot, device: str
-    ) -> tuple[list[tuple[ChunkFile, RowGroup]], list[tuple[int, int]]]:
-        """Return the row groups of a device, and the time ranges of its other rows."""
-        groups, other_ranges = [], []
-        for part in snapshot.files:
-            file = whole_file(part)
-            if part.info.first_time > self.high or part.info.last_time < self.low:
-                continue
-            if part is file and device in file.row_groups():
-                groups += [(file, file.group(number)) for number in file.row_groups()[device]]
-            elif file.has_device(device):
-                other_ranges.append((part.info.first_time, part.info.last_time))
-        for memtable in snapshot.memtables:
-            for run, rows in memtable.device_runs(device, self.wanted, snapshot.sequence):
-                other_ranges.append((run.all_times.item(rows.start), run.all_times.item(rows.stop - 1)))
-        return groups, other_ranges
 
 
 def _marked_runs(marks: BoolArray) -> tuple[Int64Array, Int64Array]:
@@ -318,10 +233,3 @@ def _has_match(located: LocatedDevices, condition: ColumnFilter) -> BoolArray:
     if column is None:
         return np.zeros(len(counts), np.bool_)
     return np.logical_or.reduceat(condition.matches(column), counts.cumsum() - counts)
-
-
-def _pages_in_range(file: ChunkFile, group: RowGroup, condition: RangeFilter) -> BoolArray:
-    """Return which pages of a row group have statistics that admit a match."""
-    blocks, kind = file.blocks(group, group.column_indexes[condition.key], evict_first=True), condition.key[1]
-    admitted = (blocks["count"] > 0) & condition.admits(from_bits(kind, blocks["min"]), from_bits(kind, blocks["max"]))
-    return np.logical_or.reduceat(admitted, np.arange(0, len(blocks), group.blocks_per_page))

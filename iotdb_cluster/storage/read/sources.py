@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import reduce
 from typing import NamedTuple
 
@@ -95,15 +95,19 @@ class ScanPiece:
         (present,) = counts.nonzero()
         return ScanPiece(self.positions[present], counts[present], self.times[rows], columns, ranks)
 
+    def part(self, begin: int, end: int) -> ScanPiece:
+        """Return a piece with a non-empty range of the rows."""
+        if begin == 0 and end >= len(self.times):
+            return self
+        rows = slice(begin, end)
+        counts = np.diff(offsets_of(self.counts).clip(begin, end))
+        ranks = self.ranks if isinstance(self.ranks, int) else self.ranks[rows]
+        columns = take_rows_of(self.columns, rows)
+        return ScanPiece(self.positions[counts > 0], counts[counts > 0], self.times[rows], columns, ranks)
+
     def parts(self, rows_max: int) -> Iterator[ScanPiece]:
         """Divide the piece into consecutive ones of at most `rows_max` rows."""
-        starts = offsets_of(self.counts)
-        for begin in range(0, len(self.times), rows_max):
-            rows = slice(begin, begin + rows_max)
-            counts = np.diff(starts.clip(rows.start, rows.stop))
-            ranks = self.ranks if isinstance(self.ranks, int) else self.ranks[rows]
-            columns = take_rows_of(self.columns, rows)
-            yield ScanPiece(self.positions[counts > 0], counts[counts > 0], self.times[rows], columns, ranks)
+        return (self.part(begin, begin + rows_max) for begin in range(0, len(self.times), rows_max))
 
     def where_runs(self, keep: BoolArray, *, with_times: bool) -> ScanPiece | None:
         """Filter rows by the mask `keep`, faster than `where` if it has long runs. The times may be left out."""
@@ -167,8 +171,25 @@ class ScanSource:
     distinct: bool = True  # no device has a time twice
     kept_rows: tuple[Int64Array, Int64Array] | None = None  # begins and ends of the unskipped ranges; None: all rows
     filters: Sequence[ColumnFilter] = ()  # only if the rows that are read need no merge
-    rare: RareRows | None = None  # replaces `kept_rows`, under the same condition as `filters`
+    rare: RareRows | None = None  # the only rows that can match, under the same condition as `filters`
     live: LiveRowMask | None = None  # replaces `deletions`, for the wanted columns of rows that need no merge
+
+    def within(self, begins: Int64Array, ends: Int64Array) -> ScanSource:
+        """Return a source with those of the kept rows that are in these ascending, disjoint, non-empty ranges."""
+        if self.kept_rows is None:
+            return replace(self, kept_rows=(begins, ends))
+        lows, highs = self.kept_rows
+        first = highs.searchsorted(begins, "right")
+        counts = lows.searchsorted(ends) - first
+        ranges = (first - offsets_of(counts)[:-1]).repeat(counts) + np.arange(counts.sum())
+        kept_rows = np.maximum(begins.repeat(counts), lows[ranges]), np.minimum(ends.repeat(counts), highs[ranges])
+        return replace(self, kept_rows=kept_rows)
+
+    def row_bounds(self, indexes: Int64Array, low: int, high: int) -> tuple[Int64Array, Int64Array]:
+        """Return for each device a range of rows that includes the visible ones of a time range, without decoding."""
+        if self.spans is not None:
+            low, high = max(low, self.spans.lows.item(0)), min(high, self.spans.highs.item(-1))
+        return self.device_set.rows_around(indexes, low, high)
 
     def read(
         self,
@@ -232,9 +253,12 @@ class ScanSource:
         """Select the rows of these devices that no index or page bound rules out, or return None if there are none."""
         begins, ends = self._rows_around(indexes, low, high)
         first, parts = begins, ends - begins  # each device's first row, rare row or kept range, and their number
-        if self.rare is not None:
-            first = self.rare.rows.searchsorted(begins)
-            parts = self.rare.rows.searchsorted(ends) - first
+        if (rare := self.rare) is not None:
+            if self.kept_rows is not None:
+                begun, ended = (bounds.searchsorted(rare.rows, "right") for bounds in self.kept_rows)
+                rare = rare.where(begun > ended)
+            first = rare.rows.searchsorted(begins)
+            parts = rare.rows.searchsorted(ends) - first
         elif self.kept_rows is not None:
             first = self.kept_rows[1].searchsorted(begins, "right")
             parts = np.where(parts > 0, self.kept_rows[0].searchsorted(ends) - first, 0)
@@ -246,7 +270,7 @@ class ScanSource:
                 numbers[present] for numbers in (positions, indexes, begins, ends, first, parts)
             )
         ranges = row_ranges(first, parts)
-        if (rare := self.rare) is not None:
+        if rare is not None:
             columns: dict[SeriesKey, Column | None] = {rare.condition.key: rare.column[ranges]}
             return _SelectedRows(positions, indexes, parts, rare.rows[ranges], rare.times[ranges], columns)
         if self.kept_rows is None:
@@ -263,11 +287,14 @@ class ScanSource:
         device_set = self.device_set
         first, last = device_set.first_time, device_set.last_time
         outside = (max(low - first, 0) + max(last - high, 0)) / (last - first + 1)
-        outside_rows = outside * device_set.starts.item(-1) / len(device_set.devices)
+        rows = device_set.starts.item(-1)
+        if outside and self.kept_rows is not None:
+            rows = int((self.kept_rows[1] - self.kept_rows[0]).sum())
+        outside_rows = outside * rows / len(device_set.devices)
         is_narrow = outside > 1 - DENSE_SHARE and outside_rows >= INDEXED_ROWS_MIN
         if is_narrow and self.rare is None and (index := device_set.time_index(indexes)) is not None:
             return index.rows_around(indexes, low, high)
-        return device_set.starts[indexes], device_set.starts[1:][indexes]
+        return self.row_bounds(indexes, low, high)
 
     def _filter(self, rows: _SelectedRows) -> bool:
         """Apply the value filters, dropping rows only if most of them fail. Return whether any rows remain."""

@@ -96,6 +96,14 @@ class DeviceSetRows(Protocol):
         """Keep an index of `size` bytes for later readers, as memory allows."""
         ...
 
+    def page_offsets(self) -> Int64Array:
+        """Return the rows, from 0 to their number, at which reads are best divided. None separates equal times."""
+        ...
+
+    def rows_around(self, indexes: Int64Array, low: int, high: int) -> tuple[Int64Array, Int64Array]:
+        """Return for each device a range of rows that includes those with low <= time <= high, without decoding."""
+        ...
+
     def time_index(self, indexes: Int64Array) -> TimeIndex | None:
         """Return an index of the times, or None if it is not worth building for the devices `devices[indexes]`."""
         ...

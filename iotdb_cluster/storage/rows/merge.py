@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right, insort
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
 
 import numpy as np
@@ -162,26 +162,5 @@ def in_batches(row_sets: Iterator[RowSet], rows: int) -> Iterator[RowSet]:
         for start in range(0, count, size):
             yield combined[start : start + size]
         pending, count = [], 0
-    if count:
-        yield concat_row_sets(pending)
-
-
-def pages_of(row_sets: Iterable[RowSet], rows: int, bytes_max: int) -> Iterator[RowSet]:
-    """Regroup rows into pages of exactly `rows` rows. A page is shorter if it is the last or reaches `bytes_max`."""
-    pending: list[RowSet] = []
-    count = size = 0
-    for row_set in row_sets:
-        pending.append(row_set)
-        count += len(row_set)
-        size += row_set.nbytes
-        if count < rows and size < bytes_max:
-            continue
-        combined = concat_row_sets(pending)
-        end = count - count % rows if count >= rows else count
-        for start in range(0, end, rows):
-            yield combined[start : min(start + rows, end)]
-        pending = [combined[end:]] if end < count else []
-        count -= end
-        size = sum(row_set.nbytes for row_set in pending)
     if count:
         yield concat_row_sets(pending)
