@@ -23,8 +23,7 @@ from iotdb_cluster.query.shard_reads.cursors import ReadableShard
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import ShardReader, Store, StoreOptions, latest_points
 from iotdb_cluster.storage.latest.search import SeriesPoints
-from iotdb_cluster.storage.statistics.blocks import stored_needs
-from iotdb_cluster.storage.statistics.states import Partials, dense
+from iotdb_cluster.storage.statistics.states import Partials, dense, stored_needs
 
 LIMIT_S = 300
 POINTS = 10_000_000

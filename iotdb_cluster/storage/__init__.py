@@ -23,12 +23,12 @@ from iotdb_cluster.storage.latest.search import latest_points
 from iotdb_cluster.storage.maintenance.compaction_policy import expired_up_to
 from iotdb_cluster.storage.maintenance.shared_jobs import AnyCompactionJob, AnyFlushJob
 from iotdb_cluster.storage.read.device_scan import DeviceRows, has_long_history, has_many_cells, scan_devices
-from iotdb_cluster.storage.read.device_totals import DeviceTotals
 from iotdb_cluster.storage.read.digest import digest_of
 from iotdb_cluster.storage.read.interface import ReadInterface
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.read.shard_scan import scan_cost, scan_shards, summarize_shards
 from iotdb_cluster.storage.read.skipping import statistics_disabled, statistics_enabled
+from iotdb_cluster.storage.read.summarizer import SummarizedRows, WindowRequest
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.row_keys import RowKeys
 from iotdb_cluster.storage.shards.copies import PinnedShard
@@ -40,7 +40,6 @@ __all__ = [
     "AnyCompactionJob",
     "AnyFlushJob",
     "DeviceRows",
-    "DeviceTotals",
     "ExpectedShard",
     "FileInfo",
     "MergeRequest",
@@ -54,7 +53,9 @@ __all__ = [
     "StagedShard",
     "Store",
     "StoreOptions",
+    "SummarizedRows",
     "ValueBounds",
+    "WindowRequest",
     "describe_chunk_file",
     "digest_of",
     "expired_up_to",

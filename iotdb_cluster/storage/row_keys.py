@@ -72,6 +72,12 @@ class RowKeys:
         mask[mask.copy()] = self._keys.take(self._keys.searchsorted(keys), mode="clip") == keys
         return mask
 
+    def overlaps_each(self, indexes: Int64Array, lows: Int64Array, highs: Int64Array) -> BoolArray:
+        """Return whether the set has a row of `devices[indexes[i]]` with lows[i] <= time <= highs[i], for each i."""
+        first_keys = indexes * len(self.times)
+        begins = self._keys.searchsorted(first_keys + self.times.searchsorted(lows))
+        return begins < self._keys.searchsorted(first_keys + self.times.searchsorted(highs, "right"))
+
     @cached_property
     def encoded(self) -> str:
         """The set as text, for a manifest. This is a stored format."""

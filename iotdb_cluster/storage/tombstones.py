@@ -184,6 +184,11 @@ class TimeRangeSet:
         result: BoolArray = (index < len(self.lows)) & (self.lows[inside] <= highs)
         return result
 
+    def contains_each(self, lows: Int64Array, highs: Int64Array) -> BoolArray:
+        """Return a mask of the intervals [lows[i], highs[i]] that are inside one range. The set must not be empty."""
+        index = self.lows.searchsorted(lows, "right") - 1
+        return (index >= 0) & (self.highs[index] >= highs)
+
     def mask(self, times: Int64Array) -> BoolArray:
         """Return a mask of the timestamps that are inside any range."""
         if len(self.lows) == 1:

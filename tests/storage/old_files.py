@@ -17,6 +17,7 @@ from crc32c import crc32c
 from iotdb_cluster.common.columns import Column, TextColumn, native, offsets_of
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk import layout
+from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, pack_nested
 from iotdb_cluster.storage.codecs.pages import encode_bits, encode_values
@@ -55,6 +56,30 @@ def _names(names: Iterable[str]) -> bytes:
     return np.array(list(map(len, encoded)), "<u4").tobytes() + b"".join(encoded)
 
 
+class _TotalsWriter:
+    """Writes the device totals of version 4. Each call of `add` has all rows of one device."""
+
+    def __init__(self) -> None:
+        self._devices: list[RowSet] = []
+
+    def add(self, _: Any, rows: RowSet) -> None:
+        self._devices.append(rows)
+
+    def finish(self, write: Callable[[bytes], int], columns: Sequence[int]) -> bytes:
+        spans = [np.array([rows.times[end] for rows in self._devices]) for end in (0, -1)]
+        sections = [b"".join(pack_nested(encode_values(DataType.INT64, times, LEVEL)) for times in spans)]
+        for number in columns:
+            blocks = np.zeros(len(self._devices), BLOCK)
+            for index, rows in enumerate(self._devices):
+                if (column := rows.columns[number]) is not None and column.value_count:
+                    kind = column.type
+                    values = None if kind is DataType.TEXT else native(column.present()[1])[None]
+                    blocks[index] = block_statistics(kind, values, rows.times[column.mask()], np.array([0]))[0, 0]
+            sections.append(pack_blocks(kind, blocks, *spans, LEVEL))
+        records = [(write(data), len(data), crc32c(data)) for data in sections]
+        return bytes([layout.HAS_TOTALS]) + np.array(records, layout.SECTION).tobytes()
+
+
 class _OldWriter(ChunkWriter):
     def __init__(self, form: OldFormat, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options | {"version": form.version, "page_filters": form.version == 4})
@@ -76,7 +101,7 @@ class _OldWriter(ChunkWriter):
         self, names: Sequence[str], series: Sequence[SeriesKey], slices: Iterable[Any], **options: Any
     ) -> Iterator[None]:
         separate: dict[str, list[RowSet]] = {}
-        others = []
+        others: dict[int, list[RowSet]] = {}
         for devices, counts, rows in slices:
             starts = offsets_of(counts).tolist()
             for index, number in enumerate(devices.tolist()):
@@ -84,12 +109,22 @@ class _OldWriter(ChunkWriter):
                 if self.version == 2 or self._form.has_row_groups(names[number]):
                     separate.setdefault(names[number], []).append(own)
                 else:
-                    others.append((devices[index : index + 1], counts[index : index + 1], own))
+                    others.setdefault(number, []).append(own)
         for device, parts in separate.items():
             rows = concat_row_sets(parts)
             for begin in range(0, len(rows), self._form.group_rows):
                 self._write_row_group(device, series, rows[begin : begin + self._form.group_rows])
-        return super().write_multi_device_groups(names, series, others, **options)
+        whole = [
+            (np.array([number]), np.array([sum(map(len, parts))]), concat_row_sets(parts))
+            for number, parts in others.items()
+        ]
+        return super().write_multi_device_groups(names, series, whole, **options)
+
+    def _statistics_writer(self, series: Sequence[SeriesKey], with_summaries: bool, density: float) -> Any:
+        del density
+        if self.version < layout.STATISTICS_VERSION:
+            return None
+        return StatisticsWriter(series, _TotalsWriter() if with_summaries else None)
 
     def _page(self, count: int, codec: int = 0, data: bytes = b"") -> tuple[int, ...]:
         return self._out.append(data) if data else 0, len(data), crc32c(data), count, codec, CODEC_VERSION, 0

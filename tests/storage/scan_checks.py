@@ -14,14 +14,15 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage import (
     DeviceRows,
-    DeviceTotals,
     ShardReader,
+    SummarizedRows,
     ValueBounds,
+    WindowRequest,
     scan_devices,
     scan_shards,
     summarize_shards,
 )
-from iotdb_cluster.storage.statistics.blocks import from_bits
+from iotdb_cluster.storage.statistics.states import Needs, Partials, concat, stored_needs, take
 from tests.support.text_conditions import random_text_condition
 
 Cells = dict[tuple[int, int], list[Any]]  # by device position and time
@@ -108,36 +109,61 @@ class ScanCheck:
         starts = [self.low, *sorted(rng.sample(times, min(len(times), rng.choice([0, 0, 2]))))]
         ends = np.array([*(start - 1 for start in starts[1:]), self.high])
         counts_only = rng.random() < 0.3
-        options = {"counts_only": counts_only, "slice_cells": 30 if len(starts) % 2 else 1 << 20}
-        results = list(summarize_shards(*self.arguments[:3], np.array(starts), ends, **options))
+        needs = [Needs.COUNT if counts_only else stored_needs(kind) for _, kind in self.wanted]
+        request = WindowRequest(np.array(starts), ends, needs, with_times=not counts_only or len(starts) == 1)
+        results = list(summarize_shards(*self.arguments[:3], request, slice_cells=30 if len(starts) % 2 else 1 << 20))
         actual = cells_of(rows for rows in results if isinstance(rows, DeviceRows))
-        assert repr(actual) == repr({key: expected.get(key) for key in actual})
+        for key, row in actual.items():
+            for needed, cell, expected_cell in zip(needs, row, expected[key], strict=True):
+                assert repr(cell) == repr(expected_cell) if needed else (cell is None) == (expected_cell is None)
         others: dict[tuple[int, int], dict[int, list[Any]]] = {}
         for (position, time), row in expected.items():
             if (position, time) not in actual:
                 others.setdefault((position, int(ends.searchsorted(time))), {})[time] = row
         entries: dict[tuple[int, int], list[tuple[Any, int]]] = {}
-        for totals in (totals for totals in results if isinstance(totals, DeviceTotals)):
-            for index, key in enumerate(zip(totals.devices.tolist(), totals.windows.tolist(), strict=True)):
-                entries.setdefault(key, []).append((totals, index))
+        for piece in (piece for piece in results if isinstance(piece, SummarizedRows)):
+            columns = [piece.states(number, needed) for number, needed in enumerate(needs)]
+            for index, key in enumerate(zip(piece.devices.tolist(), piece.windows.tolist(), strict=True)):
+                entries.setdefault(key, []).append((columns, index))
         for key in others.keys() | entries.keys():
-            rows, parts = others.get(key, {}), entries.get(key, [])
-            for number, (_, kind) in enumerate(self.wanted):
-                series = {time: row[number] for time, row in rows.items() if row[number] is not None}
-                assert sum(totals.counts[number][index] for totals, index in parts) == len(series)
-                if series and not counts_only:
-                    blocks = np.array([totals.blocks[number][index] for totals, index in parts])
-                    _check_blocks(kind, blocks[blocks["count"] > 0], series)
+            for number in range(len(needs)):
+                series = {time: row[number] for time, row in others.get(key, {}).items() if row[number] is not None}
+                parts = [
+                    take(states, slice(index, index + 1))
+                    for columns, index in entries.get(key, [])
+                    if (states := columns[number]) is not None and states.count[index]
+                ]
+                assert sum(part.count[0] for part in parts) == len(series)
+                if series and request.with_times:
+                    _check_states(concat(parts), series)
+        self.check_counts(expected)
+
+    def check_counts(self, expected: Cells) -> None:
+        """Check the numbers of values in one window, of each device or of all together."""
+        merges = self.rng.random() < 0.5
+        request = WindowRequest(
+            np.array([self.low]), np.array([self.high]), [Needs.COUNT] * len(self.wanted), False, merges
+        )
+        counts = np.zeros((len(self.wanted), len(self.arguments[1])), np.int64)
+        for piece in summarize_shards(*self.arguments[:3], request):
+            for number, own in enumerate(counts):
+                if isinstance(piece, DeviceRows):
+                    np.add.at(own, piece.devices.repeat(np.diff(piece.starts)), piece.columns[number].mask())
+                elif (states := piece.states(number, Needs.COUNT)) is not None:
+                    np.add.at(own, piece.devices, states.count)
+        for (position, _), row in expected.items():
+            counts[:, position] -= [cell is not None for cell in row]
+        assert not (counts.sum(axis=1) if merges else counts).any()
 
 
-def _check_blocks(kind: DataType, blocks: Any, series: dict[int, Any]) -> None:
-    assert (blocks["first_time"].min(), blocks["last_time"].max()) == (min(series), max(series))
-    for end in ("first", "last") if kind is not DataType.TEXT else ():
-        assert repr(from_bits(kind, blocks[end]).tolist()) == repr([series[t] for t in blocks[f"{end}_time"].tolist()])
-    if kind.is_numeric:
-        for name, extreme in (("min", min), ("max", max)):
-            stored = extreme(from_bits(kind, blocks[name]).tolist(), key=_java_order)
-            assert repr(stored) == repr(extreme(series.values(), key=_java_order))
+def _check_states(states: Partials, series: dict[int, Any]) -> None:
+    assert (states.first_time.min(), states.last_time.max()) == (min(series), max(series))
+    if states.first is not None:
+        for values, times in (states.first, states.first_time), (states.last, states.last_time):
+            assert repr(values.tolist()) == repr([series[time] for time in times.tolist()])
+    if states.sum_hi is not None:
+        for values, extreme in (states.low, min), (states.high, max):
+            assert repr(extreme(values.tolist(), key=_java_order)) == repr(extreme(series.values(), key=_java_order))
         if all(abs(value) < 1e15 for value in series.values()):
-            total = math.fsum([*blocks["sum_hi"], *blocks["sum_lo"]])
+            total = math.fsum([*states.sum_hi, *states.sum_lo])
             assert math.isclose(total, math.fsum(series.values()), rel_tol=1e-15, abs_tol=1e-12)

@@ -117,7 +117,7 @@ def test_aggregation_reads_only_the_pages_at_window_edges() -> None:
     store.write(SHARD, 1, 1, [tablet(np.arange(200_000))])
     store_model.flush(store)
     with store.reader(SHARD) as reader:
-        statistics_of([reader], [(DEVICE, "a", DOUBLE)], np.array([0]), np.array([5]))
+        statistics_of([reader], [(DEVICE, "a", DOUBLE)], np.array([0]), np.array([59_999]))
         before = disk.reads
         actual = statistics_of([reader], [(DEVICE, "a", DOUBLE)], np.array([MIN]), np.array([MAX]))
         assert disk.reads == before

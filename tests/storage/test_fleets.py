@@ -14,14 +14,16 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import (
-    DeviceTotals,
     ShardId,
     Store,
+    SummarizedRows,
+    WindowRequest,
     describe_chunk_file,
     scan_devices,
     summarize_shards,
 )
 from iotdb_cluster.storage.rows.device_names import DeviceNames, GrowingNames
+from iotdb_cluster.storage.statistics.states import Needs
 from iotdb_cluster.storage.tombstones import Tombstone
 from tests.storage import store_model
 
@@ -165,11 +167,12 @@ def test_counts_use_stored_totals_for_files_that_do_not_overlap(fleet: Fleet) ->
         series = [[fleet.model.points.get((device, *key), {}) for key in wanted] for device in devices]
         for low, high, counted in ((0, 100, (10, 20, 60, 70)), (15, 75, (60, 70))):
             counts = np.zeros(len(devices), np.int64)
-            for piece in summarize_shards(
-                [reader], devices, wanted, np.array([low]), np.array([high]), counts_only=True
-            ):
-                if isinstance(piece, DeviceTotals):
-                    counts[piece.devices] += sum(piece.counts)
+            request = WindowRequest(
+                np.array([low, high]), np.array([high - 1, high]), [Needs.COUNT] * 2, with_times=False
+            )
+            for piece in summarize_shards([reader], devices, wanted, request):
+                if isinstance(piece, SummarizedRows):
+                    counts[piece.devices] += sum(piece.states(number, Needs.COUNT).count for number in range(2))
                 else:
                     assert not np.isin(piece.times, counted).any()
                     counts[piece.devices] += np.add.reduceat(sum(c.mask() for c in piece.columns), piece.starts[:-1])

@@ -18,20 +18,22 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import (
-    DeviceTotals,
     ScanCounters,
     ShardId,
     Store,
+    SummarizedRows,
     ValueBounds,
+    WindowRequest,
     describe_chunk_file,
     scan_devices,
     scan_shards,
     statistics_disabled,
     summarize_shards,
 )
-from iotdb_cluster.storage.chunk import layout, multi_device_reader, multi_device_statistics
+from iotdb_cluster.storage.chunk import layout, multi_device_reader, multi_device_statistics, summary_writer
 from iotdb_cluster.storage.codecs.numbers import decode_numbers, encode_lines
-from iotdb_cluster.storage.read import computed_totals, shard_scan
+from iotdb_cluster.storage.read import shard_scan, summarizer
+from iotdb_cluster.storage.statistics.states import Needs
 from tests.storage import store_model
 from tests.storage.old_files import OldFormat, old_files
 from tests.storage.scan_checks import Cells, ScanCheck, cells_of
@@ -81,9 +83,10 @@ class History:
     def summarized(self, low: int = 0) -> list[int]:
         """Compare all shards with the model; return how many values of `a` each device has in totals."""
         readers, counts = list(map(self.store.reader, self.store.shards())), np.zeros(6, np.int64)
-        for totals in summarize_shards(readers, DEVICES, WANTED, np.array([low]), np.array([END])):
-            if isinstance(totals, DeviceTotals):
-                counts[totals.devices] += totals.counts[0]
+        request = WindowRequest(np.array([low]), np.array([END]), [Needs.SUM] * 2)
+        for piece in summarize_shards(readers, DEVICES, WANTED, request):
+            if isinstance(piece, SummarizedRows) and (states := piece.states(0, Needs.SUM)) is not None:
+                np.add.at(counts, piece.devices, states.count)
         ScanCheck(readers, DEVICES, WANTED, low, END, random.Random(self.index)).run(self.model.points)
         for reader in readers:
             reader.close()
@@ -108,9 +111,8 @@ class History:
 def history() -> Iterator[History]:
     with (
         patch.object(layout, "MULTI_DEVICE_PAGE_ROWS", 4),
-        patch.multiple(
-            multi_device_statistics, TOTALS_DEVICE_ROWS_MIN=4, TOTALS_GROUP_ROWS_MIN=4, TOTALS_SHARE_MAX=100
-        ),
+        patch.multiple(summary_writer, SEGMENT_ROWS_MIN=4, GROUP_ROWS_MIN=4),
+        patch.multiple(summarizer, REPLACED_ROWS_MIN=0, REPLACED_SHARE_MIN=0),
         patch("iotdb_cluster.storage.maintenance.jobs.PAGE_ROWS", 4),
     ):
         yield History()
@@ -189,9 +191,10 @@ def test_counts_subtract_deleted_rows_without_decoding_times_again(history: Hist
             history.store.reader(SHARD) as reader,
             patch.object(multi_device_reader.MultiDeviceGroup, "times") as times,
         ):
-            (totals,) = summarize_shards([reader], DEVICES, WANTED, np.array([0]), np.array([END]), counts_only=True)
+            request = WindowRequest(np.array([0]), np.array([END]), [Needs.COUNT] * 2, with_times=False)
+            (totals,) = summarize_shards([reader], DEVICES, WANTED, request)
         expected = [len(history.model.points.get((device, *WANTED[0]), ())) for device in DEVICES]
-        assert totals.counts[0].tolist() == expected
+        assert totals.states(0, Needs.COUNT).count.tolist() == expected
         assert not times.called
 
 
@@ -200,7 +203,6 @@ def test_counts_subtract_deleted_rows_without_decoding_times_again(history: Hist
 def test_deletion_masks_match_the_model(history: History, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(multi_device_reader, "ROWS_PER_STEP", 17)
     monkeypatch.setattr(shard_scan, "SMALL_PIECE_CELLS", 8)
-    monkeypatch.setattr(computed_totals, "GROUP_ROWS_MIN", 1 if seed > 2 else END)
     rng, values = random.Random(seed), [1.0, -2.5, None if seed % 2 else 7.0]
     history.write([(n, time, rng.random(), rng.choice(values)) for n in range(6) for time in TIMES])
     for step in range(8):
@@ -216,27 +218,7 @@ def test_deletion_masks_match_the_model(history: History, seed: int, monkeypatch
         history.write([(rng.randrange(6), low + 1, 3.0, 4.0)])
 
 
-@pytest.mark.parametrize("stored_rows_min", [4, END], ids=["stored totals", "no stored totals"])
-def test_repeated_aggregates_use_totals_without_the_deleted_rows(history: History, stored_rows_min: int) -> None:
-    with patch.object(multi_device_statistics, "TOTALS_GROUP_ROWS_MIN", stored_rows_min):
-        history.fill()
-    with (
-        patch.multiple(computed_totals, GROUP_ROWS_MIN=1, ROWS_PER_STEP=20),
-        patch.object(shard_scan, "SMALL_PIECE_CELLS", 8),
-    ):
-        history.summarized()
-        assert history.summarized() == [12] * 6
-        history.delete(".*", 50, 60)
-        assert [history.summarized() for _ in range(2)] == [[0] * 6, [10] * 6]
-        history.delete(r".*d1\..*", 0, END)
-        history.write([(3, 10, 8.0, None)])
-        assert [history.summarized() for _ in range(2)] == [[0] * 6, [10, 0, 10, 0, 10, 10]]
-        assert history.summarized(low=1) == [0] * 6
-        history.delete(r".*\.a", 0, 0)
-        assert [history.summarized() for _ in range(2)] == [[0] * 6] * 2
-
-
-def test_totals_of_a_shared_file_require_all_of_its_shards(history: History) -> None:
+def test_summaries_of_a_shared_file_require_all_shards_that_they_span(history: History) -> None:
     other, history.store.shared_shards_min = ShardId(1, 1), 2
     history.store.open_shard(other, (1, 2))
     history.write([(0, 1_000, 5.0, 5.0)], other)
@@ -244,7 +226,7 @@ def test_totals_of_a_shared_file_require_all_of_its_shards(history: History) -> 
     assert history.summarized() == [13, 12, 12, 12, 12, 12]
     history.store.drop_shard(other)
     history.model.delete(".*", 1_000, END)
-    assert history.summarized() == [0] * 6
+    assert history.summarized() == [0, 12, 12, 12, 12, 12]
 
 
 @pytest.mark.slow
@@ -300,10 +282,10 @@ def test_the_file_tool_prints_bounds_and_totals(history: History) -> None:
 
 @pytest.mark.parametrize("wrong", ["bounds", "totals"])
 def test_the_file_tool_finds_wrong_statistics(history: History, wrong: str) -> None:
-    totals = multi_device_statistics.column_totals
+    totals = summary_writer.segment_states
     faults = {
         "bounds": patch.object(multi_device_statistics.StatisticsWriter, "add_value_page"),
-        "totals": patch.object(multi_device_statistics, "column_totals", lambda *arguments: totals(*arguments)[::-1]),
+        "totals": patch.object(summary_writer, "segment_states", lambda column, *rest: totals(column[::-1], *rest)),
     }
     with faults[wrong]:
         history.fill()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from fractions import Fraction
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -16,9 +17,9 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store, StoreOptions
-from iotdb_cluster.storage.chunk import reader as chunk_reader
-from iotdb_cluster.storage.statistics.blocks import BLOCK, block_statistics, to_bits, total_of_blocks, total_of_points
+from iotdb_cluster.storage.chunk.summary_writer import segment_states
 from iotdb_cluster.storage.statistics.extremes import segment_bounds
+from iotdb_cluster.storage.statistics.states import States, merge_states
 from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
 
@@ -89,7 +90,9 @@ def test_statistics_of_several_series_and_shards_read_together_match_the_model(
 ) -> None:
     rng = random.Random(seed)
     if seed % 2:  # as if the files were large
-        monkeypatch.setattr(chunk_reader, "SMALL_FILE_BYTES", 0)
+        monkeypatch.setattr("iotdb_cluster.storage.chunk.summary_writer.SEGMENT_ROWS_MIN", 1)
+        monkeypatch.setattr("iotdb_cluster.storage.chunk.summary_writer.GROUP_ROWS_MIN", 1)
+        monkeypatch.setattr("iotdb_cluster.storage.read.summarizer.REPLACED_ROWS_MIN", -1_000)
     disk = SimulatedDisk(random.Random(seed))
     store = Store.open(disk, "/s", OPTIONS)
     points: dict[Any, dict[int, float]] = {series: {} for series in SERIES}
@@ -126,20 +129,8 @@ def test_statistics_of_several_series_and_shards_read_together_match_the_model(
         check(rng, store, points)
 
 
-@pytest.mark.parametrize("kind", [kind for kind in DataType if kind is not DataType.TEXT])
-def test_single_point_total_equals_its_block_statistics(kind: DataType) -> None:
-    rng = random.Random(int(kind))
-    for _ in range(50):
-        column = Column.of(kind, [store_model.random_value(rng, kind)])
-        times = np.array([rng.randrange(-5, 5)])
-        block = block_statistics(kind, column.values[None, :], times, np.zeros(1, np.int64))
-        total = total_of_points(column, times)
-        assert total is not None
-        assert total.block == block.tobytes(), column.values
-
-
 @given(st.data())
-def test_merged_block_statistics_equal_those_of_all_their_points(data: st.DataObject) -> None:
+def test_merged_summaries_equal_those_of_all_their_points(data: st.DataObject) -> None:
     kind = data.draw(st.sampled_from([DataType.INT32, DataType.INT64, DataType.FLOAT, DataType.DOUBLE]))
     width = 32 if kind in (DataType.INT32, DataType.FLOAT) else 64
     if kind in (DataType.INT32, DataType.INT64):
@@ -149,16 +140,15 @@ def test_merged_block_statistics_equal_those_of_all_their_points(data: st.DataOb
     values = np.array(data.draw(st.lists(cells, min_size=2, max_size=20)), kind.dtype)
     times = np.arange(len(values), dtype=np.int64)
     cuts = sorted(data.draw(st.sets(st.integers(1, len(values) - 1), max_size=5)))
-    parts = block_statistics(kind, values[None, :], times, np.array([0, *cuts]))[0]
-    exact = sum(Fraction(float(value)) for value in values.tolist())  # sums take all numbers as doubles
-    actual = np.frombuffer(total_of_blocks(kind, parts).block, BLOCK)[0]
-    assert (actual["count"], actual["first_time"], actual["last_time"]) == (len(values), 0, len(values) - 1)
-    bits = [int(cell) for cell in to_bits(values)]
-    assert (actual["first"], actual["last"]) == (bits[0], bits[-1])
-    least, greatest = segment_bounds(values, np.zeros(1, np.int64))
-    assert (actual["min"], actual["max"]) == (to_bits(least)[0], to_bits(greatest)[0])
-    if not np.isfinite(actual["sum_hi"]):
-        assert abs(exact) > 1e308 or not np.isfinite(parts["sum_hi"]).all()
+    parts = segment_states(Column(kind, values), times, np.array([0, *cuts, len(values)])).partials
+    exact = sum(map(Fraction, values.tolist()))
+    with patch("iotdb_cluster.storage.statistics.sums.SCALAR_PAIRS_MAX", data.draw(st.sampled_from([0, 128]))):
+        actual = merge_states(States(np.zeros(len(parts), np.int64), parts)).partials
+    assert (actual.count[0], actual.first_time[0], actual.last_time[0]) == (len(values), 0, len(values) - 1)
+    expected = values[:1], values[-1:], *segment_bounds(values, np.zeros(1, np.int64))
+    assert np.array([actual.first, actual.last, actual.low, actual.high]).tobytes() == np.array(expected).tobytes()
+    if not np.isfinite(actual.sum_hi[0]):
+        assert abs(exact) > 1e308 or not np.isfinite(parts.sum_hi).all()
         return
-    error = abs(Fraction(float(actual["sum_hi"])) + Fraction(float(actual["sum_lo"])) - exact)
+    error = abs(Fraction(actual.sum_hi.item()) + Fraction(actual.sum_lo.item()) - exact)
     assert error <= Fraction(1, 1 << 80) * sum(abs(Fraction(cell)) for cell in values.tolist())

@@ -11,12 +11,12 @@ from iotdb_cluster.query.requests import Aggregate, AggregateOutput, DevicePart,
 from iotdb_cluster.query.shard_reads import aggregation
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard
 from iotdb_cluster.storage import ShardReader
-from iotdb_cluster.storage.statistics.blocks import stored_needs
 from iotdb_cluster.storage.statistics.states import (
     Needs,
     Partials,
     dense,
     state_kind,
+    stored_needs,
 )
 
 

@@ -3,16 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import NamedTuple, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, Int64Array, offsets_of
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, offsets_of
 from iotdb_cluster.common.tunables import tunable
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation import partials
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.storage import DeviceRows
-from iotdb_cluster.storage.statistics.states import StateKind, States, concat_states, merge_states
+from iotdb_cluster.storage.statistics.states import (
+    Needs,
+    Partials,
+    StateKind,
+    States,
+    concat_states,
+    merge_states,
+    reduce_points,
+    sparse,
+)
+from iotdb_cluster.storage.statistics.sums import binned_sums
 
 # From this many rows per device and window, window edges are found by binary search.
 BISECTED_ROWS_MIN = tunable(16, tests=(1,), statistics=4)
@@ -129,18 +141,42 @@ def _segments_by_row(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> 
     return WindowSegments(rows, bounds, devices, windows[bounds[:-1]])
 
 
-class GroupRuns(NamedTuple):
-    """Rows sorted by key (group * windows + window): the rows `order[bounds[i]:bounds[i + 1]]` have `keys[i]`."""
+class BinnedRows:
+    """Rows whose aggregation key (group * windows + window) is `keys[bins[i]]`, in any order."""
 
-    order: Int64Array
-    bounds: Int64Array
-    keys: Int64Array
+    def __init__(self, bins: Int64Array, keys: Int64Array) -> None:
+        self._bins = bins
+        self._all_keys = keys
+        self._counts = np.bincount(bins, minlength=len(keys))
+        self.keys = keys[self._counts > 0]
+        self.bounds = offsets_of(self._counts[self._counts > 0])  # of each key's rows in `order`
+
+    @cached_property
+    def order(self) -> Int64Array:
+        """The row numbers, sorted by key."""
+        return self._bins.astype(np.uint16).argsort(kind="stable")
+
+    def reduce(self, column: Column, needs: Needs) -> States:
+        """Compute a state without times for each key that has a value. Counts and most sums need no sort."""
+        if needs in Needs.SUM:
+            bins, counts = self._bins, self._counts
+            if column.valid is not None:
+                bins = bins[column.valid]
+                counts = np.bincount(bins, minlength=len(counts))
+            states = Partials(DataType.INT64, counts, *np.zeros((2, len(counts)), np.int64))
+            if not needs:
+                return sparse(self._all_keys, states)
+            values = np.asarray(column.values if column.valid is None else column.values[column.valid])
+            if len(values) and (sums := binned_sums(values, bins, counts)) is not None:
+                states.sum_hi, states.sum_lo = sums
+                return sparse(self._all_keys, states)
+        return reduce_points(None, column[self.order], self.bounds, self.keys, needs)
 
 
-def sort_by_group(rows: DeviceRows, groups: Int64Array, starts: Int64Array, ends: Int64Array) -> GroupRuns | None:
-    """Sort rows by group and window, or return None if a state per device and window is cheaper.
+def bin_by_group(rows: DeviceRows, groups: Int64Array, starts: Int64Array, ends: Int64Array) -> BinnedRows | None:
+    """Assign each row its group and window, or return None if a state per device and window is cheaper.
 
-    `groups` has the group of each device. The requirements of `segments_of` apply. A run is not in time order.
+    `groups` has the group of each device. The requirements of `segments_of` apply.
     """
     if len(starts) == 1 or len(rows) < SORTED_ROWS_MIN:
         return None
@@ -155,16 +191,10 @@ def sort_by_group(rows: DeviceRows, groups: Int64Array, starts: Int64Array, ends
         return None
     if (starts[first + 1 : stop] - 1 != ends[first : stop - 1]).any() or rows.times.min() < starts[first]:
         return None  # rows may lie between the windows
-    local_keys = _window_indexes(rows.times, starts.item(first), ends[first:stop]).astype(np.uint16)
+    bins = _window_indexes(rows.times, starts.item(first), ends[first:stop])
     if len(present) > 1:
-        local_keys += (ranks * width).astype(np.uint16).repeat(np.diff(rows.starts))
-    order = local_keys.argsort(kind="stable")
-    bounds = np.append(
-        local_keys.searchsorted(np.arange(len(present) * width, dtype=np.uint16), sorter=order), len(rows)
-    )
-    (filled,) = np.diff(bounds).nonzero()
-    keys = present[filled // width] * len(starts) + filled % width + first
-    return GroupRuns(order, np.append(bounds[filled], len(rows)), keys)
+        bins += (ranks * width).repeat(np.diff(rows.starts))
+    return BinnedRows(bins, np.add.outer(present * len(starts), np.arange(first, stop)).ravel())
 
 
 # --- merging ----------------------------------------------------------------------------------------------------------

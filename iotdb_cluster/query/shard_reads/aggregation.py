@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from itertools import combinations
 
 import numpy as np
@@ -11,7 +12,7 @@ from msgspec import structs
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.common.sparse_columns import SparseColumn, stacks_of, take_rows_of
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, segments_of, sort_by_group
+from iotdb_cluster.query.aggregation.device_states import StateCollector, StatesByKind, bin_by_group, segments_of
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.devices.pages import batch_of
 from iotdb_cluster.query.expressions.serialization import expression_from_json
@@ -30,22 +31,26 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.expressions import reads_time
 from iotdb_cluster.storage import (
     DeviceRows,
-    DeviceTotals,
     ScanCounters,
     ShardReader,
+    SummarizedRows,
+    WindowRequest,
+    round_values,
     statistics_enabled,
     summarize_shards,
 )
 from iotdb_cluster.storage.rows.packed_names import names_at
-from iotdb_cluster.storage.statistics.blocks import block_states, blocks_suffice, inexact_blocks
 from iotdb_cluster.storage.statistics.states import (
     Needs,
     Partials,
+    States,
     dense,
+    merge_adjacent,
     reduce_points,
     reduce_stack,
     run_starts,
     sparse,
+    stored_needs,
 )
 
 LAYER_STATES_MAX = 1 << 16  # series times shards whose time ranges are compared at a time
@@ -130,12 +135,12 @@ class _Aggregation:
     def _reduce(self, part: DevicePart, groups: Int64Array, rows: DeviceRows, compute: _Compute | None = None) -> None:
         """Add the states of one slice of a scan."""
         request = self._request
-        runs = None if request.with_times else sort_by_group(rows, groups, request.starts, request.ends)
+        runs = None if request.with_times else bin_by_group(rows, groups, request.starts, request.ends)
         if runs is None:
             rows, bounds, devices, windows = segments_of(rows, request.starts, request.ends)
             keys = groups[devices] * self._window_count + windows
         else:
-            _, bounds, keys = runs
+            bounds, keys = runs.bounds, runs.keys
         if not len(rows):
             return
         times = rows.times if request.with_times else None
@@ -146,16 +151,14 @@ class _Aggregation:
             _hide_lower_layers(columns, positions)
         sparse_outputs = []
         for output in interruptible(part.outputs):
-            position, needs, output_index = output
+            position, needs, _ = output
             column = columns[position]
             if isinstance(column, SparseColumn):
                 if len(column.rows):
                     sparse_outputs.append(output)
                 continue
-            if runs is not None and (needs or column.valid is not None):
-                column = column[runs.order]  # counting a column without nulls needs only the bounds
-            states = reduce_points(times, column, bounds, keys + output_index * self._window_count, needs)
-            self.collector.add((states.partials.type, needs), states)
+            states = reduce_points(times, column, bounds, keys, needs) if runs is None else runs.reduce(column, needs)
+            self._collect(output, states)
         if sparse_outputs:
             chosen: Sequence[Column | None] = [columns[output.position] for output in sparse_outputs]
             chosen = chosen if runs is None else take_rows_of(chosen, runs.order)
@@ -180,60 +183,56 @@ class _Aggregation:
                 states = reduce_stack(times, stack, runs, keys, needs)
                 self.collector.add((states.partials.type, needs), states)
 
-    def _add_summary(self, readers: Sequence[ShardReader], part: DevicePart) -> None:
-        """Aggregate a part from stored per-device totals and the remaining rows. Scan instead if a sum is inexact."""
-        attempt = _Aggregation(self._shards, self._request, self._counters)
-        is_exact = attempt._try_summary(readers, part)
-        by_kind = attempt.collector.result()
-        if is_exact:
-            for kind, states in by_kind.items():
-                self.collector.add(kind, states)
-        else:
-            self._add_rows(part)
+    def _collect(self, output: AggregateOutput, states: States) -> None:
+        keys = states.keys + output.output_index * self._window_count
+        self.collector.add((states.partials.type, output.needs), States(keys, states.partials))
 
-    def _try_summary(self, readers: Sequence[ShardReader], part: DevicePart) -> bool:
-        """Add a part's states from stored totals and uncovered rows. Return False as soon as a sum is inexact."""
-        request, groups, presence_only = self._request, groups_of(part), _presence_only(part)
+    def _add_summary(self, readers: Sequence[ShardReader], part: DevicePart) -> None:
+        """Aggregate a part from stored summaries, and from the rows that they do not cover."""
+        request = self._request
+        groups = groups_of(part)
+        presence_only = _presence_only(part)
+        needs = [Needs.COUNT] * len(part.measurements)
+        for output in part.outputs:
+            needs[output.position] |= output.needs
         expired = int(request.ends.searchsorted(part.visible_from))
-        summary = summarize_shards(
-            *(readers, part.devices, columns_of(part)),
-            *(np.maximum(request.starts[expired:], part.visible_from), request.ends[expired:]),
-            counts_only=not request.with_times and len(presence_only) == len(part.measurements),
-            presence_only=presence_only,
-            slice_cells=slice_cells_max(),
-            with_times=self._with_times,
-            counters=self._counters,
+        windows = WindowRequest(
+            np.maximum(request.starts[expired:], part.visible_from),
+            request.ends[expired:],
+            needs,
+            request.with_times,
+            merges_devices=not np.count_nonzero(groups != groups[:1]),
+        )
+        pieces = summarize_shards(
+            readers, part.devices, columns_of(part), windows, slice_cells=slice_cells_max(), counters=self._counters
         )
         with Reservation("the rows of a scan") as reservation:
-            for piece in interruptible(summary):
-                self._counters.rows_read += _row_count(piece)
-                if not isinstance(piece, DeviceTotals):
+            for piece in interruptible(pieces):
+                if isinstance(piece, SummarizedRows):
+                    self._counters.rows_read += piece.row_count
+                    self._add_states(part, groups[piece.devices] * self._window_count + piece.windows + expired, piece)
+                else:
+                    self._counters.rows_read += len(piece)
                     reservation.resize(SLICE_COPIES * batch_of(piece).nbytes)
                     self._reduce(part, groups, round_rows(piece, part, presence_only))
-                    continue
-                keys = groups[piece.devices] * self._window_count + piece.windows + expired
-                if not piece.blocks:
-                    self._add_counts(part, keys, piece)
-                elif not self._try_totals(part, keys, piece):
-                    return False
-        return True
 
-    def _add_counts(self, part: DevicePart, keys: Int64Array, totals: DeviceTotals) -> None:
-        begin = run_starts(keys)
-        keys, times = keys[begin], np.zeros(len(begin), np.int64)
-        for position, needs, output_index in interruptible(part.outputs):
-            states = Partials(DataType.INT64, np.add.reduceat(totals.counts[position], begin), times, times)
-            self.collector.add((states.type, needs), sparse(keys + output_index * self._window_count, states))
+    def _add_states(self, part: DevicePart, keys: Int64Array, summarized: SummarizedRows) -> None:
+        for output in interruptible(part.outputs):
+            if (stored := summarized.states(output.position, output.needs)) is not None:
+                states = merge_adjacent(sparse(keys, stored))
+                rounded = _round_states(states.partials, part.measurements[output.position].decimals)
+                self._collect(output, States(states.keys, rounded))
 
-    def _try_totals(self, part: DevicePart, keys: Int64Array, totals: DeviceTotals) -> bool:
-        for position, needs, output_index in interruptible(part.outputs):
-            measurement, blocks = part.measurements[position], totals.blocks[position]
-            if inexact_blocks(measurement.type, needs, blocks) is not None:
-                return False
-            states = block_states(measurement.type, blocks, needs, measurement.decimals)
-            states.count = totals.counts[position]
-            self.collector.add((states.type, needs), sparse(keys + output_index * self._window_count, states))
-        return True
+
+def _round_states(states: Partials, decimals: int | None) -> Partials:
+    """Round the values of states without sums. Rounding is monotonic, so the extremes remain the extremes."""
+    if decimals is None:
+        return states
+    low, high, first, last = (
+        None if values is None else round_values(np.asarray(values), decimals)
+        for values in (states.low, states.high, states.first, states.last)
+    )
+    return replace(states, low=low, high=high, first=first, last=last)
 
 
 def _layer_overlaps(shards: Sequence[ReadableShard], windows: Aggregate, part: DevicePart) -> BoolArray:
@@ -261,14 +260,11 @@ def _hide_lower_layers(columns: list[Column], positions: Sequence[int]) -> None:
         is_covered = is_covered | column.mask()
 
 
-def _row_count(piece: DeviceTotals | DeviceRows) -> int:
-    return len(piece) if isinstance(piece, DeviceRows) else max(int(counts.sum()) for counts in piece.counts)
-
-
 def _statistics_suffice(part: DevicePart, output: AggregateOutput) -> bool:
     """Return whether stored statistics are enough to compute an output."""
     measurement = part.measurements[output.position]
-    return blocks_suffice(measurement.type, output.needs, measurement.decimals)
+    sums_rounded_values = measurement.decimals is not None and Needs.SUM in output.needs
+    return output.needs in stored_needs(measurement.type) and not sums_rounded_values
 
 
 def _presence_only(part: DevicePart) -> set[int]:

@@ -15,14 +15,16 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import FileSystem, file_checksum
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
-from iotdb_cluster.storage.chunk.multi_device_statistics import column_totals
 from iotdb_cluster.storage.chunk.page_filters import WORD_BYTES, filter_admits, probes_of
 from iotdb_cluster.storage.chunk.reader import ChunkFile, text_presence
 from iotdb_cluster.storage.chunk.row_groups import RowGroup
+from iotdb_cluster.storage.chunk.summaries import Summaries
+from iotdb_cluster.storage.chunk.summary_writer import segment_states
 from iotdb_cluster.storage.codecs.ids import Codec
 from iotdb_cluster.storage.disk.durable import open_file
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.statistics.blocks import BLOCK, block_statistics, from_bits
+from iotdb_cluster.storage.statistics.blocks import BLOCK, block_statistics, from_bits, largest_magnitude
+from iotdb_cluster.storage.statistics.states import Partials, sparse, stored_needs
 from iotdb_cluster.storage.types import NO_POSITION, FileInfo
 
 SUM_TOLERANCE = 2.0**-70  # per value, relative to the largest
@@ -120,7 +122,8 @@ def _describe_multi_device_group(group: MultiDeviceGroup, check: bool, blocks: b
         "first_time": group.first_time,
         "last_time": group.last_time,
         "columns": len(head.columns),
-        "device_totals": group.has_totals,
+        "device_totals": group.summaries is not None,
+        "segments": len(group.summaries or ()),
     }
     for page, record in enumerate(head.times.tolist()):
         yield _describe_page("times", page, record) | _page_bounds(group, None, page)
@@ -133,12 +136,31 @@ def _describe_multi_device_group(group: MultiDeviceGroup, check: bool, blocks: b
             yield _describe_page(name, page, values) | (_page_bounds(group, key, page) if values[1] else {})
             if bitmap[1]:
                 yield _describe_page(f"{name} (bitmap)", page, bitmap)
-        totals = group.totals(key) if blocks and group.has_totals else np.zeros(0, BLOCK)
-        for index in np.flatnonzero(totals["count"]).tolist():
-            description = {"what": "block", "of": name, "number": index, "device": names[group.devices[index]]}
-            yield description | _statistics(key[1], totals[index : index + 1])
+        if blocks and group.summaries is not None:
+            yield from _describe_summaries(group, group.summaries, key)
     if check:
         _check_multi_device_group(group)
+
+
+def _describe_summaries(group: MultiDeviceGroup, summaries: Summaries, key: SeriesKey) -> Iterator[dict[str, Any]]:
+    states = summaries.states(key, stored_needs(key[1]), slice(0, len(summaries)))
+    devices = group.devices[group.starts[1:].searchsorted(summaries.segments.offsets[:-1], "right")]
+    fields = _exact_fields(states) | ({} if states.sum_hi is None else {"sum": states.sum_hi})
+    for number in np.flatnonzero(states.count).tolist():
+        description = {
+            "what": "block",
+            "of": key[0],
+            "number": number,
+            "device": group.names.names[devices.item(number)],
+        }
+        yield description | {name: array.item(number) for name, array in fields.items()}
+
+
+def _exact_fields(states: Partials) -> dict[str, Array]:
+    """Return the fields of states, except their sums, by the names under which they are printed."""
+    names = "count", "first_time", "last_time", "first", "last", "min", "max"
+    arrays = states.count, states.first_time, states.last_time, states.first, states.last, states.low, states.high
+    return {name: np.asarray(array) for name, array in zip(names, arrays, strict=True) if array is not None}
 
 
 def _page_bounds(group: MultiDeviceGroup, key: SeriesKey | None, page: int) -> dict[str, Any]:
@@ -202,8 +224,8 @@ def _check_multi_device_group(group: MultiDeviceGroup) -> None:
                 bits = group.pages.page_filter(group.head.values[group.head.columns[key]].item(page))
                 if not _is_covered(column, bits):
                     raise _mismatch(group, f"bits of the filter of page {page} of {key[0]}")
-    if group.has_totals:
-        _check_totals(group, times)
+    if group.summaries is not None:
+        _check_summaries(group, group.summaries, times)
 
 
 def _is_covered(column: Column, page_filter: bytes) -> bool:
@@ -214,23 +236,30 @@ def _is_covered(column: Column, page_filter: bytes) -> bool:
     return isinstance(strings, TextColumn) and bool(filter_admits(page_filter, probes_of(strings)).all())
 
 
-def _check_totals(group: MultiDeviceGroup, times: Array) -> None:
-    starts, rows = group.starts, slice(0, len(times))
-    if not np.array_equal(group.spans(np.arange(len(group.devices))), (times[starts[:-1]], times[starts[1:] - 1])):
+def _check_summaries(group: MultiDeviceGroup, summaries: Summaries, times: Array) -> None:
+    offsets, firsts, lasts = summaries.segments
+    fit_devices = (np.diff(offsets) > 0).all() and np.isin(group.starts, offsets).all()
+    if not fit_devices or not np.array_equal((firsts, lasts), (times[offsets[:-1]], times[offsets[1:] - 1])):
         raise _mismatch(group, "time spans")
+    rows = slice(0, len(times))
     for key in group.keys:
         column = text_presence(group, key, rows) if key[1] is DataType.TEXT else group.column(key, rows)
-        stored, expected = group.totals(key), column_totals(column, times, starts)
-        pairs = [(stored[name], expected[name]) for name in ("count", "first_time", "last_time", "first", "last")]
-        sums_match = True
-        if key[1].is_numeric:
-            pairs += [(from_bits(key[1], stored[name]), from_bits(key[1], expected[name])) for name in ("min", "max")]
-            largest = np.maximum(*(np.abs(bound.astype(np.float64)) for bound, _ in pairs[-2:]))
-            with np.errstate(all="ignore"):  # the writer may have added a device's values in several steps
-                error = (stored["sum_hi"] - expected["sum_hi"]) + (stored["sum_lo"] - expected["sum_lo"])
-                sums_match = not (np.abs(error) > largest * stored["count"] * SUM_TOLERANCE).any()
-        if not sums_match or not all(np.array_equal(left, right, equal_nan=True) for left, right in pairs):
+        expected = segment_states(column or Column.nulls(key[1], len(times)), times, offsets)
+        stored = sparse(np.arange(len(firsts)), summaries.states(key, stored_needs(key[1]), slice(0, len(firsts))))
+        pairs = zip(_exact_fields(stored.partials).values(), _exact_fields(expected.partials).values(), strict=True)
+        are_equal = all(np.array_equal(*pair, equal_nan=True) for pair in ((stored.keys, expected.keys), *pairs))
+        if not are_equal or (summaries.has_exact_sums(key) and _sums_differ(stored.partials, expected.partials)):
             raise _mismatch(group, f"totals of {key[0]}")
+
+
+def _sums_differ(stored: Partials, expected: Partials) -> bool:
+    """Return whether two arrays of states have sums that differ by more than the method of adding explains."""
+    if stored.sum_hi is None or stored.sum_lo is None or expected.sum_hi is None or expected.sum_lo is None:
+        return False
+    with np.errstate(all="ignore"):
+        largest = largest_magnitude(np.asarray(stored.low), np.asarray(stored.high))
+        error = (stored.sum_hi - expected.sum_hi) + (stored.sum_lo - expected.sum_lo)
+        return bool((np.abs(error) > largest * stored.count * SUM_TOLERANCE).any())
 
 
 def _mismatch(group: MultiDeviceGroup, what: str) -> CorruptData:

@@ -94,6 +94,9 @@ MULTI_DEVICE_RECORD = struct.Struct("<QIIIIQqq")
 # The head of a multi-device group: the numbers of columns and pages.
 MULTI_DEVICE_HEAD = struct.Struct("<II")
 
+# What follows the page bounds in the head of a multi-device group. Releases up to 0.6 wrote device totals.
+HAS_ONLY_BOUNDS, HAS_TOTALS, HAS_SUMMARIES = 0, 1, 2
+
 # the location and CRC32C of device totals
 SECTION = np.dtype([("offset", "<u8"), ("length", "<u4"), ("crc", "<u4")])
 

@@ -6,13 +6,14 @@ from bisect import bisect_right
 from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import pairwise
 from typing import Any
 
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, concat_values, offsets_of
-from iotdb_cluster.common.errors import CorruptData, InvariantViolation
+from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS, SparseColumn, concat_optional, is_sparse
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
@@ -22,11 +23,11 @@ from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.index import DeviceDirectory
 from iotdb_cluster.storage.chunk.multi_device_statistics import MultiDeviceStatistics
 from iotdb_cluster.storage.chunk.pages import NO_BITMAP, FieldReader, PageReader, PageRecord
+from iotdb_cluster.storage.chunk.summaries import ArraySummaries, Summaries, device_totals
 from iotdb_cluster.storage.rows.device_set import RowIndex, ValuedRows, row_count
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, without_empty_columns
 from iotdb_cluster.storage.rows.time_index import TimeIndex
-from iotdb_cluster.storage.statistics.blocks import unpack_blocks
 from iotdb_cluster.storage.tombstones import TimeRangeSet
 
 ENTRY_BYTES = 300  # memory of a cache entry besides its arrays
@@ -318,43 +319,33 @@ class MultiDeviceGroup:
             self.cache_index("times", index, index.nbytes + self.starts.nbytes + ENTRY_BYTES)
         return index
 
-    @property
-    def has_totals(self) -> bool:
-        return self.head.statistics is not None and len(self.head.statistics.totals) > 0
-
-    def _totals_section(self, number: int) -> bytes:
-        if self.head.statistics is None:
-            raise InvariantViolation(f"{self.pages.path}: table group {self.number} has no totals")
-        offset, length, crc = self.head.statistics.totals.item(number)
-        return self.pages.read(offset, length, crc, "a section of device totals")
+    @cached_property
+    def summaries(self) -> Summaries | None:
+        """The aggregation states of the group's segments, if the file has them."""
+        head = self.head
+        if head.statistics is not None and len(head.statistics.summaries):
+            return ArraySummaries(self.pages, head.statistics.summaries, head.columns, head.page_starts[-1])
+        if head.statistics is not None and len(head.statistics.totals):
+            return device_totals(self.pages, head.statistics.totals, head.columns, self.starts)
+        return None
 
     def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
         key = self.pages.path, "spans", self.number
         if len(self.devices) == 1 or not (
-            self.has_totals or self.pages.cache.find(key) or self._is_worth_indexing(indexes)
+            self.summaries is not None or self.pages.cache.find(key) or self._is_worth_indexing(indexes)
         ):
             return np.full(len(indexes), self.first_time), np.full(len(indexes), self.last_time)
 
         def load() -> tuple[list[Int64Array], int]:
-            count = len(self.devices)
-            if not self.has_totals:
-                ends = self.starts[:-1], self.starts[1:] - 1
-                return [self.times(rows).copy() for rows in ends], 16 * count + ENTRY_BYTES
-            fields = FieldReader(self._totals_section(0), self.pages.path)
-            return [fields.integers(count), fields.integers(count)], 16 * count + ENTRY_BYTES
+            size = 16 * len(self.devices) + ENTRY_BYTES
+            if self.summaries is None:
+                return [self.times(rows).copy() for rows in (self.starts[:-1], self.starts[1:] - 1)], size
+            segments = self.summaries.segments
+            bounds = segments.offsets.searchsorted(self.starts)
+            return [segments.firsts[bounds[:-1]], segments.lasts[bounds[1:] - 1]], size
 
         firsts, lasts = self.pages.cache.get(key, load)
         return firsts[indexes], lasts[indexes]
-
-    def totals(self, key: SeriesKey) -> Array:
-        """Return each device's statistics for a column, as BLOCK records. Requires `has_totals`."""
-
-        def load() -> tuple[Array, int]:
-            data = self._totals_section(1 + self.head.columns[key])
-            blocks = unpack_blocks(key[1], data, *self.spans(np.arange(len(self.devices))))
-            return blocks, blocks.nbytes + ENTRY_BYTES
-
-        return self.pages.cache.get((self.pages.path, "device totals", self.number, key), load, evict_first=True)
 
     def steps(self) -> list[slice]:
         """Divide all rows into ranges of bounded size."""

@@ -93,8 +93,8 @@ class MultiDeviceWriter:
     def append(self, devices: Int64Array, counts: Int64Array, rows: RowSet) -> None:
         """Append `counts[i]` rows for each `devices[i]`. The first device may be the last of the previous call."""
         continues = self.rows > 0 and self.continues(int(devices[0]))
-        if self._statistics is not None:
-            self._statistics.add_devices(counts, rows, continues=continues)
+        if self._statistics is not None and self._statistics.summaries is not None:
+            self._statistics.summaries.add(counts, rows)
         if continues:
             self._counts[-1][-1] += counts[0]
             devices, counts = devices[1:], counts[1:]
@@ -216,7 +216,7 @@ class MultiDeviceWriter:
                 bytes([self._keys[number][1] for number in used]),
                 np.array(pages, layout.PAGE).tobytes(),
                 np.array(sizes, "<i8").tobytes(),
-                b"" if self._statistics is None else self._statistics.finish(self._write, used, self._page_bytes),
+                b"" if self._statistics is None else self._statistics.finish(self._write, used),
             )
         )
         packed: bytes = lz4.block.compress(plain, store_size=False)

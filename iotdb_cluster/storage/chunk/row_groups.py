@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import NamedTuple
 
 import numpy as np
@@ -18,13 +19,13 @@ from iotdb_cluster.storage.chunk.index import FileIndex
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup, MultiDeviceHead
 from iotdb_cluster.storage.chunk.multi_device_statistics import MultiDeviceStatistics
 from iotdb_cluster.storage.chunk.pages import FieldReader, PageReader
+from iotdb_cluster.storage.chunk.summaries import BlockSummaries, Segments, Summaries
 from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.statistics.blocks import from_bits, unpack_blocks
 from iotdb_cluster.storage.types import Position
 
 SKIPPED_LOOKUPS_MIN = 1_000  # opening a row group costs about as much as looking up this many names
-_NO_SECTIONS = np.empty(0, layout.SECTION)
 
 
 class RowGroupHead(NamedTuple):
@@ -153,8 +154,15 @@ class RowGroup(MultiDeviceGroup):
             Memo(descriptions.text_bytes),
             cell_counts,
             stored.page_offsets,
-            MultiDeviceStatistics(stored.page_times, Memo(descriptions.value_bounds), _NO_SECTIONS),
+            MultiDeviceStatistics(stored.page_times, Memo(descriptions.value_bounds)),
         )
+
+    @cached_property
+    def summaries(self) -> Summaries:
+        stored = self.descriptions.head
+        rows = stored.page_offsets.item(-1)
+        segments = Segments(np.append(np.arange(0, rows, stored.block_rows), rows), *stored.block_times)
+        return BlockSummaries(len(segments.firsts), lambda: segments, self.descriptions.blocks)
 
     def held_cells(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array:
         total: int = self.starts.item(-1)

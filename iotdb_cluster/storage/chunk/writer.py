@@ -17,6 +17,7 @@ from iotdb_cluster.storage.chunk.index import encode_directory
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
 from iotdb_cluster.storage.chunk.multi_device_writer import LONG_PAGE_SECONDS_MAX, LongPages, MultiDeviceWriter
 from iotdb_cluster.storage.chunk.page_filters import TextPages
+from iotdb_cluster.storage.chunk.summary_writer import SummaryWriter
 from iotdb_cluster.storage.codecs.numbers import EncodingHints
 from iotdb_cluster.storage.disk.durable import SyncedWriter
 from iotdb_cluster.storage.rows.row_set import RowSet
@@ -64,6 +65,7 @@ class ChunkWriter:
         self._out = _ChunkOutput(files, path)
         self._level = level
         self.hints: EncodingHints = {}
+        self._summary_hints: EncodingHints = {}
         self.text_pages = TextPages(self._out.append, with_filters=page_filters)
         self._multi_device_groups: list[tuple[layout.MultiDeviceRecord, Int64Array, Int64Array]] = []
         self.directory: tuple[bytes, list[int]] = b"", []  # set by `finish`: its bytes, and the device count per group
@@ -90,7 +92,7 @@ class ChunkWriter:
         series: Sequence[tuple[str, DataType]],
         slices: Iterable[tuple[Int64Array, Int64Array, RowSet]],
         *,
-        with_totals: bool,
+        with_summaries: bool,
         density: float = 1.0,
     ) -> Iterator[None]:
         """Write rows of many devices as multi-device groups. Yields after each slice.
@@ -105,17 +107,12 @@ class ChunkWriter:
                 self._multi_device_groups.append(group.finish())
                 group = None
             if group is None:
-                statistics = (
-                    StatisticsWriter(series, with_totals=with_totals)
-                    if self.version >= layout.STATISTICS_VERSION
-                    else None
-                )
                 group = MultiDeviceWriter(
                     self._out.append,
                     series,
                     self._level,
                     self.hints,
-                    statistics,
+                    self._statistics_writer(series, with_summaries, density),
                     density,
                     self.text_pages,
                     self._long_pages,
@@ -124,6 +121,13 @@ class ChunkWriter:
             yield
         if group is not None:
             self._multi_device_groups.append(group.finish())
+
+    def _statistics_writer(
+        self, series: Sequence[tuple[str, DataType]], with_summaries: bool, density: float
+    ) -> StatisticsWriter | None:
+        if with_summaries and self.version >= layout.SUMMARIES_VERSION:
+            return StatisticsWriter(series, SummaryWriter(series, self.ticks_per_second, density, self._summary_hints))
+        return StatisticsWriter(series, None)
 
     def _write_directory(self) -> bytes:
         """Write the device directory; return the part of the index that describes the multi-device groups."""

@@ -132,7 +132,7 @@ class NumberEncoder:
             if len(encoded[1]) <= GROWTH_MAX * self._expected * len(values):
                 return encoded
         sample = _sample(values, self._level)
-        exponent = _exponent_of(sample) if values.dtype.kind == "f" else None
+        exponent = decimals_of(sample) if values.dtype.kind == "f" else None
         key = (self._name, kind, (exponent, _likely_order(sample)))
         if self._name and is_first and not is_short and key in self._hints:
             plan, expected = self._hints[key]
@@ -245,7 +245,7 @@ def _likely_order(values: Array) -> int:
     return int(steps < spread)
 
 
-def _exponent_of(sample: Array) -> int | None:
+def decimals_of(sample: Array) -> int | None:
     """Return the fewest decimals that represent nearly all values exactly, or None if there is no such number."""
     numbers = sample[:: max(1, len(sample) // 64)].astype(np.float64)
     with np.errstate(all="ignore"):

@@ -16,6 +16,7 @@ from iotdb_cluster.common.sparse_columns import is_sparse
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
+from iotdb_cluster.storage.chunk.summaries import Summaries, device_segments
 from iotdb_cluster.storage.latest.bounds import SearchBounds
 from iotdb_cluster.storage.read.device_scan import SLICE_CELLS
 from iotdb_cluster.storage.read.latest_cache import ENTRY_BYTES, LatestCache
@@ -24,7 +25,7 @@ from iotdb_cluster.storage.read.skipping import statistics_enabled
 from iotdb_cluster.storage.read.sources import ScanPiece
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows, group_starts, row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.statistics.blocks import from_bits
+from iotdb_cluster.storage.statistics.states import Needs, take
 
 # the last strings of a multi-device group are cached if they are expected to be smaller
 CACHED_TEXT_BYTES_MAX = 4 * MIB
@@ -140,9 +141,10 @@ def _edge(
     """Return the row (None if it is not read), time and cell of the last or first value of some devices."""
     if not isinstance(device_set, MultiDeviceGroup):
         return _read_edge(device_set, key, indexes, first)
-    if device_set.has_totals and key[1] is not DataType.TEXT and statistics_enabled():
-        blocks, end = device_set.totals(key).take(indexes), "first" if first else "last"
-        return None, blocks[f"{end}_time"].copy(), Column(key[1], from_bits(key[1], blocks[end]), blocks["count"] > 0)
+    if device_set.summaries is not None and key[1] is not DataType.TEXT and statistics_enabled():
+        return None, *_summarized_edge(
+            device_set.summaries, key, (device_set.starts[indexes], device_set.starts[1:][indexes]), first
+        )
     cache_key = device_set.pages.path, device_set.number, first
     is_full = device_set.cell_count(key) == device_set.starts.item(-1)
     times_key = cache_key, "times", None if is_full else key  # columns without nulls have the same times
@@ -154,6 +156,20 @@ def _edge(
         cache.put(times_key, times, ENTRY_BYTES + times.nbytes)
         cache.put((cache_key, key), column, ENTRY_BYTES + column.values.nbytes + len(column))
     return None, times[indexes], column[indexes]
+
+
+def _summarized_edge(
+    summaries: Summaries, key: SeriesKey, row_bounds: tuple[Int64Array, Int64Array], first: bool
+) -> tuple[Int64Array, Column]:
+    """Return the time and the cell of the last or first value of the devices with these rows."""
+    begins, counts = device_segments(summaries.segments, *row_bounds)
+    states = summaries.states(key, Needs.ENDS, begins if first else begins + counts - 1)
+    if not states.count.all():
+        states = summaries.states(key, Needs.ENDS, row_ranges(begins, counts))
+        bounds = offsets_of(counts)
+        states = take(states, _marked_row(states.count > 0, counts, first=first).clip(bounds[:-1], bounds[1:] - 1))
+    times, values = (states.first_time, states.first) if first else (states.last_time, states.last)
+    return times, Column(key[1], np.asarray(values), states.count > 0)
 
 
 def _is_worth_caching(group: MultiDeviceGroup, key: SeriesKey, wanted_devices: int) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 from iotdb_cluster.common.columns import Int64Array
-from iotdb_cluster.storage.chunk.multi_device_statistics import are_totals_worthwhile
+from iotdb_cluster.storage.chunk.summary_writer import are_summaries_worthwhile
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.read.inventory import Inventory, InventoryGroup
 from iotdb_cluster.storage.rows.row_set import RowSet
@@ -30,7 +30,7 @@ def rewrite(
 
     row_counts = inventory.row_counts()
     for group in inventory.groups():
-        with_totals = are_totals_worthwhile(row_counts[group.positions] * group.density)
+        with_summaries = are_summaries_worthwhile(row_counts[group.positions] * group.density)
         yield from writer.write_multi_device_groups(
-            inventory.names, group.keys, group_rows(group), with_totals=with_totals, density=group.density
+            inventory.names, group.keys, group_rows(group), with_summaries=with_summaries, density=group.density
         )

@@ -17,13 +17,15 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
-from iotdb_cluster.storage.chunk.multi_device_statistics import are_totals_worthwhile
+from iotdb_cluster.storage.chunk.summary_writer import are_summaries_worthwhile
+from iotdb_cluster.storage.read.segments import SelectedSegments, may_overlap
 from iotdb_cluster.storage.read.selection import LocatedDevices
 from iotdb_cluster.storage.read.sources import ScanSource, reporting_corruption
-from iotdb_cluster.storage.rows.device_set import group_starts, intersection, row_ranges
+from iotdb_cluster.storage.rows.device_set import DeviceSetRows, group_starts, intersection, row_ranges
 from iotdb_cluster.storage.rows.packed_names import names_at
 
-COMPARED_SOURCES_MAX = tunable(12, tests=(1,))  # up to this many overlapping sources are compared pair by pair
+COMPARED_SOURCES_MAX = tunable(256, tests=(1,))  # up to this many overlapping sources are compared pair by pair, ...
+COMPARED_PAIRS_PER_SOURCE = 6  # ... if they form at most this many overlapping pairs each
 # A query for fewer of a source's devices merges them instead of comparing all timestamps.
 COMPARED_SHARE_MIN = tunable(1 / 32, tests=(0, 2))
 COMPARED_ROWS_PER_STEP = tunable(1 << 18, tiny_pages=10)
@@ -62,8 +64,10 @@ def overlap_groups(located: Sequence[LocatedDevices]) -> Iterator[OverlapGroup]:
 
 
 def _split_by_overlap(members: list[LocatedDevices]) -> OverlapGroup:
-    if len(members) == 1:
-        return OverlapGroup(members, []) if members[0].source.distinct else OverlapGroup([], members)
+    ranges = sorted((item.positions.item(0), item.positions.item(-1)) for item in members)
+    if all(left[1] < right[0] for left, right in pairwise(ranges)):  # as in the groups of one file
+        independent = [item for item in members if item.source.distinct]
+        return OverlapGroup(independent, [item for item in members if not item.source.distinct])
     spans = []
     for item in interruptible(members):
         with reporting_corruption(item.source.readers):
@@ -73,9 +77,9 @@ def _split_by_overlap(members: list[LocatedDevices]) -> OverlapGroup:
         return OverlapGroup(members, [])
     masks = list(map(np.logical_or, masks, _overlaps_earlier(spans[::-1])[::-1]))
     suspects = [number for number, mask in enumerate(masks) if mask.any()]
-    if len(suspects) <= COMPARED_SOURCES_MAX and any(_is_worth_comparing(members[number]) for number in suspects):
+    if pairs := _pairs_to_compare(members, suspects):
         masks = [np.zeros_like(mask) for mask in masks]
-        for left, right in interruptible(combinations(suspects, 2)):
+        for left, right in interruptible(pairs):
             in_left, in_right = _conflicts(spans[left], spans[right])
             masks[left][in_left] = masks[right][in_right] = True
     group = OverlapGroup([], [])
@@ -84,6 +88,16 @@ def _split_by_overlap(members: list[LocatedDevices]) -> OverlapGroup:
         group.independent.extend(item.where(~needs_merge))
         group.overlapping.extend(item.where(needs_merge))
     return group
+
+
+def _pairs_to_compare(members: Sequence[LocatedDevices], suspects: list[int]) -> list[tuple[int, int]]:
+    """Return all pairs of the suspects that may have a row in common, or none if comparing them would not pay."""
+    if len(suspects) > COMPARED_SOURCES_MAX or not any(_is_worth_comparing(members[number]) for number in suspects):
+        return []
+    pairs = [
+        pair for pair in interruptible(combinations(suspects, 2)) if may_overlap(members[pair[0]], members[pair[1]])
+    ]
+    return pairs if len(pairs) <= COMPARED_PAIRS_PER_SOURCE * len(suspects) else []
 
 
 def _overlaps_earlier(spans: Sequence[_Spans]) -> list[BoolArray]:
@@ -103,7 +117,7 @@ def _is_worth_comparing(located: LocatedDevices) -> bool:
     return (
         is_wide
         and isinstance(device_set, MultiDeviceGroup)
-        and (device_set.has_totals or are_totals_worthwhile(np.diff(device_set.starts)))
+        and (device_set.summaries is not None or are_summaries_worthwhile(np.diff(device_set.starts)))
     )
 
 
@@ -130,21 +144,43 @@ def _common_times(left: ScanSource, right: ScanSource) -> tuple[BoolArray, int]:
     (listed,) = (numbers >= 0).nonzero()
     in_listed, in_second = intersection(numbers[listed], second.devices)
     in_first = listed[in_listed]
-    origin = min(first.first_time, second.first_time)
-    width = max(first.last_time, second.last_time) - origin + 1
-
-    def keys(source: ScanSource, indexes: Int64Array) -> Int64Array:
-        begins = source.device_set.starts[indexes]
-        counts = source.device_set.starts[indexes + 1] - begins
-        with reporting_corruption(source.readers):
-            times = source.device_set.times(row_ranges(begins, counts))
-        return times - origin + (np.arange(len(indexes)) * width).repeat(counts)
-
+    low, high = max(first.first_time, second.first_time), min(first.last_time, second.last_time)
     rows = np.diff(first.starts)[in_first] + np.diff(second.starts)[in_second]
     for begin, end in pairwise(group_starts(rows.cumsum() // COMPARED_ROWS_PER_STEP).tolist()):
-        indexes = in_first[begin:end]
-        if width * len(indexes) <= INT64_MAX:
-            left_keys = keys(left, indexes)
-            indexes = indexes[left_keys[intersection(left_keys, keys(right, in_second[begin:end]))[0]] // width]
-        common[indexes] = True
+        positions = np.arange(end - begin)
+        if (width := high - low + 1) * len(positions) <= INT64_MAX:
+            sides = (
+                LocatedDevices(left, positions, in_first[begin:end]),
+                LocatedDevices(right, positions, in_second[begin:end]),
+            )
+            small, large = sorted(sides, key=lambda side: _rows_per_device(side.source.device_set))
+            keys = _row_keys(small, low, high, None)
+            others = _row_keys(large, low, high, keys) if len(keys) else keys
+            positions = keys[intersection(keys, others)[0]] // width
+        common[in_first[begin + positions]] = True
     return common, common.nbytes + ENTRY_BYTES
+
+
+def _rows_per_device(rows: DeviceSetRows) -> float:
+    return int(rows.starts[-1]) / len(rows.devices)
+
+
+def _row_keys(located: LocatedDevices, low: int, high: int, near: Int64Array | None) -> Int64Array:
+    """Return ascending keys of the device and time of rows from `low` to `high`, at least of those among `near`."""
+    rows, width = located.source.device_set, high - low + 1
+    with reporting_corruption(located.source.readers):
+        owners = located.positions
+        begins, ends = rows.rows_around(located.indexes, low, high)
+        if near is not None and isinstance(rows, MultiDeviceGroup) and rows.summaries is not None:
+            selected = SelectedSegments.of(located, rows.summaries, low, high)
+            devices, offsets = np.divmod(near, width)
+            touched = selected.overlapped(devices, offsets + low, offsets + low)
+            owners, numbers = selected.owners[touched], selected.numbers[touched]
+            begins, ends = rows.summaries.segments.offsets[[numbers, numbers + 1]]
+        (present,) = (ends > begins).nonzero()
+        if not len(present):
+            return present
+        counts = (ends - begins)[present]
+        times = rows.times(row_ranges(begins[present], counts))
+    keys: Int64Array = times - low + (owners[present] * width).repeat(counts)
+    return keys[(times >= low) & (times <= high)]

@@ -6,11 +6,12 @@ import numpy as np
 
 from iotdb_cluster.common.columns import pick
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.storage.read.device_totals import DeviceTotals
 from iotdb_cluster.storage.read.inventory import Inventory
 from iotdb_cluster.storage.read.live_devices import is_empty
 from iotdb_cluster.storage.read.shard_scan import summarize_shards
+from iotdb_cluster.storage.read.summarizer import SummarizedRows, WindowRequest
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
+from iotdb_cluster.storage.statistics.states import Needs
 
 
 def count_points(reader: SnapshotReader) -> int:
@@ -22,10 +23,11 @@ def count_points(reader: SnapshotReader) -> int:
     total = 0
     for group in inventory.groups():
         devices = pick(inventory.names, group.positions)
-        columns = range(len(group.keys))
-        for part in summarize_shards([reader], devices, group.keys, *window, counts_only=True, presence_only=columns):
-            if isinstance(part, DeviceTotals):
-                total += sum(int(counts.sum()) for counts in part.counts)
+        request = WindowRequest(*window, [Needs.COUNT] * len(group.keys), with_times=False, merges_devices=True)
+        for part in summarize_shards([reader], devices, group.keys, request):
+            if isinstance(part, SummarizedRows):
+                columns = (part.states(number, Needs.COUNT) for number in range(len(group.keys)))
+                total += sum(int(states.count.sum()) for states in columns if states is not None)
             else:
                 total += sum(len(part) if column.valid is None else int(column.valid.sum()) for column in part.columns)
     return total

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Generator, Iterator, Sequence
 from contextlib import nullcontext
 
 from iotdb_cluster.common.cache import grown
-from iotdb_cluster.common.columns import Int64Array, offsets_of
+from iotdb_cluster.common.columns import offsets_of
 from iotdb_cluster.common.limits import PAGE_CACHE_BYTES
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
@@ -23,7 +23,6 @@ from iotdb_cluster.storage.read.device_scan import (
     ordered_rows,
     scan_pieces,
 )
-from iotdb_cluster.storage.read.device_totals import DeviceTotals, Summarizer
 from iotdb_cluster.storage.read.overlap import OverlapGroup, overlap_groups
 from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.skipping import PageSkipper, statistics_enabled
@@ -33,6 +32,7 @@ from iotdb_cluster.storage.read.sources import (
     scan_sources,
     shard_batches,
 )
+from iotdb_cluster.storage.read.summarizer import SummarizedRows, Summarizer, WindowRequest
 from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
@@ -69,26 +69,21 @@ def summarize_shards(
     readers: Sequence[SnapshotReader],
     devices: Sequence[str],
     wanted: Sequence[SeriesKey],
-    starts: Int64Array,
-    ends: Int64Array,
+    windows: WindowRequest,
     *,
-    counts_only: bool = False,
-    presence_only: Collection[int] = (),
     slice_cells: int | None = None,
     counters: ScanCounters | None = None,
-    with_times: bool = True,
-) -> Iterator[DeviceTotals | DeviceRows]:
-    """Yield each live point from `starts[0]` to `ends[-1]` once: in totals if possible, otherwise as a row.
+) -> Iterator[SummarizedRows | DeviceRows]:
+    """Yield each live point from the first window to the last once: summarized if possible, otherwise in a row.
 
-    The windows `starts[i] <= time <= ends[i]` are disjoint and ascending. Totals have unrounded sums and no strings.
-    With `counts_only` they have neither values nor times, and are available for every multi-device group. If there are
-    many columns, those that are mostly null may be sparse.
+    Rows lack the values of columns that are only counted, and times that are not needed. If there are many columns,
+    those that are mostly null may be sparse.
     """
-    skipper = PageSkipper.of(wanted, int(starts[0]), int(ends[-1]), presence_only, (), counters)
-    summarizer = Summarizer(wanted, starts, ends, counts_only, skipper.counters)
-    return _ShardScan(skipper, summarizer if statistics_enabled() else None, slice_cells, with_times).run(
-        readers, devices
-    )
+    counted = {number for number, needs in enumerate(windows.needs) if not needs}
+    skipper = PageSkipper.of(wanted, windows.starts.item(0), windows.ends.item(-1), counted, (), counters)
+    summarizer = Summarizer(wanted, windows, skipper.counters) if statistics_enabled() else None
+    with_times = windows.with_times or len(windows.starts) > 1
+    return _ShardScan(skipper, summarizer, slice_cells, with_times).run(readers, devices)
 
 
 def scan_cost(readers: Sequence[SnapshotReader], devices: Sequence[str], low: int, high: int, limit: int) -> int:
@@ -103,6 +98,10 @@ def scan_cost(readers: Sequence[SnapshotReader], devices: Sequence[str], low: in
             begins, ends = source.row_bounds(indexes, low, high)
             cost += int((ends - begins).sum())
     return cost
+
+
+def _total_cells(scan: MultiDeviceScan) -> int:
+    return sum(int(cells.sum()) for cells in scan.cells(scan.located))
 
 
 def _edge_cells(scan: MultiDeviceScan) -> int:
@@ -135,48 +134,58 @@ class _ShardScan:
         self._small: list[ScanPiece] = []
         self._small_cells = 0
 
-    def run(self, readers: Sequence[SnapshotReader], devices: Sequence[str]) -> Iterator[DeviceTotals | DeviceRows]:
+    def run(self, readers: Sequence[SnapshotReader], devices: Sequence[str]) -> Iterator[SummarizedRows | DeviceRows]:
         # One device is stored in order, and planning each shard pays only if that saves reading many columns.
-        if len(devices) == 1 and not self._reads_sparse:
+        if len(devices) == 1 and not self._reads_sparse and self._summarizer is None:
             yield from ordered_rows(readers, devices, self._skipper, self._slice_cells)
             return
         selection, batches = ScanSelection(devices), shard_batches(readers)
         for batch in interruptible(batches):
             scan = MultiDeviceScan.of(batch, selection, self._skipper, self._slice_cells)
             scan = scan._replace(keeps_sparse=self._reads_sparse)
-            total = int(scan.device_cells().sum())
-            located = list(scan.located)
-            groups = [OverlapGroup([], located)] if self._merges_all(located, total) else list(overlap_groups(located))
-            # A scan that exceeds the page cache would only evict the pages of other queries.
-            query_cells = (total + _edge_cells(scan)) * len(batches) * _scans_per_query(scan)
-            cached = 8 * query_cells <= grown(PAGE_CACHE_BYTES)
+            groups = [OverlapGroup([], list(scan.located))] if self._merges_all(scan) else overlap_groups(scan.located)
+            unread = []
             for overlap_group in groups:
-                yield from self._read_overlap_group(scan, overlap_group, cached)
+                independent = yield from self._summarize(overlap_group.independent, ())
+                overlapping = yield from self._summarize(overlap_group.overlapping, overlap_group.overlapping)
+                if independent or overlapping:
+                    unread.append(self._skipper.narrow(OverlapGroup(independent, overlapping)))
+            scan = scan._replace(located=[item for group in unread for items in group for item in items])
+            # A scan that exceeds the page cache would only evict the pages of other queries.
+            query_cells = (_total_cells(scan) + _edge_cells(scan)) * len(batches) * _scans_per_query(scan)
+            for overlap_group in unread:
+                yield from self._read_overlap_group(scan, overlap_group, 8 * query_cells <= grown(PAGE_CACHE_BYTES))
         yield from self._flush()
 
-    def _merges_all(self, located: Sequence[LocatedDevices], cells: int) -> bool:
-        """Return whether merging these rows costs less than finding out which of them overlap."""
-        if len(located) < 2 or cells >= SMALL_PIECE_CELLS or self._skipper.filters:
+    def _merges_all(self, scan: MultiDeviceScan) -> bool:
+        """Return whether merging all rows costs less than finding out which of them overlap."""
+        if len(scan.located) < 2 or self._skipper.filters:
             return False
-        return self._summarizer is None or not any(
-            self._summarizer.applies_to(item.source.device_set) for item in located
-        )
+        if self._summarizer is not None and any(map(self._summarizer.applies_to, scan.located)):
+            return False
+        return _total_cells(scan) < SMALL_PIECE_CELLS
+
+    def _summarize(
+        self, located: list[LocatedDevices], overlapping: Sequence[LocatedDevices]
+    ) -> Generator[SummarizedRows, None, list[LocatedDevices]]:
+        """Yield the usable summaries of sources, and return their other rows."""
+        if self._summarizer is None:
+            return located
+        unread = []
+        for item in interruptible(located):
+            summarized, remaining = self._summarizer.split(item, overlapping)
+            unread += remaining
+            if summarized is not None:
+                yield summarized
+        return unread
 
     def _read_overlap_group(
         self, scan: MultiDeviceScan, overlap_group: OverlapGroup, cached: bool
-    ) -> Iterator[DeviceTotals | DeviceRows]:
-        independent, overlapping = self._skipper.narrow(overlap_group)
-        if statistics_enabled():
-            independent = [with_deletion_mask(item, scan.wanted) for item in independent]
+    ) -> Iterator[DeviceRows]:
+        independent, overlapping = overlap_group
         for item in independent:
-            totals, remaining = (None, [item]) if self._summarizer is None else self._summarizer.split(item)
-            if totals is not None:
-                yield totals
-            for part in remaining:
-                if self._summarizer is not None and (totals := self._summarizer.compute(part)) is not None:
-                    yield totals
-                else:
-                    yield from self._read_independent(scan, part, cached)
+            masked = with_deletion_mask(item, scan.wanted) if statistics_enabled() else item
+            yield from self._read_independent(scan, masked, cached)
         for piece in scan_pieces(scan._replace(located=overlapping)) if overlapping else ():
             matches = self._skipper.merged_matches(piece.columns)
             if (kept := piece if matches is None else piece.where(matches)) is not None:

@@ -1,22 +1,22 @@
-"""Statistics blocks: the stored form of the aggregation state of a run of points."""
+"""Statistics blocks: the form in which files before version 5 store the aggregation state of a run of points."""
 
 from __future__ import annotations
 
 import struct
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn
+from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.codecs.ids import pack_nested, take_nested
 from iotdb_cluster.storage.codecs.pages import decode_values, encode_values
 from iotdb_cluster.storage.statistics.extremes import segment_bounds
-from iotdb_cluster.storage.statistics.states import Needs, Partials, States, merge_states, state_kind
-from iotdb_cluster.storage.statistics.sums import exact_sums, round_values, segment_sums
+from iotdb_cluster.storage.statistics.states import Needs, Partials, state_kind
+from iotdb_cluster.storage.statistics.sums import exact_sums, segment_sums
 
 EXACT_INTEGER_MAX = 1 << 53  # a double holds every integer up to this magnitude
 PACKED_BLOCKS_MIN = tunable(24, tiny_pages=5)  # fewer statistics blocks are stored unencoded
@@ -39,17 +39,6 @@ BLOCK = np.dtype(
         ("sum_lo", "<f8"),
     ]
 )
-
-_ALL_NEEDS = Needs.SUM | Needs.EXTREMES | Needs.ENDS
-_BLOCK_STRUCT = struct.Struct("<IqqQQQQdd")
-
-
-class SeriesTotal(NamedTuple):
-    """The statistics of all points of a series in one group or run, as a single BLOCK record."""
-
-    first_time: int
-    last_time: int
-    block: bytes  # BLOCK[1]
 
 
 def to_bits(values: Array) -> Array:
@@ -103,33 +92,17 @@ def block_statistics(kind: DataType, values: Array | None, times: Int64Array, st
     return blocks
 
 
-def stored_needs(kind: DataType) -> Needs:
-    """Return the parts of an aggregation state that statistics blocks store for a type."""
-    return _ALL_NEEDS if kind.is_numeric else Needs.COUNT if kind is DataType.TEXT else Needs.ENDS
+def has_exact_sums(blocks: Array) -> bool:
+    """Return whether the blocks of an INT64 column have exact sums, although they add the values as doubles."""
+    least, greatest = blocks["min"].view(np.int64).min(), blocks["max"].view(np.int64).max()
+    return bool(least >= -EXACT_INTEGER_MAX and greatest <= EXACT_INTEGER_MAX)
 
 
-def blocks_suffice(kind: DataType, needs: Needs, decimals: int | None) -> bool:
-    """Return whether an aggregation can be computed from statistics blocks, which lack sums of rounded values."""
-    return needs in stored_needs(kind) and (decimals is None or Needs.SUM not in needs)
-
-
-def inexact_blocks(kind: DataType, needs: Needs, blocks: Array) -> BoolArray | None:
-    """Mark the blocks whose sum is needed but unusable, because it adds integers that were rounded to doubles."""
-    if kind is not DataType.INT64 or Needs.SUM not in needs:
-        return None
-    inexact = (blocks["min"].view(np.int64) < -EXACT_INTEGER_MAX) | (blocks["max"].view(np.int64) > EXACT_INTEGER_MAX)
-    return inexact if inexact.any() else None
-
-
-def block_states(kind: DataType, blocks: Array, needs: Needs, decimals: int | None = None) -> Partials:
-    """Convert non-empty statistics blocks to aggregation states.
-
-    Rounding to `decimals` is monotonic, so it can be applied to the stored extremes.
-    """
+def block_states(kind: DataType, blocks: Array, needs: Needs) -> Partials:
+    """Convert statistics blocks to aggregation states."""
 
     def values(name: str) -> Array:
-        stored = from_bits(kind, blocks[name])
-        return stored if decimals is None else round_values(stored, decimals)
+        return from_bits(kind, blocks[name])
 
     times = blocks["first_time"].copy(), blocks["last_time"].copy()
     states = Partials(state_kind(kind, needs)[0], blocks["count"].astype(np.int64), *times)
@@ -140,44 +113,6 @@ def block_states(kind: DataType, blocks: Array, needs: Needs, decimals: int | No
     if Needs.ENDS in needs:
         states.first, states.last = values("first"), values("last")
     return states
-
-
-def total_of_blocks(kind: DataType, blocks: Array) -> SeriesTotal:
-    """Merge statistics blocks into one total. They must ascend in time, and at least one must have a point."""
-    blocks = blocks[np.flatnonzero(blocks["count"])]
-    total = blocks[:1].copy()
-    if len(blocks) > 1:
-        states = block_states(kind, blocks, stored_needs(kind) & ~Needs.ENDS)
-        merged = merge_states(States(np.zeros(len(blocks), np.int64), states)).partials
-        total["count"], total["last_time"], total["last"] = merged.count, merged.last_time, blocks["last"][-1]
-        if kind.is_numeric:
-            total["min"], total["max"] = to_bits(np.asarray(merged.low)), to_bits(np.asarray(merged.high))
-            total["sum_hi"], total["sum_lo"] = merged.sum_hi, merged.sum_lo
-    return SeriesTotal(int(total["first_time"][0]), int(total["last_time"][0]), total.tobytes())
-
-
-def total_of_points(column: Column, times: Int64Array) -> SeriesTotal | None:
-    """Return the statistics of a column whose rows are in time order, or None if it has no values."""
-    values = column.values
-    if column.valid is not None:
-        times, values = times[column.valid], values[column.valid]
-    if not len(times):
-        return None
-    if len(times) == 1 and not isinstance(values, TextColumn):
-        return _total_of_one(column.type, values, int(times[0]))
-    matrix = None if isinstance(values, TextColumn) else values[None, :]
-    total = block_statistics(column.type, matrix, times, np.zeros(1, np.int64))
-    return SeriesTotal(int(times[0]), int(times[-1]), total.tobytes())
-
-
-def _total_of_one(kind: DataType, values: Array, time: int) -> SeriesTotal:
-    """Return the statistics of a single point. This case is common in sparse data, and ten times faster here."""
-    bits = int(to_bits(values)[0])
-    if not kind.is_numeric:
-        return SeriesTotal(time, time, _BLOCK_STRUCT.pack(1, time, time, bits, bits, 0, 0, 0.0, 0.0))
-    return SeriesTotal(
-        time, time, _BLOCK_STRUCT.pack(1, time, time, bits, bits, bits, bits, float(values[0]) + 0.0, 0.0)
-    )
 
 
 def _fields(kind: DataType) -> list[tuple[str, DataType]]:

@@ -50,6 +50,13 @@ def state_kind(kind: DataType, needs: Needs) -> StateKind:
     return (kind if needs > Needs.SUM else DataType.INT64), needs
 
 
+def stored_needs(kind: DataType) -> Needs:
+    """Return the parts of an aggregation state that files store for a type."""
+    if kind.is_numeric:
+        return Needs.SUM | Needs.EXTREMES | Needs.ENDS
+    return Needs.COUNT if kind is DataType.TEXT else Needs.ENDS
+
+
 @dataclass(slots=True)
 class Partials:
     """An array of partial aggregation states, stored field by field. Fields that are not needed are None.
@@ -222,7 +229,13 @@ def merge_states(states: States) -> States:
         return states
     if np.count_nonzero(keys[1:] < keys[:-1]):
         states = states.take(keys.argsort(kind="stable"))
-    begin = run_starts(states.keys)
+    return merge_adjacent(states)
+
+
+def merge_adjacent(states: States) -> States:
+    """Merge each run of states with equal keys."""
+    keys = states.keys
+    begin = run_starts(keys)
     if len(begin) == len(keys):
         return states
     if (len(keys) - len(begin)) * RARE_REPEAT_STATES > len(keys) or states.partials.type is DataType.TEXT:

@@ -31,6 +31,14 @@ def _two_sum(a: Float64Array, b: Float64Array) -> tuple[Float64Array, Float64Arr
     return high, (a - (high - part)) + (b - part)
 
 
+def normalized_sums(a: Float64Array, b: Float64Array) -> tuple[Float64Array, Float64Array]:
+    """Return each a + b as a double-double. A sum that is not finite has the remainder 0."""
+    with np.errstate(all="ignore"):
+        high, low = _two_sum(a, b)
+    low[~np.isfinite(high)] = 0
+    return high, low
+
+
 def _split_sums(
     values: Float64Array, starts: Int64Array, lengths: Int64Array, largest: Float64Array
 ) -> tuple[Float64Array, Float64Array]:
@@ -124,24 +132,56 @@ def segment_sums(
 def exact_sums(values: Array, starts: Int64Array, longest: int) -> tuple[Float64Array, Float64Array]:
     """Return the double-double sum of each segment of `values[n]`; none is empty or longer than `longest`.
 
-    Unlike in `segment_sums`, which defines the stored statistics, INT64 values are not rounded to doubles.
+    Unlike in `segment_sums`, which defines statistics blocks, INT64 values are not rounded to doubles.
     """
     if values.dtype.kind != "f":
         if values.itemsize == 8 and max(-int(values.min()), int(values.max())) * longest >= 1 << 63:
             return merged_sums(*_integer_pairs(values), starts)
         return _integer_pairs(np.add.reduceat(values, starts, dtype=np.int64))
+    if (constant := splitting_constant(values, longest)) is None:
+        with np.errstate(invalid="ignore"):
+            return segment_sums(values, starts, np.maximum.reduceat(np.abs(values), starts))
+    if not constant:
+        return np.add.reduceat(values, starts, dtype=np.float64) + 0.0, np.zeros(len(starts))
+    return _split_once(values.astype(np.float64, copy=False), starts, constant)
+
+
+def splitting_constant(values: Array, longest: int) -> float | None:
+    """Return a power of two that splits numbers into two parts, of which up to `longest` add without rounding.
+
+    Return 0 if they add like that as they are, and None if one split is not enough.
+    """
     with np.errstate(invalid="ignore"):
         lowest, highest = float(values.min()), float(values.max())
-        largest, headroom = max(-lowest, highest), longest.bit_length() + 2
-        if largest < HUGE:  # false for NaN
-            smallest = max(lowest, -highest)
-            exponent = math.frexp(largest)[1]
-            span = exponent - math.frexp(smallest if smallest > 0 else _smallest_nonzero(values))[1]
-            if values.itemsize == 4 and span + 24 + headroom <= 53:  # doubles have enough bits for every partial sum
-                return np.add.reduceat(values, starts, dtype=np.float64) + 0.0, np.zeros(len(starts))
-            if span + 2 * headroom - 2 <= 53:  # see `_finite_sums`
-                return _split_once(values.astype(np.float64, copy=False), starts, math.ldexp(1.0, exponent + headroom))
-        return segment_sums(values, starts, np.maximum.reduceat(np.abs(values), starts))
+    largest = max(-lowest, highest)
+    headroom = longest.bit_length() + 2
+    if not largest < HUGE:  # also for NaN
+        return None
+    exponent = math.frexp(largest)[1]
+    if values.dtype.kind != "f":
+        return 0.0 if exponent + headroom <= 53 else None
+    smallest = max(lowest, -highest)
+    span = exponent - math.frexp(smallest if smallest > 0 else _smallest_nonzero(values))[1]
+    if values.itemsize == 4 and span + 24 + headroom <= 53:
+        return 0.0
+    return math.ldexp(1.0, exponent + headroom) if span + 2 * headroom - 2 <= 53 else None  # see `_finite_sums`
+
+
+def binned_sums(values: Array, bins: Array, counts: Int64Array) -> tuple[Float64Array, Float64Array] | None:
+    """Return the double-double sum of each bin, in which `counts` values are. Return None if that needs a sort."""
+    if (constant := splitting_constant(values, int(counts.max()))) is None:
+        return None
+    leading, trailing = np.zeros((2, len(counts)))
+    size = max(SPLIT_VALUES, 4 * len(counts))
+    for begin in range(0, len(values), size):
+        step = values[begin : begin + size].astype(np.float64, copy=False)
+        if constant:
+            high = step + constant
+            high -= constant
+            leading += np.bincount(bins[begin : begin + size], high, len(counts))
+            step = np.subtract(step, high, out=high)
+        trailing += np.bincount(bins[begin : begin + size], step, len(counts))
+    return _two_sum(leading, trailing)
 
 
 def _integer_pairs(values: Int64Array) -> tuple[Float64Array, Float64Array]:
@@ -195,12 +235,27 @@ def _few_sums(hi: list[float], lo: list[float], starts: list[int]) -> tuple[Floa
     return highs, lows
 
 
+def _add_pairs(
+    left_hi: Float64Array, left_lo: Float64Array, right_hi: Float64Array, right_lo: Float64Array
+) -> tuple[Float64Array, Float64Array]:
+    """Add finite double-doubles."""
+    hi, hi_error = _two_sum(left_hi, right_hi)
+    lo, lo_error = _two_sum(left_lo, right_lo)
+    lo, lower = _two_sum(hi_error, lo)
+    hi, lo = _two_sum(hi, lo)
+    return _two_sum(hi, lo + (lower + lo_error))
+
+
 def merged_sums(hi: Float64Array, lo: Float64Array, starts: Int64Array) -> tuple[Float64Array, Float64Array]:
     """Return the sum of each segment of an array of double-doubles."""
     if len(hi) <= SCALAR_PAIRS_MAX:
         sums = _few_sums(hi.tolist(), lo.tolist(), starts.tolist())
         if sums is not None:
             return sums
+    longest = int(np.diff(starts, append=len(hi)).max())
+    constants = splitting_constant(hi, longest), splitting_constant(lo, longest)
+    if constants[0] is not None and constants[1] is not None:
+        return _add_pairs(*_split_once(hi, starts, constants[0]), *_split_once(lo, starts, constants[1]))
     parts = np.stack([hi, lo], axis=1).ravel()
     with np.errstate(invalid="ignore"):
         largest = np.maximum.reduceat(np.abs(parts), starts * 2)
