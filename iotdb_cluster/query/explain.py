@@ -42,7 +42,10 @@ def counter_lines(counters: Mapping[str, int]) -> list[str]:
     by_subject: dict[str, list[str]] = {}
     for name, count in sorted(counters.items()):
         subject, _, outcome = name.partition("_")
-        by_subject.setdefault(subject, []).append(f"{count} {outcome.replace('_', ' ')}")
+        if subject == "path":
+            by_subject.setdefault("read by", []).append(outcome)
+        else:
+            by_subject.setdefault(subject, []).append(f"{count} {outcome.replace('_', ' ')}")
     return [f"{subject.capitalize()}: {', '.join(counts)}" for subject, counts in by_subject.items()]
 
 

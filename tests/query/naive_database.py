@@ -26,6 +26,7 @@ from iotdb_cluster.query.shard_reads import cursors
 from iotdb_cluster.schema import Glob, PathPattern, split_device, split_path
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast import statements as st
+from iotdb_cluster.storage import ScanCounters
 from tests.query import naive_points
 
 DEFAULT_ENCODING = {
@@ -64,7 +65,7 @@ class NaiveReader:
 
     def read_device(
         self, device: str, wanted: Sequence[tuple[str, DataType]], low: int, high: int, ascending: bool = True,
-        batch_rows: int = 3,
+        batch_rows: int = 3, **_: object,
     ) -> Iterator[RowBatch]:  # fmt: skip
         columns = [dict(self.cells(device, name, low, high)) for name, _ in wanted]
         times = sorted({time for column in columns for time in column}, reverse=not ascending)
@@ -223,7 +224,7 @@ class NaiveDatabase:
             self.opened += 1
             series = [columns[index] for index in where]
             own = replace(request, parts=scan_parts(series), batch_rows=min(request.batch_rows, self.batch_rows))
-            self.streams[self.opened] = cursors.open_cursor(self.shards(series), own)
+            self.streams[self.opened] = cursors.open_cursor(self.shards(series), own, ScanCounters())
             out.append(query_requests.ScanStream(self.opened, tuple(where)))
         return out
 

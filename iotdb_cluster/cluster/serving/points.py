@@ -11,7 +11,7 @@ import logging
 from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass, field
 
 from iotdb_cluster.cluster.replicas import NO_COPY_REMEDY, NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
@@ -47,6 +47,8 @@ class _Cursor:
     group: int
     client: str
     coordinator: int
+    counters: ScanCounters
+    reported: Counter[str] = field(default_factory=Counter)  # the sum of the counts in its responses
     busy: bool = False
     is_drained: bool = False  # the next pull is known to return no rows
 
@@ -135,12 +137,13 @@ class PointServing:
         except BaseException:
             pins.close()
             raise
-        rows = coalesce(open_cursor(shards, request), request.batch_rows)
+        counters = ScanCounters()
+        rows = coalesce(open_cursor(shards, request, counters), request.batch_rows)
         cursor_id = self._next_cursor_id
         self._next_cursor_id += 1
         now_ms = self._node.world.clock.monotonic_ms()
         self._cursors[cursor_id] = _Cursor(
-            pins, self._account(pins), rows, now_ms, message.group, message.client, message.coordinator
+            pins, self._account(pins), rows, now_ms, message.group, message.client, message.coordinator, counters
         )
         return messages.CursorId(cursor_id, message.coordinator)
 
@@ -263,15 +266,13 @@ def read_error(node: NodeContext, group_id: int, error: SystemFault) -> CallerEr
 def _pull_one(cursor: _Cursor) -> tuple[bytes, bool]:
     """Pull one batch from a cursor. Return the encoded response, and whether it has rows."""
     batch, cursor.is_drained = next(cursor.rows, (None, True))
-    return codec.encode_response(_ONE_PULL, [batch]), batch is not None
+    counts = cursor.counters.by_name()
+    counts.subtract(cursor.reported)
+    cursor.reported.update(counts)
+    return codec.encode_response(_ONE_PULL, [batch], counts), batch is not None
 
 
 def _compute(shards: list[ReadableShard], request: ReadPages | Aggregate | Latest) -> bytes:
     counters = ScanCounters()
     result = execute(shards, request, counters)
-    return codec.encode_response(request, result, _by_name(counters))
-
-
-def _by_name(counters: ScanCounters) -> Counter[str] | None:
-    counts = Counter(asdict(counters))
-    return counts if counts.total() else None
+    return codec.encode_response(request, result, counters.by_name())

@@ -7,7 +7,6 @@ Schemas are read earlier, so that one round confirms all groups; `is_unchanged` 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import asdict
 from typing import Any, TypeAlias, TypeVar
 
 from msgspec import structs
@@ -164,7 +163,7 @@ class LocalTransport:
         request = structs.replace(request, batch_rows=min(request.batch_rows, INLINE_CELLS_MAX // columns or 1))
         starts = range(0, len(shards), CURSOR_SHARDS)
         for start in starts if request.ascending else reversed(starts):
-            yield from open_cursor(self._open(shards[start : start + CURSOR_SHARDS]), request)
+            yield from open_cursor(self._open(shards[start : start + CURSOR_SHARDS]), request, self._counters)
             interruption_point()
 
     async def pull(self, cursors: Sequence[int]) -> list[RowBatch | None]:
@@ -203,7 +202,7 @@ class LocalTransport:
 
     @property
     def counters(self) -> Mapping[str, int]:
-        return asdict(self._counters)
+        return self._counters.by_name()
 
     @property
     def workers(self) -> Offloader:

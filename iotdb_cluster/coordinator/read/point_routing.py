@@ -124,10 +124,13 @@ async def read_pages(routing: RoutingContext, request: ReadPages) -> list[ScanPa
 async def run_fragment(routing: RoutingContext, request: RunFragment) -> list[bytes]:
     routes = await _find_routes(routing, request.parts, _directories(routing, request))
     if request.shards_max is not None and sum(len(route.shards) for _, route, _ in routes) > request.shards_max:
+        routing.declined_fragments += 1
         return [DECLINED]
     calls = _calls_sharing_bytes(request, _targets(routing, routes))
     responses: list[bytes] = await routing.transport.read_points(calls, list)
-    if DECLINED not in responses:
+    if DECLINED in responses:
+        routing.declined_fragments += 1
+    else:
         _count_as_read(routing, routes)
     return responses
 
@@ -225,5 +228,7 @@ async def read_counters(routing: RoutingContext, _: ReadCounters) -> Counter[str
         skipped = set(routing.transport.directory(database_id).all().shards) - shards
         counters.update(shards_read=len(shards), shards_skipped=len(skipped))
     counters.update(routing.transport.counters)
+    if routing.declined_fragments:
+        counters["attempts_declined"] = routing.declined_fragments
     del counters["rows_read"]  # EXPLAIN reports rows by scan
     return counters

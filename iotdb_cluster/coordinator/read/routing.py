@@ -79,6 +79,7 @@ class RoutingContext:
         self.reader = reader
         self.shards_read: dict[int, set[tuple[int, int]]] = {}  # by database
         self.unread_shards: dict[int, UnreadShards] = {}  # by open cursor
+        self.declined_fragments = 0
         self._now_ms = now_ms
 
     def readable(self, *, schema: bool) -> tuple[str, ...] | None:

@@ -16,14 +16,14 @@ from iotdb_cluster.common.columns import RowBatch, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, SCAN_BATCH_BYTES
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.common.tunables import tunable
-from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.operators.basic import BATCH_ROWS_MIN
 from iotdb_cluster.query.operators.joining import JoinSource, next_rows, row_sizes
 from iotdb_cluster.query.requests import MeasurementInfo, OpenScan
 from iotdb_cluster.query.shard_reads.device_batches import device_batches
 from iotdb_cluster.runtime.cancellation import interruptible, is_inline
-from iotdb_cluster.storage import ReadInterface, ShardReader
+from iotdb_cluster.storage import ReadInterface, ScanCounters, ShardReader
+from iotdb_cluster.storage.chunk.counters import ReadPath
 from iotdb_cluster.storage.statistics.sums import round_column
 
 DEVICE_ROWS_MIN = tunable(256, tests=(4,))  # the minimum read-ahead per device, unless the batch size is smaller
@@ -51,7 +51,7 @@ def readers_within(shards: Sequence[ReadableShard], low: int, high: int) -> list
     return [shard.reader for shard in shards if shard.low <= high and shard.high >= low] if low <= high else []
 
 
-def open_cursor(shards: Sequence[ReadableShard], request: OpenScan) -> Iterator[RowBatch]:
+def open_cursor(shards: Sequence[ReadableShard], request: OpenScan, counters: ScanCounters) -> Iterator[RowBatch]:
     """Yield the rows of a scan, joined by time, in non-empty batches.
 
     `shards` must ascend and have disjoint times. Raises CorruptData.
@@ -64,10 +64,11 @@ def open_cursor(shards: Sequence[ReadableShard], request: OpenScan) -> Iterator[
             measurements += part.measurements
             devices.setdefault((device, part.visible_from), []).extend(range(first, len(measurements)))
     low, high = request.span
+    counters.paths.add(ReadPath.CURSOR)
     for shard in shards if request.ascending else reversed(shards):
         begin, end = max(low, shard.low), min(high, shard.high)
         if begin <= end:
-            yield from _scan_shard(shard.reader, request, measurements, devices, begin, end)
+            yield from _scan_shard(shard.reader, request, measurements, devices, (begin, end), counters)
 
 
 def _scan_shard(
@@ -75,10 +76,11 @@ def _scan_shard(
     request: OpenScan,
     measurements: Sequence[MeasurementInfo],
     devices: dict[tuple[str, int], list[int]],
-    low: int,
-    high: int,
+    span: tuple[int, int],
+    counters: ScanCounters,
 ) -> Iterator[RowBatch]:
-    """Yield one shard's rows in [low, high], with the devices joined by time."""
+    """Yield one shard's rows in a time range, with the devices joined by time."""
+    low, high = span
     ascending, batch_rows = request.ascending, request.batch_rows
     types, decimals = [item.type for item in measurements], [item.decimals for item in measurements]
     sources, readers = [], []
@@ -90,7 +92,14 @@ def _scan_shard(
         if max(low, visible_from) <= high:
             requested = [(measurements[index].name, types[index]) for index in columns]
             sources.append(JoinSource(tuple(columns)))
-            read = partial(_read, reader, device, requested, ascending, rows_per_device)
+            read = partial(
+                reader.read_device,
+                device,
+                requested,
+                ascending=ascending,
+                batch_rows=rows_per_device,
+                counters=counters,
+            )
             if len(devices) == 1 and is_inline():  # a query on the event loop holds its one page only briefly
                 readers.append(read(max(low, visible_from), high))
             else:
@@ -109,18 +118,6 @@ def _scan_shard(
             if decimals.count(None) < len(decimals):
                 rows = RowBatch(rows.times, list(map(round_column, rows.columns, decimals)))
             yield from split_batches(rows, batch_rows)
-
-
-def _read(
-    reader: ReadInterface,
-    device: str,
-    measurements: Sequence[tuple[str, DataType]],
-    ascending: bool,
-    batch_rows: int,
-    low: int,
-    high: int,
-) -> Iterator[RowBatch]:
-    return reader.read_device(device, measurements, low, high, ascending, batch_rows)
 
 
 def _refill(source: JoinSource, batches: Iterator[RowBatch], batch_rows: int) -> None:

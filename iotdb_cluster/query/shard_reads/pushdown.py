@@ -127,7 +127,10 @@ def _page_slices(
             ):
                 rows = DeviceRows(passed.devices + first, passed.starts, passed.times, passed.columns[: part.returned])
                 yield _limit_per_device(rows, request.rows_per_device) if request.rows_per_device else rows
-        if stop < len(part.devices) and (end_rows := _end_rows(shards, part, stop, request, available)) is not None:
+        if (
+            stop < len(part.devices)
+            and (end_rows := _end_rows(shards, part, stop, request, available, counters or ScanCounters())) is not None
+        ):
             if counters is not None:
                 counters.rows_read += len(end_rows)
             yield end_rows
@@ -135,14 +138,19 @@ def _page_slices(
 
 
 def _end_rows(
-    shards: Sequence[ReadableShard], part: DevicePart, position: int, request: ReadPages, available: int
+    shards: Sequence[ReadableShard],
+    part: DevicePart,
+    position: int,
+    request: ReadPages,
+    available: int,
+    counters: ScanCounters,
 ) -> DeviceRows | None:
     """Read the first or last rows of one device from that end. Stop early once they exceed `available` bytes."""
     missing, ascending = abs(request.rows_per_device), request.rows_per_device > 0
     device = structs.replace(part, devices=[part.devices[position]])
     scan = OpenScan((device,), request.intervals, batch_rows=min(missing, SCAN_BATCH_ROWS), ascending=ascending)
     batches = []
-    for batch in interruptible(open_cursor(shards, scan)):
+    for batch in interruptible(open_cursor(shards, scan, counters)):
         returned = RowBatch(batch.times, batch.columns[: part.returned])
         batches.append(returned if len(returned) <= missing else returned[:missing])
         missing -= len(batches[-1])

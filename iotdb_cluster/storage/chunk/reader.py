@@ -16,6 +16,7 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.runtime.world import FileSystem, file_checksum
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.caches import FileCache
+from iotdb_cluster.storage.chunk.counters import ReadPath, ScanCounters
 from iotdb_cluster.storage.chunk.index import DeviceDirectory, FileIndex, load_directory, load_index
 from iotdb_cluster.storage.chunk.multi_device_reader import DeviceSource, MultiDeviceGroup
 from iotdb_cluster.storage.chunk.pages import PageReader
@@ -118,6 +119,12 @@ class ChunkFile:
             if records[number].first_time <= high and records[number].last_time >= low
         ]
 
+    def count_reads(self, group: MultiDeviceGroup, counters: ScanCounters | None) -> None:
+        """Let one of this file's groups count the pages that are read from it."""
+        group.counters = counters
+        if counters is not None and self.is_outdated():
+            counters.paths.add(ReadPath.OLD_FILES)
+
     def shapes(self, device: str) -> Iterator[tuple[Collection[SeriesKey], int, int]]:
         """Yield (series, row count, value count) of a device for each group that has rows of it."""
         if self.has_device(device):
@@ -134,13 +141,20 @@ class ChunkFile:
         return result
 
     def row_sources(
-        self, device: str, wanted: Sequence[SeriesKey], hidden: Sequence[TimeRangeSet], low: int, high: int
+        self,
+        device: str,
+        wanted: Sequence[SeriesKey],
+        hidden: Sequence[TimeRangeSet],
+        low: int,
+        high: int,
+        counters: ScanCounters | None,
     ) -> Iterator[DeviceSource]:
         """Yield a row source for each group that has wanted series of a device with low <= time <= high.
 
         `hidden[i]` are the deleted time ranges of `wanted[i]`.
         """
         for group in self._groups_of(device, low, high):
+            self.count_reads(group, counters)
             rows = DeviceSource.of(group, device, wanted, hidden, low, high)
             if rows is not None:
                 yield rows

@@ -8,6 +8,7 @@ from typing import Protocol
 from iotdb_cluster.common.columns import Int64Array, RowBatch, Values
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.storage.chunk.counters import ScanCounters
 
 
 class ReadInterface(Protocol):
@@ -46,6 +47,7 @@ class ReadInterface(Protocol):
         high: int,
         ascending: bool = True,
         batch_rows: int = SCAN_BATCH_ROWS,
+        counters: ScanCounters | None = None,
     ) -> Iterator[RowBatch]:
         """Yield several series of one device joined by time, with a null if a series has no point at a time.
 

@@ -11,6 +11,7 @@ from iotdb_cluster.common.columns import Int64Array, RowBatch, Values
 from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.common.limits import INT64_MAX, SCAN_BATCH_ROWS
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.digest import digest_of, series_of
 from iotdb_cluster.storage.read.latest_cache import LatestCache
@@ -86,32 +87,30 @@ class ShardReader:
         tombstones = [tombstone for tombstone in self.snapshot.tombstones if tombstone.position > since]
         return deleted_ranges(tombstones, device, [name for name, _ in wanted])
 
-    def _file_sources(
-        self, file: ShardFile, device: str, wanted: Sequence[SeriesKey], low: int, high: int
-    ) -> Iterator[PagedSource]:
-        if file.info.first_time <= high and file.info.last_time >= low and file.has_device(device):
-            hidden = self._deleted_ranges(file, device, wanted)
-            yield from file.row_sources(device, wanted, hidden, low, high)
-
     def _memtable_sources(
         self, memtable: Memtable, device: str, wanted: Sequence[SeriesKey], low: int, high: int
     ) -> list[PagedSource]:
         tombstones = [tombstone for tombstone in self.snapshot.tombstones if tombstone.sequence]
         return memtable.device_sources(device, wanted, self.snapshot.sequence, tombstones, low, high)
 
-    def _sources(self, device: str, wanted: Sequence[SeriesKey], low: int, high: int) -> list[PagedSource]:
-        sources: list[PagedSource] = []
-        for file in self.snapshot.files:
-            sources.extend(self._file_sources(file, device, wanted, low, high))
-        for memtable in self.snapshot.memtables:
-            sources += self._memtable_sources(memtable, device, wanted, low, high)
-        return sources
-
     def rows(
-        self, device: str, wanted: Sequence[SeriesKey], low: int, high: int, ascending: bool = True
+        self,
+        device: str,
+        wanted: Sequence[SeriesKey],
+        low: int,
+        high: int,
+        ascending: bool = True,
+        counters: ScanCounters | None = None,
     ) -> Iterator[RowSet]:
         """Yield a device's merged rows that have at least one value. A descending scan inverts the times (~t)."""
-        yield from without_empty_rows(merge_sources(self._sources(device, wanted, low, high), low, high, ascending))
+        sources: list[PagedSource] = []
+        for file in self.snapshot.files:
+            if file.info.first_time <= high and file.info.last_time >= low and file.has_device(device):
+                hidden = self._deleted_ranges(file, device, wanted)
+                sources += file.row_sources(device, wanted, hidden, low, high, counters)
+        for memtable in self.snapshot.memtables:
+            sources += self._memtable_sources(memtable, device, wanted, low, high)
+        yield from without_empty_rows(merge_sources(sources, low, high, ascending))
 
     # --- the read interface -------------------------------------------------------------------------------------------
 
@@ -145,10 +144,11 @@ class ShardReader:
         high: int,
         ascending: bool = True,
         batch_rows: int = SCAN_BATCH_ROWS,
+        counters: ScanCounters | None = None,
     ) -> Iterator[RowBatch]:
         """Yield several series of one device, joined by time. See `ReadInterface.read_device`."""
         with self._guard():
-            for batch in in_batches(self.rows(device, wanted, low, high, ascending), batch_rows):
+            for batch in in_batches(self.rows(device, wanted, low, high, ascending, counters), batch_rows):
                 columns = [
                     output_column(kind, column, len(batch))
                     for (_, kind), column in zip(wanted, batch.columns, strict=True)

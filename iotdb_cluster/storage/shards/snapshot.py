@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet
@@ -34,7 +35,15 @@ class SnapshotReader(Protocol):
     @property
     def snapshot(self) -> ShardSnapshot: ...
 
-    def rows(self, device: str, wanted: Sequence[SeriesKey], low: int, high: int) -> Iterator[RowSet]:
+    def rows(
+        self,
+        device: str,
+        wanted: Sequence[SeriesKey],
+        low: int,
+        high: int,
+        ascending: bool = True,
+        counters: ScanCounters | None = None,
+    ) -> Iterator[RowSet]:
         """Yield the live rows of one device in the order of time."""
         ...
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from typing import TypeAlias
 
+from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.merge import MemorySource, PagedSource, merge_sources
@@ -64,13 +65,21 @@ class FilePart:
         return self.shared.file.shapes(device)
 
     def row_sources(
-        self, device: str, wanted: Sequence[SeriesKey], hidden: Sequence[TimeRangeSet], low: int, high: int
+        self,
+        device: str,
+        wanted: Sequence[SeriesKey],
+        hidden: Sequence[TimeRangeSet],
+        low: int,
+        high: int,
+        counters: ScanCounters | None,
     ) -> Iterator[PagedSource]:
         """Yield a source with a device's undeleted rows in this part and time range, if there are any."""
         low, high = max(low, self.info.first_time), min(high, self.info.last_time)
         if low > high:
             return
-        row_sets = list(merge_sources(list(self.shared.file.row_sources(device, wanted, hidden, low, high)), low, high))
+        row_sets = list(
+            merge_sources(list(self.shared.file.row_sources(device, wanted, hidden, low, high, counters)), low, high)
+        )
         if row_sets:
             yield MemorySource(concat_row_sets(row_sets))
 

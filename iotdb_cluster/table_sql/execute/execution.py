@@ -67,6 +67,7 @@ class Execution:
         self._batches: Iterator[pa.RecordBatch] = iter(connection.next, None)
         self._pending: pa.Table | None = None
         self._is_drained = False
+        self._fallback_reasons: list[str] = []  # for EXPLAIN
         self.query: Translation | None = None
         self.inputs: dict[str, OpenInput] | None = None
 
@@ -102,6 +103,8 @@ class Execution:
                 self._connection.close()
             else:
                 self._run(query, inputs)
+                if direct is not None:
+                    self._fallback_reasons.append("the rows need the SQL engine")
         if statement.explain:
             yield from self._explain(query, inputs)
         self.inputs = None  # only the source of the batches keeps them from here on
@@ -175,19 +178,26 @@ class Execution:
             for scan in scans:
                 inputs[scan.name] = yield from open_scan(scan)
         except SparseWindowsError:
-            return (yield from self._open(text, fallbacks._replace(uses_states=False)))
+            reason = "the windows are sparse or too many, so rows are aggregated instead"
+            fallbacks = fallbacks._replace(uses_states=False)
         except UnknownBoundError:
-            return (yield from self._open(text, fallbacks._replace(resolves_bounds=False)))
+            reason = "a time bound could not be computed in advance"
+            fallbacks = fallbacks._replace(resolves_bounds=False)
         except DeclinedScansError as declined:
-            return (yield from self._open(text, fallbacks._replace(unreduced=fallbacks.unreduced | declined.names)))
-        return query, inputs
+            tables = sorted({scan.table.full_name for scan in scans if scan.name in declined.names})
+            reason = f"the data of {', '.join(tables)} does not suit the first plan, so less is pushed down"
+            fallbacks = fallbacks._replace(unreduced=fallbacks.unreduced | declined.names)
+        else:
+            return query, inputs
+        self._fallback_reasons.append(reason)
+        return (yield from self._open(text, fallbacks))
 
     def _explain(self, query: Translation, inputs: Mapping[str, OpenInput]) -> Reads[None]:
         rows = sum(batch.num_rows for batch in self._batches) if query.statement.analyze else None
         self._connection.close()
         counters = yield ClusterRead(self._reader.counters())
         precision = self._options.times.precision
-        plan_lines = explanation(query, inputs, precision, rows, counters)
+        plan_lines = explanation(query, inputs, precision, rows, counters, self._fallback_reasons)
         lines = Column.of(DataType.TEXT, list(map(self._options.dialect.message, plan_lines)))
         title = self._options.dialect.clauses.plan_titles[rows is not None]
         self.columns, self.types = [(title, TEXT)], [TEXT]

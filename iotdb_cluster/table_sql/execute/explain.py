@@ -41,7 +41,12 @@ _PARTS = {Needs.SUM: "sum", Needs.EXTREMES: "min, max", Needs.ENDS: "first, last
 
 
 def explanation(
-    query: Translation, inputs: Mapping[str, OpenInput], precision: str, rows: int | None, counters: Counter[str]
+    query: Translation,
+    inputs: Mapping[str, OpenInput],
+    precision: str,
+    rows: int | None,
+    counters: Counter[str],
+    fallbacks: Iterable[str],
 ) -> Iterator[str]:
     """Yield the lines of the plan. `rows` is the size of the result, if the query was run."""
     yield "Columns: " + ", ".join(f"{name} {kind.name}" for name, kind in query.columns)
@@ -59,6 +64,7 @@ def explanation(
         if inputs[scan.name].device_batches:
             yield f"  Batches of devices: {inputs[scan.name].device_batches}"
     if rows is not None:
+        yield from (f"Fallback: {reason}" for reason in fallbacks)
         yield from counter_lines(counters)
         yield f"Rows: {rows}"
 

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import asdict
 from functools import partial
 
 import msgspec
@@ -66,7 +64,7 @@ class FragmentExecution:
             runs.run(connection)
         if not runs.is_finished:
             return None
-        return encode_response(self._scan, runs.response(), Counter(asdict(self._counters)))
+        return encode_response(self._scan, runs.response(), self._counters.by_name())
 
 
 def run_without_engine(shards: Sequence[ReadableShard], scan: RunFragment, counters: ScanCounters) -> bytes:

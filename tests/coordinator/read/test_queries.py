@@ -82,7 +82,7 @@ class Reader:
         self.batches = batches
         self.workers_at_close: list[int] = []
 
-    def read_device(self, *_: object) -> Iterator[RowBatch]:
+    def read_device(self, *_: object, **__: object) -> Iterator[RowBatch]:
         for time in range(self.batches):
             yield RowBatch(np.array([time], np.int64), [Column.of(DataType.INT64, [time])])
 
