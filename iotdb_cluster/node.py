@@ -37,6 +37,7 @@ from iotdb_cluster.cluster.transport.peers import PeerPorts, security_of
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.coordinator.assembly import Coordinator
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.meta import META_GROUP, MetaState
 from iotdb_cluster.operations.admin_port import AdminPort
 from iotdb_cluster.operations.assembly import Operations
@@ -224,6 +225,10 @@ class ClusterNode:
         self._guard_against_rollback(disk)
         await self._build(identity, disk.log, machine, calls, startup.joined)
         await world.workers.run(warm_up)  # otherwise the first statement would block the loop
+        if world.workers.has_threads:  # the first query after a restart should not wait for these
+            if self.context.meta.state.databases():
+                await world.workers.run(warm_up, CURRENT_DIALECT)
+            await self.coordinator.table_queries.warm_up()
         self._exit_stack.push_async_callback(ports.close)
         await self.coordinator.port.open(identity.start_number)
         self.serving = True

@@ -119,9 +119,10 @@ def _preload() -> None:
     os.environ["OPENBLAS_NUM_THREADS"] = "1"  # as `iotdb` does; threads do not survive a fork
     import iotdb_cluster.server.node  # noqa: F401
     from iotdb_cluster import sql
+    from iotdb_cluster.dialects import CURRENT_DIALECT
     from iotdb_cluster.rpc.codec import idl
 
-    idl.client(), idl.node(), sql.warm_up()
+    idl.client(), idl.node(), sql.warm_up(), sql.warm_up(CURRENT_DIALECT)
 
 
 def _become_node(request: dict[str, Any]) -> int:

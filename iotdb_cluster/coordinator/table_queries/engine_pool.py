@@ -77,6 +77,15 @@ class EnginePool:
                 await self._node.world.workers.run(self._load, pool=Pool.ENGINE)
                 self._is_loaded = True
 
+    async def warm_up(self) -> None:
+        """Do what would otherwise delay the first query: import the libraries, and start and exercise an instance."""
+        try:
+            await self.load()
+            self._starts += 1
+            self._spare.append(await self._node.world.workers.run(self._start_warm, self._starts, pool=Pool.ENGINE))
+        except Exception:  # the node must still serve writes and replicate
+            logger.exception("the table query engine cannot be started; the next table query tries again")
+
     async def lease(
         self, query: ActiveQuery, account: MemoryAccount, memory_bytes: int, connection: EngineConnection | None = None
     ) -> EngineLease:
@@ -145,6 +154,11 @@ class EnginePool:
         if not self._node.world.workers.has_threads:  # simulated disks do not exist for DuckDB
             return Engine(EngineLimits(memory_bytes))
         return Engine(EngineLimits(memory_bytes, f"{self._node.settings.system_path}/{SPILL_PREFIX}{number}"))
+
+    def _start_warm(self, number: int) -> Engine:
+        engine = self._start(number, self.memory_bytes_max)
+        engine.warm_up()
+        return engine
 
     @property
     def _spillable_bytes(self) -> int:

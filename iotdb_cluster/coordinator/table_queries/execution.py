@@ -1,6 +1,6 @@
 """Runs SELECT for table sessions and the PostgreSQL port.
 
-DuckDB, sqlglot and Arrow are imported at first use, on a worker thread.
+DuckDB, sqlglot and Arrow are imported on a worker thread: at startup if there are tables, otherwise at first use.
 """
 
 from __future__ import annotations
@@ -121,6 +121,11 @@ class TableQueries:
 
         result, _ = await self._execute(call, create, needs_latest=True)
         return result
+
+    async def warm_up(self) -> None:
+        """Start the query engine if the cluster has tables, so that the first query after a restart is not slow."""
+        if next(self._node.meta.state.tables.all_tables(), None) is not None:
+            await self._engines.warm_up()
 
     async def load(self) -> None:
         """Import the query engine's libraries on a worker, unless that is done."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
@@ -129,6 +129,12 @@ class Engine:
         connection = connection or EngineConnection()
         connection.attach(self, self._database.cursor())
         return connection
+
+    def warm_up(self) -> None:
+        """Run a query over an Arrow input, for which DuckDB imports further modules the first time."""
+        batch = pa.RecordBatch.from_arrays([integer_array(np.arange(2))], names=["n"])
+        with closing(self.connect()) as connection:
+            connection.table("SELECT sum(n) FROM input", {"input": EngineInput(batch.schema, lambda: iter([batch]))})
 
     def connect_nested(self) -> EngineConnection:
         """Return a further connection for the query that is running."""
