@@ -164,9 +164,9 @@ def select_sets(tree: SchemaView, groups: Sequence[Sequence[str]], choice: Serie
             for devices, series in interruptible(selected):
                 matches.append((devices, group, tuple(_measurement(name, facts, decimals) for name, facts in series)))
                 origins.append((origin, devices))
-    if len(matches) == 1 and not origins[0][0]:
-        ((devices, group, measurements),) = matches
-        return SelectedSets(devices, [], [], [_set_of([(group, measurement) for measurement in measurements])], matched)
+    if matches and all(not origin and devices == matches[0][0] for origin, devices in interruptible(origins)):
+        pairs = [(group, measurement) for _, group, measurements in matches for measurement in measurements]
+        return SelectedSets(matches[0][0], [], [], [_set_of(pairs)], matched)
     signatures = _Signatures()
     for devices, group, measurements in matches:
         for chunk in _chunks(devices):

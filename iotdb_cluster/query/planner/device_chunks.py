@@ -16,6 +16,7 @@ from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX, KIB, SCAN_BATCH_BYTES
 from iotdb_cluster.common.time_ranges import ALL_TIME, intersect
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation import partials
 from iotdb_cluster.query.aggregation.panes import Panes
@@ -67,6 +68,8 @@ from iotdb_cluster.storage.statistics.states import Partials, run_starts
 
 GROWTH = 4  # factor by which chunks, and responses under a LIMIT, grow from one request to the next
 FIRST_BYTES = 32 * KIB  # size of the first response under a small LIMIT
+# Under a LIMIT, the first of this many devices is streamed. Fewer are not worth the additional request.
+STREAMED_FIRST_DEVICES_MIN = tunable(100, tests=(2,))
 OVERLAP_STATES = 16  # an overlapping window counts as this many states, for its panes and tree nodes
 
 
@@ -112,6 +115,10 @@ class DeviceChunks(Operator):
         if demand.total is not None:
             self._chunk_size = max(2, min(demand.total // GROWTH, self._chunk_size_max))
             self._bytes_max = max(FIRST_BYTES, 16 * len(self.types) * demand.total)
+            # One long history can satisfy the limit. A stream stops there, whereas a page has whole devices.
+            is_raw = not is_aggregation(query) and time_intervals_of(query.where)[1]
+            if is_raw and len(self._selection) >= STREAMED_FIRST_DEVICES_MIN:
+                self._current = self._stream_device()
 
     def details(self) -> list[str]:
         plans, method = self._plans.values(), self._method
@@ -176,7 +183,8 @@ class DeviceChunks(Operator):
         """Return operators that stream the rows of the next device on its own."""
         measurement_set = self._selection.sets[self._selection.set_of[self._position]]
         device = self._selection.devices[self._position]
-        self._position, self._chunk_size = self._position + 1, GROWTH
+        self._position += 1
+        self._chunk_size = max(self._chunk_size, GROWTH)
         part = compile_device(self._query, self._context, self._paths, measurement_set, device)
         demand = self._demand
         rows = rows_of_part(

@@ -33,9 +33,10 @@ from iotdb_cluster.sql.ast.expressions import Call, Expression, Path, children_o
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
 from iotdb_cluster.sql.intervals import time_intervals_of
-from iotdb_cluster.storage.statistics.states import Partials, dense, state_kind, take
+from iotdb_cluster.storage.statistics.states import Partials, dense, run_starts, state_kind, take
 
 NAMES_AT_ONCE = tunable(16_384, tests=(3,))  # devices that one call of a C function processes
+_NAME_BYTES = bytes(code for code in range(256) if code not in b".\n")
 
 
 def aggregate_calls(query: Query) -> list[Call]:
@@ -208,23 +209,31 @@ def _level_labels(selection: DeviceSelection, levels: Sequence[int]) -> Int64Arr
         devices = selection.devices[first : first + NAMES_AT_ONCE]
         text = "\n".join(devices) + "\n"
         keys: Sequence[object]
+        lengths: list[int] | int = 1  # of the runs of devices that share each key
         if '"' in text:
             keys = [(len(nodes), *_nodes_at(nodes, varying)) for nodes in map(split_path, devices)]
         else:
-            codes = np.frombuffer(text.encode(), np.uint8)
-            separators = codes[np.flatnonzero((codes == ord(".")) | (codes == ord("\n")))]
-            depths = np.diff(np.flatnonzero(separators == ord("\n")), prepend=-1)
-            if not varying:
-                table = np.zeros(depths.max() + 1, np.int64)
-                for depth in np.flatnonzero(np.bincount(depths)).tolist():
-                    table[depth] = numbers.setdefault((depth,), len(numbers))
-                labels.append(table[depths])
-                continue
-            keys = list(zip(depths.tolist(), *(_nodes_of_lines(text, level, depths) for level in varying), strict=True))
+            keys, lengths = _key_runs(text, varying)
         for key in dict.fromkeys(keys):
             numbers.setdefault(key, len(numbers))
-        labels.append(np.fromiter(map(numbers.__getitem__, keys), np.int64, len(keys)))
+        labels.append(np.fromiter(map(numbers.__getitem__, keys), np.int64, len(keys)).repeat(lengths))
     return np.concatenate(labels)
+
+
+def _key_runs(text: str, levels: Sequence[int]) -> tuple[Sequence[object], list[int] | int]:
+    """Return the depth and the nodes at ascending `levels` for runs of unquoted paths in lines, and their lengths."""
+    separators = np.frombuffer(text.encode().translate(None, _NAME_BYTES), np.uint8)
+    depths = np.diff(np.flatnonzero(separators == ord("\n")), prepend=-1)
+    starts = run_starts(depths)
+    if not levels:
+        return list(zip(depths[starts].tolist())), np.diff(starts, append=len(depths)).tolist()
+    lengths: list[int] | int = 1
+    if len(starts) == 1 and levels[-1] + 1 < depths[0]:  # neighbors usually share their ancestors
+        runs = re.findall(rf"(((?:[^.]*+\.){{{levels[-1] + 1}}}).*+\n(?:\2.*+\n)*+)", text)
+        lengths = [lines.count("\n") for lines, _ in runs]
+        text = "\n".join([ancestor for _, ancestor in runs]) + "\n"
+        depths = depths[: len(runs)]
+    return list(zip(depths.tolist(), *(_nodes_of_lines(text, level, depths) for level in levels), strict=True)), lengths
 
 
 def _nodes_at(nodes: Sequence[str], levels: Sequence[int]) -> list[str]:

@@ -67,10 +67,12 @@ class StateMerger:
         windows, collector = len(starts), StateCollector()
         # First and last values are merged here, where the order of the devices is known.
         separate = any(Needs.ENDS in member.needs for members in self.members.values() for member in members)
-        size = CHUNK_DEVICES_MAX
-        if separate:
-            size = max(1, min(size, scale_to_budget(STATES_MAX) // (windows * max(map(len, self.members.values())))))
         merger = self._without_unused_devices()
+        if separate:
+            fitting = scale_to_budget(STATES_MAX) // (windows * max(map(len, self.members.values())))
+            size = max(1, min(CHUNK_DEVICES_MAX, fitting))
+        else:
+            size = merger.selection.grown_chunk(CHUNK_DEVICES_MAX)  # the targets limit the response
         for low in range(0, len(merger.selection), size):
             parts, targets, devices = merger._parts(low, low + size, separate)
             response = yield from states_of_windows(parts, starts, ends, intervals, self.with_times)
