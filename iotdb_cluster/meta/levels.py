@@ -39,6 +39,7 @@ class Features(NamedTuple):
     link_completeness: bool  # both ends of a link record that the center may have lost rows
     column_bindings: bool  # a center records the columns of each site, and counts their renames
     cluster_id: bool  # the meta group stores a random identity of the cluster
+    whole_database_reads: bool  # an aggregation can read all devices of a database without naming them
     shard_spills: bool  # the changes to a corrupt shard can leave the log, and replicas salvage it together
     batch_receipts: bool  # a receipt records the progress of its batch, from which a resend continues
     file_summaries: bool  # chunk files have version 5, with summaries and a device directory in blocks
@@ -55,6 +56,7 @@ FEATURE_LEVELS: Final = {
     "link_completeness": 9,
     "column_bindings": 9,
     "cluster_id": 9,
+    "whole_database_reads": 9,
     "shard_spills": 9,
     "batch_receipts": 9,
     "file_summaries": 9,

@@ -26,6 +26,7 @@ from iotdb_cluster.storage.statistics.states import Needs as Needs
 
 T = TypeVar("T")
 Pairs: TypeAlias = tuple[tuple[str, str], ...]
+EVERY_DEVICE = "**"  # in place of a path: all devices of a database, as if they were one
 _TYPE_NAMES = {data_type: data_type.name for data_type in DataType}
 
 
@@ -114,7 +115,7 @@ class ListTableDevices:
     not 0, the response may have only their count. With `named`, the paths are the devices, and the page has the first.
     If it `prefers_cached`, a page that the node has cached is returned in place of a count while it is current.
     `is_long` says that the whole list is too long to be held as strings. If there are `nodes`, only the devices whose
-    paths have one of them are listed.
+    paths have one of them are listed. If it `is_sample`, the page has only a few hundred devices.
     """
 
     storage_path: str
@@ -125,6 +126,7 @@ class ListTableDevices:
     prefers_cached: bool = False
     is_long: bool = False
     nodes: tuple[str, ...] = ()
+    is_sample: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,6 +302,9 @@ class DevicePart(msgspec.Struct, frozen=True, array_like=True):
 
     Each item of `layers` has the positions of several measurements. In a row, an aggregation ignores their values after
     the first that is not null.
+
+    From cluster level 9, `Aggregate` and `Latest` accept `EVERY_DEVICE` as the only device of their only part, without
+    a condition, expressions or layers.
     """
 
     database_id: int
@@ -314,6 +319,10 @@ class DevicePart(msgspec.Struct, frozen=True, array_like=True):
     stride: int = 1
     computed: tuple[Any, ...] = ()
     layers: tuple[tuple[int, ...], ...] = ()
+
+    @property
+    def is_whole_database(self) -> bool:
+        return self.devices == [EVERY_DEVICE]
 
 
 class _PointRequestBase(msgspec.Struct, frozen=True, eq=False, array_like=True, tag=str.lower):
@@ -406,6 +415,18 @@ class Latest(_PointRequestBase, frozen=True):
 
 SingleRead: TypeAlias = ReadPages | RunFragment | Aggregate | Latest  # leaves no cursor open
 PointRequest: TypeAlias = SingleRead | OpenScan
+
+
+@dataclass(frozen=True, slots=True)
+class FindPartitions:
+    """Requests the first and last time of the partitions of some databases that overlap [low, high].
+
+    It follows a read of their schemas, and needs no message. Response: (first, last), or None without partitions.
+    """
+
+    database_ids: frozenset[int]
+    low: int
+    high: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -542,6 +563,7 @@ Request: TypeAlias = (
     | PointRequest
     | Pull
     | CloseScan
+    | FindPartitions
     | ReadCounters
     | Write
     | FlushTasks

@@ -172,6 +172,12 @@ class MemoryTables:
         }
         return Cursor(rows[: request.rows_max or None], types)
 
+    def partition_span(self, devices, low, high):
+        interval = self.partition_interval
+        starts = {row["time"] // interval * interval for rows in devices.selection.rows for row in rows}
+        starts = [start for start in starts if low - interval < start <= high]
+        return immediate_result((min(starts), max(starts) + interval - 1) if starts else None)
+
     def counters(self):
         return immediate_result(Counter())
 

@@ -161,8 +161,8 @@ def test_device_lists_count_against_query_memory_budget(
     sql.insert("m", COLUMNS, churn(300, "x" * 15_000))
     monkeypatch.setattr(trial.nodes[1].context.settings, "query_memory_bytes", 4 * MIB)
     with pytest.raises(CallerError, match="memory for the devices of a table"):
-        sql("SELECT count(*) FROM m")
-    assert sql("SELECT count(*) FROM m WHERE time >= 2950") == [(5,)]
+        sql("SELECT count(site) FROM m")
+    assert sql("SELECT count(site) FROM m WHERE time >= 2950") == [(5,)]
     assert sql("COUNT DEVICES FROM m") == [(300,)]
 
 

@@ -214,6 +214,8 @@ class LocalTransport:
 
 def _device_cost(request: SingleRead) -> int:
     """Return the pieces that a request reads in each shard. A filter returns little of most devices."""
+    if request.parts[0].is_whole_database:
+        raise FastPathUnavailable
     devices = sum([len(part.devices) for part in request.parts])
     return 1 + devices // FILTERED_DEVICES_PER_PIECE if isinstance(request, RunFragment) else devices
 

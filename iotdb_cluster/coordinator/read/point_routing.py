@@ -23,6 +23,7 @@ from iotdb_cluster.query.requests import (
     Aggregate,
     CloseScan,
     DevicePart,
+    FindPartitions,
     Latest,
     OpenScan,
     PointRequest,
@@ -220,6 +221,15 @@ def _without_points(parts: Sequence[DevicePart], states: StatesByKind) -> Sequen
         is_repeated = len(mask) >= REPEATED_DEVICES_MIN and np.count_nonzero(mask) >= REPEATED_SHARE_MIN * len(mask)
         lacking.append(mask | is_repeated)
     return DeviceSubset.of(parts, list(range(len(parts))), np.flatnonzero(np.concatenate(lacking))).parts
+
+
+async def find_partitions(routing: RoutingContext, request: FindPartitions) -> tuple[int, int] | None:
+    interval = routing.node.partition_interval
+    ends: list[int] = []
+    for database_id in request.database_ids:
+        partitions = routing.transport.directory(database_id).between(request.low, request.high, interval).partitions
+        ends += (*partitions[:1], *partitions[-1:])
+    return (min(ends) * interval, (max(ends) + 1) * interval - 1) if ends else None
 
 
 async def read_counters(routing: RoutingContext, _: ReadCounters) -> Counter[str]:

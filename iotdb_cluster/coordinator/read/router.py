@@ -21,6 +21,7 @@ HANDLERS: dict[type, Callable[[RoutingContext, Any], Coroutine[Any, Any, Any]]] 
     requests.Latest: point_routing.latest,
     requests.Pull: point_routing.pull,
     requests.CloseScan: point_routing.close_scan,
+    requests.FindPartitions: point_routing.find_partitions,
     requests.ReadCounters: point_routing.read_counters,
     requests.MatchSeries: schema_routing.match_series,
     requests.MatchSets: schema_routing.match_sets,

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.shard_keys import shard_key
+from iotdb_cluster.common.shard_keys import key_bucket, shard_key
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.data.state import DatabaseState
@@ -36,7 +36,7 @@ class ShardRoute(NamedTuple):
     """The shards that store a subset of a request's devices, as (key, slot) in time order.
 
     `members` has the indexes of those devices, or is None for all. The shards of a route never overlap in time. Those
-    of two routes do only if the routes have different members.
+    of two routes do only if the routes have different members, or are for `EVERY_DEVICE`.
     """
 
     members: Int64Array | None
@@ -116,7 +116,16 @@ class ShardDirectory(NamedTuple):
 
     def part_routes(self, parts: Sequence[DevicePart], indexes: Sequence[int]) -> list[ShardRoute]:
         """Return the routes for the devices of the parts at `indexes`, numbering the devices consecutively."""
+        if parts[indexes[0]].is_whole_database:
+            return self._bucket_routes()
         return self.routes(lambda: [*chain.from_iterable(parts[index].devices for index in indexes)])
+
+    def _bucket_routes(self) -> list[ShardRoute]:
+        """Return all shards, with a route for each bucket number."""
+        by_bucket: dict[int, list[tuple[int, int]]] = {0: []}
+        for key, slot in self.all().shards:
+            by_bucket.setdefault(key_bucket(key), []).append((key, slot))
+        return [ShardRoute(None, shards) for shards in by_bucket.values()]
 
 
 def _buckets_of(devices: Sequence[str], first_devices: FirstDevices, layout: BucketLayout) -> int | Buckets:

@@ -26,6 +26,7 @@ from iotdb_cluster.storage.rows.device_names import sorted_union
 from iotdb_cluster.tables.scans.schema_reads import NamedTableDevices, TableDevices
 
 LISTING_PAGE_CHARS = 4 * MIB
+SAMPLE_CHARS = 1_000  # a listing ends with a whole page of the schema's index
 
 TableListings: TypeAlias = Cache[tuple[int, tuple[str, ...], str, tuple[str, ...]], TableListing]
 
@@ -65,19 +66,19 @@ def _merge_pages(pages: Sequence[DevicePage]) -> tuple[list[str], bool]:
 async def list_table_devices(routing: RoutingContext, cache: TableListings, request: ListTableDevices) -> TableListing:
     database = routing.catalog.table_storage(request.storage_path)
     key = database.id, request.prefixes, request.after, request.nodes
-    cached = None if request.named else cache.get(key)
+    is_cacheable = not (request.named or request.is_sample)
+    cached = cache.get(key) if is_cacheable else None
     if cached is not None and request.prefers_cached and len(cached.devices) >= request.counted_from:
         check = TableDevices(request.prefixes, cached.version, request.after, chars_max=0)
         if await routing.transport.read_schemas([database], check) == [None]:
             return cached
         cache.pop(key)
     version = "" if cached is None else cached.version
+    chars_max = SAMPLE_CHARS if request.is_sample else LISTING_PAGE_CHARS
     read: SchemaRead[Any] = (
         NamedTableDevices(request.prefixes, LISTING_PAGE_CHARS)
         if request.named
-        else TableDevices(
-            request.prefixes, version, request.after, LISTING_PAGE_CHARS, request.counted_from, request.nodes
-        )
+        else TableDevices(request.prefixes, version, request.after, chars_max, request.counted_from, request.nodes)
     )
     (response,) = await routing.transport.read_schemas([database], read)
     if cached is not None and response is None:
@@ -85,7 +86,7 @@ async def list_table_devices(routing: RoutingContext, cache: TableListings, requ
 
     def decode() -> TableListing:
         listing = TableListing.of(database.id, request, response)
-        if not (request.named or listing.unlisted_count):
+        if is_cacheable and not listing.unlisted_count:
             # The later pages of a list that exceeds the cache must not evict its first ones.
             size = listing.size + listing.decoded_bytes
             cache.put(key, replace(listing, is_shared=True), size, evict_first=request.is_long and bool(request.after))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 
 import pyarrow as pa
 
@@ -13,7 +14,7 @@ from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.view_listing import rollup_rows
-from iotdb_cluster.query.requests import ListQueries, ListStatements, ReadCounters, RunningQuery, Steps
+from iotdb_cluster.query.requests import FindPartitions, ListQueries, ListStatements, ReadCounters, RunningQuery, Steps
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables.arrays import array_of
 from iotdb_cluster.tables.catalog import Table
@@ -28,6 +29,7 @@ from iotdb_cluster.tables.scans.interface import (
     DeviceFilter,
     DeviceList,
     FragmentScan,
+    ListForm,
     RowScan,
     TableScan,
 )
@@ -54,16 +56,25 @@ class ClusterTableReader:
 
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
         visible_from = max(INT64_MIN, self._node.valid_from(self._now_ms, table.ttl_ms))
+        if wanted.short_form is ListForm.MERGED and not self._node.meta.state.features.whole_database_reads:
+            wanted = replace(wanted, short_form=ListForm.COMPLETE)
         if table.view is None:
             return table_devices(table, wanted, visible_from)
         return view_devices(table, table.view, wanted.tags, visible_from)
+
+    def partition_span(self, devices: DeviceList, low: int, high: int) -> Steps[tuple[int, int] | None]:
+        database_ids = frozenset(members.database_id for members in devices.selection.sets)
+        span: tuple[int, int] | None = yield FindPartitions(database_ids, low, high)
+        return span
 
     def scan(self, request: TableScan) -> BatchCursor:
         if isinstance(request, FragmentScan):
             return FragmentCursor(request)
         if isinstance(request, RowScan):
             return RowCursor(request)
-        return AggregateCursor(request) if isinstance(request, AggregateScan) else LatestCursor(request)
+        if isinstance(request, AggregateScan):
+            return AggregateCursor(request, self.partition_interval)
+        return LatestCursor(request)
 
     def counters(self) -> Steps[Counter[str]]:
         counters: Counter[str] = yield ReadCounters()

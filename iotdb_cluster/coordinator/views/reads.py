@@ -31,7 +31,7 @@ from iotdb_cluster.table_sql.planner import PlanExtension
 from iotdb_cluster.table_sql.views.analysis import plan_rollup
 from iotdb_cluster.table_sql.views.counters import HIDDEN_COLUMNS, with_previous_readings
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.scans.interface import DeviceFilter
+from iotdb_cluster.tables.scans.interface import DeviceFilter, ListForm
 
 FETCH_ROWS = 100_000
 COPIES = 3  # of the rows, at the peak of their comparison
@@ -161,10 +161,11 @@ class RollupReads:
         def steps(now_ms: int) -> Steps[list[int]]:
             reader = self._reader(table, now_ms)
             unexpired = structs.replace(table, ttl_ms=None) if only else table  # a longer TTL can reveal their rows
-            devices = yield from reader.devices(unexpired, DeviceFilter({}, (), low, high))
+            short_form = ListForm.COMPLETE if only else ListForm.MERGED
+            devices = yield from reader.devices(unexpired, DeviceFilter({}, (), low, high, short_form))
             if only:
                 devices = devices.take(np.flatnonzero(list(map(only.__contains__, devices.selection.devices))))
-            times = yield from RowTimeProbe(reader, devices).edges(low, high, newest=newest)
+            times = yield from RowTimeProbe(reader, devices).edges(low, high, newest=newest, any_device=True)
             return list(map(int, times[:1]))
 
         async def search(runner: QueryStepRunner) -> list[int]:

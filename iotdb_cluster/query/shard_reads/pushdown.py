@@ -26,6 +26,7 @@ from iotdb_cluster.query.shard_reads.aggregation import aggregate
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, open_cursor, readers_within
 from iotdb_cluster.query.shard_reads.latest import read_latest
 from iotdb_cluster.query.shard_reads.rows import part_rows, slice_cells_max
+from iotdb_cluster.query.shard_reads.whole_database import aggregate_database
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import (
     DeviceRows,
@@ -43,6 +44,8 @@ def execute(
     """Execute a point request that needs neither a cursor nor an engine on these shards, and return its response."""
     if isinstance(request, ReadPages):
         return scan_pages(shards, request, counters)
+    if any(part.is_whole_database for part in request.parts):
+        return aggregate_database(shards, request, counters)
     if not isinstance(request, Latest):
         return aggregate(shards, request, counters)
     if counters is not None:

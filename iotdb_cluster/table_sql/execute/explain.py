@@ -35,6 +35,7 @@ from iotdb_cluster.table_sql.plan.scans import (
 )
 from iotdb_cluster.table_sql.planner import Translation
 from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.scans.interface import ListForm
 from iotdb_cluster.tables.scans.neighbors import reach
 
 _PARTS = {Needs.SUM: "sum", Needs.EXTREMES: "min, max", Needs.ENDS: "first, last"}
@@ -58,7 +59,7 @@ def explanation(
         if probed := dict.fromkeys(probe.column for probe in query.probes if probe.target == scan.name):
             yield f"  Narrowed while running: {', '.join(probed)}"
         if scan.is_stored:
-            yield f"  Devices selected: {inputs[scan.name].devices}"
+            yield f"  Devices selected: {_device_count(inputs[scan.name])}"
         if rows is not None:
             yield f"  Rows read: {inputs[scan.name].rows}"
         if inputs[scan.name].device_batches:
@@ -67,6 +68,12 @@ def explanation(
         yield from (f"Fallback: {reason}" for reason in fallbacks)
         yield from counter_lines(counters)
         yield f"Rows: {rows}"
+
+
+def _device_count(opened: OpenInput) -> str:
+    if opened.list_form is ListForm.MERGED:
+        return "all, without listing them"
+    return f"the first {opened.devices}" if opened.list_form is ListForm.SAMPLE else str(opened.devices)
 
 
 def _spelled(conditions: Iterable[Condition], query: Translation) -> list[str]:

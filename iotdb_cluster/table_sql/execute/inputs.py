@@ -55,6 +55,7 @@ from iotdb_cluster.tables.scans.interface import (
     DeviceList,
     FragmentScan,
     LatestScan,
+    ListForm,
     RowScan,
     TableReader,
     TableScan,
@@ -82,6 +83,7 @@ WINDOWS_MAX = 1_000_000  # windows in a pushed aggregation
 # Groups times windows; with more, the extent of the data is looked up first.
 UNCHECKED_CELLS_MAX = tunable(500_000, tests=(10,))
 UNCHECKED_DAYS_MAX = 4_000  # likewise for calendar windows, whose clock changes must be searched
+UNPROBED_WINDOWS_MAX = tunable(5_000, tests=(0,))  # windows of whole partitions that may replace an open time range
 INLINE_WINDOWS_MAX = tunable(10_000, tests=(5,))  # groups times windows of a query on the event loop
 INLINE_DAYS_MAX = 400  # likewise the length of its calendar windows
 CELLS_PER_ROW_MAX = 2  # with sparser data, a fragment is cheaper than listing the windows
@@ -145,6 +147,7 @@ class OpenInput:
     conditional: BatchCursor | None = None  # used for the first read instead of `open`, and may be declined
     parts: DeviceParts | None = None
     device_batches: int = 0
+    list_form: ListForm = ListForm.COMPLETE
     _cursor: BatchCursor | None = None  # continues after `ahead`
     _held: Reservation = field(default_factory=lambda: Reservation("the first rows of a table"))
 
@@ -225,9 +228,50 @@ def open_input(
     if isinstance(plan.form, SystemRows):
         return (yield from _open_system_rows(plan, plan.form, reader))
     plan, reader = _by_spans(plan, reader)
+
+    def open_list(listed: DeviceList) -> Reads[OpenInput]:
+        devices = select_devices(listed, plan, connection, statement)
+        return _open_devices(plan, reader, devices, connection, cutoffs, may_decline=may_decline)
+
+    wanted = _wanted_devices(plan, _columns_or(plan, plan.table.time).values())
+    short_form = _short_form(plan, wanted) if statement.analyze or not statement.explain else ListForm.COMPLETE
+    listed = yield ClusterRead(reader.devices(plan.table, replace(wanted, short_form=short_form)))
+    opened = yield from open_list(listed)
+    if listed.form is ListForm.SAMPLE and isinstance(plan.form, AnyRows):
+        yield ClusterRead(opened.read_ahead(READ_AHEAD_BYTES))
+        if opened.rows < plan.form.rows:
+            opened.discard()
+            return (yield from open_list((yield ClusterRead(reader.devices(plan.table, wanted)))))
+        opened.is_complete = True
+    return opened
+
+
+def _short_form(plan: ScanPlan, wanted: DeviceFilter) -> ListForm:
+    """Return the form that can replace a long list of the scan's devices."""
+    form = plan.form
+    if plan.device_tests or plan.required_labels or plan.batch_labels:
+        return ListForm.COMPLETE
+    if isinstance(form, AnyRows):
+        return ListForm.SAMPLE
+    if not isinstance(form, WindowStates | LatestValues) or not form.merges_devices:
+        return ListForm.COMPLETE
+    table = plan.table
+    reads_labels = any(label.name in wanted.columns for label in (*table.tags, *table.attributes))
+    has_layers = any(table.by_name[name].earlier_types for name in form.fields)
+    return ListForm.COMPLETE if reads_labels or has_layers else ListForm.MERGED
+
+
+def _open_devices(
+    plan: ScanPlan,
+    reader: TableReader,
+    devices: DeviceList,
+    connection: EngineConnection,
+    cutoffs: dict[str, int],
+    *,
+    may_decline: bool,
+) -> Reads[OpenInput]:
+    """Open the scan of a stored table for the selected devices, as `open_input` describes."""
     columns = _columns_or(plan, plan.table.time)
-    listed = yield ClusterRead(reader.devices(plan.table, _wanted_devices(plan, columns.values())))
-    devices = select_devices(listed, plan, connection, statement)
     if any(devices.labels[label].null_count for label in plan.required_labels):
         raise DeclinedScansError(frozenset([plan.name]))
     labels = {name: column for name, column in columns.items() if column in devices.labels}
@@ -273,6 +317,7 @@ def open_input(
     if isinstance(form, WindowStates) and form.label:
         _add_window_labels(opened, form.label, grid)
     opened.is_complete = is_empty
+    opened.list_form = devices.form
     opened.parts = parts if plan.events is None else None
     if may_decline and limit is None and plan.fragment is not None and plan.fragment.has_keys:
         opened.conditional = open_fragment(FragmentConditions(must_reduce=True))
@@ -428,6 +473,8 @@ def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[Win
         if is_inline() and limit.rows > INLINE_WINDOWS_MAX:
             raise Abandoned
         return WindowGrid(low, high, bins)
+    if low == INT64_MIN or high == INT64_MAX or has_many_cells() or is_long():
+        low, high = yield ClusterRead(_within_partitions(extent, bins, group_count, low, high))
     for newest in (True, False):
         if (high == INT64_MAX if newest else low == INT64_MIN) or has_many_cells() or is_long():
             edges = yield ClusterRead(extent.edges(low, high, newest=newest, any_device=True))
@@ -443,6 +490,21 @@ def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[Win
         if count * group_count > UNCHECKED_CELLS_MAX + CELLS_PER_ROW_MAX * rows:
             raise SparseWindowsError
     return WindowGrid(low, high, bins) if bins.width else _calendar_grid(bins, low, high, is_key=bool(form.key))
+
+
+def _within_partitions(
+    extent: RowTimeProbe, bins: Bins, group_count: int, low: int, high: int
+) -> Steps[tuple[int, int]]:
+    """Narrow a range to the table's time partitions, if their windows cost less than finding the first and last row."""
+    span = yield from extent.reader.partition_span(extent.devices, low, high)
+    if span is None or max(map(abs, span)) > INT64_MAX // 2:  # an empty window must not overflow
+        return low, high
+    first = max(low, span[0])
+    last = min(high, span[1])
+    count = bins.count(first, last)
+    if count > UNPROBED_WINDOWS_MAX or (is_inline() and count * group_count > INLINE_WINDOWS_MAX):
+        return low, high
+    return first, last
 
 
 def _calendar_grid(bins: Bins, low: int, high: int, *, is_key: bool) -> WindowGrid:

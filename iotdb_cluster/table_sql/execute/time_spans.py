@@ -68,6 +68,9 @@ class SpanReader:
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
         return self.reader.devices(table, wanted)
 
+    def partition_span(self, devices: DeviceList, low: int, high: int) -> Steps[tuple[int, int] | None]:
+        return self.reader.partition_span(devices, low, high)
+
     def counters(self) -> Steps[Counter[str]]:
         return self.reader.counters()
 

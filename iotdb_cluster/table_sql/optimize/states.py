@@ -19,20 +19,42 @@ from iotdb_cluster.table_sql.plan.scans import LatestValues, ScanPlan, StateColu
 from iotdb_cluster.table_sql.plan.table_rows import TableRows, table_rows
 from iotdb_cluster.tables.catalog import Category
 
+FILTERED_WINDOW_SECONDS_MIN = 3_600  # a filter by shorter windows is applied to the rows
+
 
 def aggregate_from_states(plan: QueryPlan) -> None:
     """Make a scan return aggregation states or latest values, which need few or no rows, if they suffice."""
     for node in plan.top_down():
         if isinstance(node, Aggregate) and (rows := table_rows(node.input)) is not None:
-            push_states(plan, node, rows)
+            (_filter_states if rows.scan.filters else push_states)(plan, node, rows)
 
 
-def push_states(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
-    """Rewrite an aggregation over rows to one over states, if possible. Labels and the time keep their names."""
+def _filter_states(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
+    """Aggregate from states if the row filters keep or drop whole windows, as a test of the local date does."""
+    scan = rows.scan
+    filters = scan.filters
+    tests = [condition.sql for condition in filters]
+    windows = None if rows.remaining else _windowed_plan(plan, rows, tests)
+    if not (windows and windows.bins) or windows.bins.longest < FILTERED_WINDOW_SECONDS_MIN * plan.calendar.per_second:
+        return
+    scan.filters = []
+    push_states(plan, node, rows, tests)
+    if isinstance(scan.form, WindowStates):
+        node.input = Filter(node.input, filters)
+    else:
+        scan.filters = filters
+
+
+def push_states(plan: QueryPlan, node: Aggregate, rows: TableRows, tests: Sequence[Sql] = ()) -> None:
+    """Rewrite an aggregation over rows to one over states, if possible. Labels and the time keep their names.
+
+    Like the keys, the `tests` will have the same value for all rows of a state.
+    """
     scan = rows.scan
     if not plan.fallbacks.uses_states or node.windows or not rows.keeps_whole_devices:
         return
     windows = [key.sql for key in node.keys.values() if not rows.is_per_device(key.sql)]
+    windows += tests
     if (partials := _windowed_plan(plan, rows, windows)) is None:
         return
     states = _States(plan.names, rows, partials, are_merged=True)
@@ -45,6 +67,7 @@ def push_states(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
     form: LatestValues | WindowStates = partials
     if ends <= {"first", "last"} and not windows:
         form = LatestValues(scan.time, partials.fields, partials.columns, ends=tuple(sorted(ends)))
+        form.merges_devices = not partials.fields
     node.step = AggregateStep.MERGE
     if (partials.key or not windows) and _scan_forms_groups(node, rows, form):
         node.step = AggregateStep.NONE

@@ -198,6 +198,7 @@ class LatestValues(StateColumns):
     """One row for each device, with its values at these `ends`: the columns of a `LatestScan`."""
 
     ends: tuple[str, ...]
+    merges_devices: bool = False  # whether one row may stand for devices with the same labels
 
 
 @dataclass(slots=True, kw_only=True)

@@ -19,7 +19,14 @@ from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.devices.sets import DEVICE_BYTES, DeviceSelection, MatchedMeasurementSet, shared_zeros
 from iotdb_cluster.query.metadata.table_listing import TableListing
-from iotdb_cluster.query.requests import ListLiveDevices, ListTableDevices, MatchSets, MeasurementInfo, Steps
+from iotdb_cluster.query.requests import (
+    EVERY_DEVICE,
+    ListLiveDevices,
+    ListTableDevices,
+    MatchSets,
+    MeasurementInfo,
+    Steps,
+)
 from iotdb_cluster.runtime.cancellation import Abandoned, interruptible, is_inline
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.storage.rows.packed_names import PackedNames
@@ -34,7 +41,7 @@ from iotdb_cluster.tables.layout import (
     tag_node,
 )
 from iotdb_cluster.tables.saved_queries import OwnedTreeView
-from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList
+from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList, ListForm
 from iotdb_cluster.tables.scans.schema_reads import DEVICES_INLINE_MAX
 from iotdb_cluster.tables.views import device_patterns, node_value, source_types
 
@@ -84,6 +91,12 @@ def table_devices(table: Table, wanted: DeviceFilter, visible_from: int) -> Step
     page: TableListing = yield ListTableDevices(
         table.storage_path, prefixes, counted_from=SEARCHED_DEVICES_MIN, prefers_cached=is_narrowed
     )
+    if page.unlisted_count and not is_narrowed and wanted.short_form is not ListForm.COMPLETE:
+        if wanted.short_form is ListForm.SAMPLE:
+            pages.add((yield ListTableDevices(table.storage_path, prefixes, is_sample=True)))
+        else:
+            pages.add(TableListing.of_paths(page.database_id, [EVERY_DEVICE]))
+        return replace(pages.build(page.database_id, visible_from), form=wanted.short_form)
     is_long = page.next_request.is_long if page.next_request else page.unlisted_count > grown(UNPACKED_DEVICES_MAX)
     if is_long:
         page = (yield from _search(table, prefixes, table.tags[depth:], wanted)) or page

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Protocol
 
 import numpy as np
@@ -24,14 +25,26 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.scans.fragments import UNCONDITIONAL, Fragment, FragmentConditions
 
 
+class ListForm(Enum):
+    """How a list represents the devices that a scan needs."""
+
+    COMPLETE = auto()  # it names each of them
+    SAMPLE = auto()  # it names only the first few
+    MERGED = auto()  # its one entry has the rows of all, and can be read only by `AggregateScan` and `LatestScan`
+
+
 @dataclass(frozen=True, slots=True)
 class DeviceFilter:
-    """The devices that a scan needs: those with rows in [low, high] and these `tags` values, with only `columns`."""
+    """The devices that a scan needs: those with rows in [low, high] and these `tags` values, with only `columns`.
+
+    A list that would be long may have the `short_form` instead.
+    """
 
     tags: Mapping[str, Collection[str]]
     columns: Collection[str]
     low: int = INT64_MIN
     high: int = INT64_MAX
+    short_form: ListForm = ListForm.COMPLETE
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -44,6 +57,7 @@ class DeviceList:
     table: Table
     labels: Mapping[str, pa.Array]
     selection: DeviceSelection
+    form: ListForm = ListForm.COMPLETE
 
     def __len__(self) -> int:
         return len(self.selection)
@@ -55,7 +69,7 @@ class DeviceList:
         else:
             indexes = integer_array(positions)
             labels = {name: values.take(indexes) for name, values in self.labels.items()}
-        return DeviceList(self.table, labels, self.selection.take(positions))
+        return DeviceList(self.table, labels, self.selection.take(positions), self.form)
 
     def groups(self, labels: Collection[str]) -> Int64Array:
         """Return for each device the position of the first one that has the same values of these labels."""
@@ -199,6 +213,10 @@ class TableReader(Protocol):
 
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
         """Return the wanted devices of a table or view, and possibly others."""
+        ...
+
+    def partition_span(self, devices: DeviceList, low: int, high: int) -> Steps[tuple[int, int] | None]:
+        """Return the extent of the time partitions in which the devices may have rows in [low, high], if any."""
         ...
 
     def scan(self, request: TableScan) -> BatchCursor: ...

@@ -27,7 +27,8 @@ from iotdb_cluster.tables.scans.interface import DeviceList, RowScan
 from iotdb_cluster.tables.views import source_types
 
 FIRST_DEVICES = tunable(4_096, tests=(2,))  # devices in the first request; later requests adapt to the response size
-FIRST_DEVICES_LIMITED = tunable(8, tests=(1,))  # the same if the scan needs only a few rows, ...
+# A scan that needs only a few rows tries one device, which is read only that far. Then it requests this many, ...
+FIRST_DEVICES_LIMITED = tunable(8, tests=(1,))
 FIRST_SERIES_LIMITED = 256  # ... but only as many as have this many series
 GROWTH = 4
 BOUNDED_REQUEST_BYTES = 4 * SCAN_RESPONSE_BYTES_MAX  # the data groups share it evenly, but one may have most rows
@@ -104,7 +105,8 @@ class TableRowFetcher:
         self._span, self._rows_each = (scan.low, scan.high), scan.rows_each
         self._unread = order_by_set(scan.devices.selection)[: None if scan.low <= scan.high else 0]
         limited = max(1, min(FIRST_DEVICES_LIMITED, FIRST_SERIES_LIMITED // max(1, len(wanted))))
-        self._chunk = limited if scan.rows_max else FIRST_DEVICES  # 0: the next device is streamed
+        self._second_chunk = limited if scan.rows_max else 0
+        self._chunk = 1 if scan.rows_max else FIRST_DEVICES  # 0: the next device is streamed
         self._is_bounded = scan.is_bounded
         self._stream: SeriesScan | None = None
         self._streamed_rows = self._streamed_bytes = 0
@@ -147,7 +149,7 @@ class TableRowFetcher:
             if page.done < len(positions):
                 break
         fitting = bytes_max * 3 // 4 * done // (size + 1)
-        limit = min(GROWTH * done, CHUNK_DEVICES_MAX) if done == len(chunk) else done
+        limit = min(max(GROWTH * done, self._second_chunk), CHUNK_DEVICES_MAX) if done == len(chunk) else done
         self._unread, self._chunk = self._unread[done:], min(limit, max(1, fitting))
         return pieces
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
-from itertools import starmap
+from itertools import product, starmap
 from typing import NamedTuple
 
 import numpy as np
@@ -85,6 +85,17 @@ def _number_groups(groups: Int64Array) -> tuple[Int64Array, Int64Array]:
     if (groups == groups[:1]).all():
         return groups[:1], np.zeros(len(groups), np.int64)
     return np.unique(groups, return_inverse=True)
+
+
+def _periods(starts: Int64Array, partition_interval: int, length: int) -> Iterator[tuple[int, int]]:
+    """Yield runs of up to `length` windows as (first, stop). Those that start in one partition stay together."""
+    firsts = run_starts(starts // partition_interval) if partition_interval else np.zeros(1, np.int64)
+    bounds = np.append(firsts, len(starts))
+    index = 0
+    while index < len(firsts):
+        following = max(index + 1, int(bounds.searchsorted(bounds[index] + length, "right")) - 1)
+        yield bounds.item(index), bounds.item(following)
+        index = following
 
 
 def _outputs(response: StatesByKind, kind: StateKind, first: int, last: int, cells: int) -> States:
@@ -201,10 +212,14 @@ def _state_values(states: Partials, name: str) -> Values | None:
 
 
 class AggregateCursor:
-    """Returns the partial aggregates of an `AggregateScan`. Output 0 describes the rows, and output i + 1 field i."""
+    """Returns the partial aggregates of an `AggregateScan`. Output 0 describes the rows, and output i + 1 field i.
 
-    def __init__(self, scan: AggregateScan) -> None:
+    With a `partition_interval`, a large result is divided by time first, so that each request reads few shards.
+    """
+
+    def __init__(self, scan: AggregateScan, partition_interval: int = 0) -> None:
         self._scan = scan
+        self._partition_interval = partition_interval
         self._fields = [(scan.devices.table.by_name[name], needs) for name, needs in scan.fields]
         self._outputs: dict[FieldKey, list[tuple[int, Needs]]] = {}
         self._field_outputs = []
@@ -224,22 +239,25 @@ class AggregateCursor:
 
     def _chunks(self) -> Iterator[tuple[Int64Array, int, int]]:
         """Yield (devices, first window, end of the windows) of each batch, which has as many whole groups as fit."""
-        scan, windows = self._scan, len(self._scan.starts)
+        scan = self._scan
         order = order_by_set(scan.devices.selection)
         cells = max(1, scale_to_budget(STATES_MAX) // (len(self._fields) + 1))
-        size = max(1, min(CHUNK_DEVICES_MAX, cells // windows))
-        if len(order) <= size and windows <= cells:
-            yield order, 0, windows
+        if len(order) <= min(CHUNK_DEVICES_MAX, cells // len(scan.starts)):
+            yield order, 0, len(scan.starts)
             return
         leaders, numbers = _number_groups(scan.groups)
-        if len(leaders) <= size and windows <= cells:
-            yield order, 0, windows
-            return
-        batches = numbers[order] // size
-        by_batch = np.argsort(batches, kind="stable")
-        for devices in np.split(order[by_batch], run_starts(batches[by_batch])[1:]):
-            for window in range(0, windows, cells):
-                yield devices, window, min(windows, window + cells)
+        fitting = cells // max(1, min(len(leaders), CHUNK_DEVICES_MAX))
+        periods = list(_periods(scan.starts, self._partition_interval, fitting))
+        # All periods get the same lists of devices, so that the data groups can reuse their lookups.
+        size = max(1, min(CHUNK_DEVICES_MAX, cells // max(stop - first for first, stop in periods)))
+        chunks = [order]
+        if len(leaders) > size:
+            batches = numbers[order] // size
+            by_batch = np.argsort(batches, kind="stable")
+            chunks = np.split(order[by_batch], run_starts(batches[by_batch])[1:])
+        for (first, stop), devices in product(periods, chunks):
+            for window in range(first, stop, cells):
+                yield devices, window, min(stop, window + cells)
 
     def _outputs_of(self, measurement: MeasurementInfo) -> list[tuple[int, Needs]]:
         rows = [(0, Needs.COUNT)] if makes_rows(self._scan.devices, measurement) else []

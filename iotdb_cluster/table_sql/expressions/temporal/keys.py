@@ -99,9 +99,10 @@ class TimeKeys:
         """Record that a value is constant within each of the wall-clock `bins` of a time, and return the value."""
         if time.type is TIMESTAMP:
             self.steps[value.sql] = bins
-        elif time.type is LOCAL_TIMESTAMP and not bins.width and self._origin(time) in self.local_times:
+        elif time.type is LOCAL_TIMESTAMP and self._origin(time) in self.local_times:
             source, calendar = self.local_times[self._origin(time)]
-            self.steps[value.sql] = replace(bins, calendar=calendar, source=source)
+            span_us = bins.span_us or bins.width  # wall-clock times are microseconds
+            self.steps[value.sql] = replace(bins, calendar=calendar, source=source, width=0, span_us=span_us)
         return value
 
     def record_name(self, value: SqlValue, time: SqlValue, unit: str, calendar: Calendar) -> SqlValue:
