@@ -24,6 +24,7 @@ from bench.large.parts import PARTS, applies
 from bench.large.queries import TEMPLATES
 from bench.large.run import Run
 from bench.large.sweep import LADDERS, sweep
+from iotdb_cluster.cli.import_export.process_setup import keep_freed_memory
 
 SIZES = ("devices", "days", "interval_ms")
 DEVICE_COUNTS = range(10, 1_000_001)  # corrections name the first devices, and a name has six digits
@@ -90,6 +91,7 @@ def has_full_size(options: argparse.Namespace) -> bool:
 
 def main() -> int:
     options = parse_options()
+    keep_freed_memory()  # otherwise page faults take most of the time that this process spends on a load
     began = time.monotonic()
     problems: list[str] = []
     with nullcontext(options.data) if options.data else tempfile.TemporaryDirectory(prefix="large-") as directory:

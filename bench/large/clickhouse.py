@@ -30,6 +30,7 @@ def _rows_sql(table: Table, devices: range, ticks: range) -> str:
     """Return a query that generates the final rows of these devices and ticks, in the order of the table's key."""
     periods = [f"tick BETWEEN {period[0]} AND {period[-1]}" for period in table.corrected_ticks()]
     is_corrected = f"({' OR '.join(periods) or 'false'})"
+    origin_ms = START_MS + (table.pause_ms if ticks.start >= table.pause_day * table.ticks_per_day else 0)
     columns = []
     for index, field in enumerate(table.fields):
         noise = f"toUInt32(factor * (shift + {977 * index + 1})) % 8191"
@@ -47,7 +48,7 @@ def _rows_sql(table: Table, devices: range, ticks: range) -> str:
     return f"""
         WITH tick * {table.devices} + number AS row_id, row_id % 1000003 % 8191 AS factor, row_id % 65521 AS shift,
             toUInt16(number % 70 * 100 + (tick + number * 11) % 200) AS level
-        SELECT toInt64({START_MS} + tick * {table.interval_ms} + factor * shift % {table.jitter_ms}) AS time,
+        SELECT toInt64({origin_ms} + tick * {table.interval_ms} + factor * shift % {table.jitter_ms}) AS time,
             site, device, {", ".join(columns)}
         FROM (
             SELECT number, toLowCardinality('m' || leftPad(toString(number), 6, '0')) AS device,

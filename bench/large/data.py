@@ -10,6 +10,7 @@ import numpy as np
 MINUTE_MS = 60_000
 HOUR_MS = 60 * MINUTE_MS
 DAY_MS = 24 * HOUR_MS
+WEEK_MS = 7 * DAY_MS  # the length of a time partition
 START_MS = 1_641_427_200_000  # 2022-01-06, the start of a time partition
 SITES = 100
 REQUEST_ROWS = 50_000
@@ -31,7 +32,10 @@ OVERWRITTEN_VALUE = 99.5
 
 @dataclass(frozen=True)
 class Table:
-    """The size of a table. An untidy one has jittered times, nulls, a text field, late rows and corrections."""
+    """The size of a table. An untidy one has jittered times, nulls, a text field, late rows and corrections.
+
+    The rows from the day `pause_day` on are dated `pause_ms` later.
+    """
 
     name: str
     devices: int
@@ -40,6 +44,8 @@ class Table:
     days: int
     is_untidy: bool = False
     database: str = "grid"
+    pause_day: int = 0
+    pause_ms: int = 0
 
     @property
     def fields(self) -> list[str]:
@@ -52,7 +58,7 @@ class Table:
 
     @property
     def end_ms(self) -> int:
-        return START_MS + self.days * DAY_MS
+        return START_MS + self.days * DAY_MS + self.pause_ms
 
     @property
     def jitter_ms(self) -> int:
@@ -63,6 +69,13 @@ class Table:
     def stored_rows(self) -> int:
         """The number of rows that remain after the corrections."""
         return len(self.row_numbers()) - sum(map(len, self.corrected_ticks()))
+
+    def times(self, ticks: np.ndarray) -> np.ndarray:
+        """Return the time of each tick, without jitter."""
+        times = START_MS + ticks * self.interval_ms
+        if self.pause_ms:
+            times[ticks >= self.pause_day * self.ticks_per_day] += self.pause_ms
+        return times
 
     def row_numbers(self, first_day: int = 0) -> range:
         per_day = self.ticks_per_day * self.devices
@@ -117,7 +130,7 @@ def generate(table: Table, numbers: np.ndarray) -> Rows:
     """Return the rows with these numbers, before corrections. `clickhouse.py` has the same formulas in SQL."""
     ticks = numbers // table.devices
     devices = _remainder(numbers, table.devices)
-    rows = Rows(START_MS + ticks * table.interval_ms, devices, {}, {}, None)
+    rows = Rows(table.times(ticks), devices, {}, {}, None)
     level = _remainder(devices, 70) * 100 + _remainder(ticks + devices * 11, 200)
     factor = _remainder(_remainder(numbers, 1_000_003), 8_191)
     offset = _remainder(numbers, 65_521)

@@ -75,7 +75,7 @@ def _compaction_delay_s(sizes: dict[Path, int]) -> float:
 
 
 def finish_background_work(server: Server, quiet_s: float | None) -> float:
-    """Wait until the nodes have been idle with unchanged files for `quiet_s`, by default compaction's longest delay.
+    """Wait until the nodes have been idle with unchanged files for `quiet_s`, by default compaction's usual delay.
 
     Return the CPU time in ms that they used meanwhile, less what idle nodes use.
     """

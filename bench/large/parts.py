@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import replace
@@ -17,7 +18,7 @@ from bench.harness.resources import cpu_ms, io_bytes, profiling
 from bench.history.clients import TabletClient
 from bench.history.reference import difference
 from bench.history.run import Figures, WrongResult, settle
-from bench.large.data import HOUR_MS, Table, device_name, generate
+from bench.large.data import HOUR_MS, WEEK_MS, Table, device_name, generate
 from bench.large.nodes import chunk_sizes, copied, evict_page_cache, finish_background_work, peak_mb, started
 from bench.large.queries import Query, local_day_queries, standard_queries
 from bench.large.run import LoadRecord, Run
@@ -109,7 +110,10 @@ def cold(run: Run) -> Figures:
 def writing(run: Run) -> Figures:
     """Add a 28th to the history, and query the table while these rows are in several files and in memory."""
     days = run.table.days
-    longer = replace(run.table, days=days + min(WRITING_DAYS_MAX, max(1, days // 28)))
+    added_days = min(WRITING_DAYS_MAX, max(1, days // 28))
+    # The rows go to the current partition, because the node merges the files of a past one at once.
+    pause_ms = max(0, int(1_000 * time.time()) // WEEK_MS * WEEK_MS - run.table.end_ms)
+    longer = replace(run.table, days=days + added_days, pause_day=days, pause_ms=pause_ms)
     numbers = longer.row_numbers(days)
     cuts = [int(share * len(numbers)) for share in FLUSHED_SHARES]
     unflushed = numbers[cuts[-1] :]

@@ -64,7 +64,7 @@ class TableWriter:
         """Apply the corrections from this day on."""
         table = self._table
         for ticks in table.corrected_ticks(first_day):
-            first_ms, end_ms = (data.START_MS + tick * table.interval_ms for tick in (ticks.start, ticks.stop))
+            first_ms, end_ms = table.times(np.array([ticks.start, ticks.stop]))
             where = f"WHERE time >= {first_ms} AND time < {end_ms} AND device ="
             self.session.execute(f"UPDATE t SET f1 = f1 + 1 {where} '{device_name(data.UPDATED_DEVICE)}'")
             self.session.execute(f"DELETE FROM t {where} '{device_name(data.DELETED_DEVICE)}'")

@@ -23,13 +23,18 @@ class _WithoutPandas:
             raise ModuleNotFoundError("import and export do not use pandas", name=name)
 
 
-def prepare_process() -> None:
-    """Tune memory management and imports for the rest of the process. Call it before Arrow is loaded."""
-    sys.meta_path.insert(0, _WithoutPandas())
-    # Each part of a file needs buffers of the same sizes. Unless freed ones are kept, all their pages fault again.
+def keep_freed_memory() -> None:
+    """Make the C library reuse large freed blocks instead of returning them to the operating system."""
     with contextlib.suppress(AttributeError):  # the C library is not glibc
         mallopt = ctypes.CDLL(None).mallopt
         mallopt(_M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES_MAX)
         mallopt(_M_TRIM_THRESHOLD, FREE_HEAP_BYTES_MAX)
+
+
+def prepare_process() -> None:
+    """Tune memory management and imports for the rest of the process. Call it before Arrow is loaded."""
+    sys.meta_path.insert(0, _WithoutPandas())
+    # Each part of a file needs buffers of the same sizes. Unless freed ones are kept, all their pages fault again.
+    keep_freed_memory()
     gc.set_threshold(ALLOCATIONS_PER_COLLECTION)  # loading modules creates many objects and little garbage
     atexit.register(gc.freeze)  # spares the final collection
