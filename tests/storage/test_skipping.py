@@ -97,7 +97,7 @@ class History:
         if (survey := self.store.survey()) is not None:
             survey.run()
             assert not survey.finish()
-        if (job := self.store.pick_compaction(now_ms)) is None:
+        if (job := self.store.pick_compaction(now_ms) or self.store.pick_conversion()) is None:
             return 0
         job.run()
         job.finish()
@@ -249,12 +249,12 @@ def test_page_skipping_and_totals_match_the_model_after_random_changes(either: H
 
 
 @pytest.mark.parametrize("shared_shards_min", [0, 1])
-def test_older_files_gain_statistics_once_when_idle(history: History, shared_shards_min: int) -> None:
+def test_older_files_gain_statistics_once(history: History, shared_shards_min: int) -> None:
     history.store.shared_shards_min = shared_shards_min
     with old_files(OldFormat(version=3, has_row_groups=lambda _: False)):
         history.fill()
     assert history.facts()[0]["version"] == 3
-    assert [history.compact(now_ms) for now_ms in (2, 1e5, 2e5, 3e5)] == [0, 1, 0, 0]
+    assert [history.compact(now_ms) for now_ms in (2, 1e5, 2e5, 3e5)] == [1, 0, 0, 0]
     assert history.summarized() == [12] * 6
     assert history.store.survey() is None
 

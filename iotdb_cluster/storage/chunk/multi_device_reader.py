@@ -56,6 +56,7 @@ class MultiDeviceHead:
     cell_counts: list[int]
     page_offsets: Int64Array  # `page_starts` as an array
     statistics: MultiDeviceStatistics | None  # None before version 4
+    level: int | None = None  # the pages were encoded at this compression level or above; None before version 5
 
 
 def load_head(record: layout.MultiDeviceRecord, pages: PageReader, version: int) -> tuple[MultiDeviceHead, int]:
@@ -75,9 +76,10 @@ def load_head(record: layout.MultiDeviceRecord, pages: PageReader, version: int)
         raise CorruptData(f"{pages.path}: a table group of {record.rows} rows has pages of {page_starts[-1]}")
     columns = {key: number for number, key in enumerate(keys)}
     statistics = MultiDeviceStatistics.read(fields, keys, page_count) if version >= layout.STATISTICS_VERSION else None
+    level = next(iter(fields.rest()), None)
     cells = values["count"].sum(axis=1).tolist()
     head = MultiDeviceHead(
-        columns, page_starts, times, values, bitmaps, text_bytes, cells, np.array(page_starts), statistics
+        columns, page_starts, times, values, bitmaps, text_bytes, cells, np.array(page_starts), statistics, level
     )
     return head, record.raw + 500 * column_count + 48 * page_count + 1000
 

@@ -44,6 +44,7 @@ class StatisticsWriter:
     """Collects the statistics of a multi-device group while its rows are written."""
 
     def __init__(self, keys: Sequence[SeriesKey], summaries: SummaryWriter | None) -> None:
+        self._keys = keys
         self._kinds = [kind for _, kind in keys]
         self.summaries = summaries
         self._time_bounds: list[tuple[int, int]] = []
@@ -58,6 +59,12 @@ class StatisticsWriter:
     def add_value_page(self, number: int, values: Array) -> None:
         """Record the minimum and maximum of a numeric column in the current page."""
         self._value_bounds[number][-1] = values.min(), values.max()
+
+    def copy_page(self, stored: MultiDeviceStatistics, page: int) -> None:
+        """Add the bounds of a page of another group."""
+        self._time_bounds.append(tuple(stored.time_bounds[:, page].tolist()))
+        for key, bounds in zip(self._keys, self._value_bounds, strict=True):
+            bounds.append(tuple(stored.value_bounds[key][:, page]) if key in stored.value_bounds else (0, 0))
 
     def finish(self, write: Callable[[bytes], int], columns: Sequence[int]) -> bytes:
         """Write the summaries of the columns with these numbers. Return the statistics section of the group's head."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 import lz4.block
@@ -10,6 +10,7 @@ import numpy as np
 from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Column, Int64Array, TextColumn, native
+from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.tunables import tunable
@@ -18,6 +19,7 @@ from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
 from iotdb_cluster.storage.chunk.page_filters import TextPages
 from iotdb_cluster.storage.chunk.pages import PageRecord
+from iotdb_cluster.storage.chunk.stored_devices import StoredDevices
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
 from iotdb_cluster.storage.codecs.numbers import EncodingHints, encode_lines
 from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits, encode_marks
@@ -27,6 +29,7 @@ from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets
 # A head is read as a whole, so a group ends with the device that reaches one of these limits, or at twice the limit.
 GROUP_ROWS_MAX = tunable(1 << 22, tiny_pages=20)
 GROUP_PAGES_MAX = 1 << 15  # of all columns
+COPIED_FULLNESS_MAX = 1.5  # copied devices may exceed these limits by this factor, so that groups stay as they were
 LONG_PAGE_SECONDS_MAX = 12 * 3_600
 LONG_PAGE_COLUMN_BYTES = tunable(64 << 10, tiny_pages=50)  # a long page of many columns may have this much for each
 LONG_PAGE_BYTES_MAX = 32 << 20
@@ -37,6 +40,8 @@ SPARSE_PAGE_ROWS_MAX = 1 << 17
 SPARSE_PAGE_BYTES_MAX = tunable(32 << 20, sparse=600)
 SMALL_BITMAP_SHARE = 0.1  # a bitmap below this share of its values' size is not worth a slower codec
 NO_PAGE: PageRecord = (0, 0, 0, 0, 0, CODEC_VERSION, 0)
+
+DeviceSlice = tuple[Int64Array, Int64Array, RowSet] | StoredDevices  # devices, their row counts, and the rows
 
 
 class LongPages(NamedTuple):
@@ -101,6 +106,9 @@ class MultiDeviceWriter:
         if len(devices):
             self._devices.append(devices)
             self._counts.append(counts.copy())
+        self._add_rows(rows)
+
+    def _add_rows(self, rows: RowSet) -> None:
         self.rows += len(rows)
         self._bounds += [int(rows.times.min()), int(rows.times.max())]
         self._pending.append(rows)
@@ -109,14 +117,61 @@ class MultiDeviceWriter:
         if self._pending_rows >= self._page_rows_max or self._pending_bytes >= self._page_bytes_max:
             self._write_pages(final=False)
 
+    def copy(self, stored: StoredDevices) -> Iterator[None]:
+        """Append devices of another group, yielding after each page. Only pages shared with others are decoded."""
+        head = stored.group.head
+        if self._statistics is None or head.statistics is None:
+            raise InvariantViolation("pages without statistics are copied")
+        if self._statistics.summaries is not None:
+            if stored.group.summaries is None:
+                raise InvariantViolation("pages without summaries are copied into a group that has them")
+            self._statistics.summaries.copy(stored.group.summaries, head.columns, stored.rows)
+        self._devices.append(stored.devices)
+        self._counts.append(stored.counts)
+        pages = stored.whole_pages
+        begin, end = head.page_starts[pages.start], head.page_starts[pages.stop]
+        if stored.rows.start < begin:
+            self._add_rows(stored.decode(self._keys, slice(stored.rows.start, begin)))
+        if self._pending:
+            self._write_pages(final=True)
+        for page in pages:
+            self._copy_page(stored, page)
+            self._statistics.copy_page(head.statistics, page)
+            self._bounds += head.statistics.time_bounds[:, page].tolist()
+            yield
+        self.rows += end - begin
+        if end < stored.rows.stop:
+            self._add_rows(stored.decode(self._keys, slice(end, stored.rows.stop)))
+
+    def _copy_page(self, stored: StoredDevices, page: int) -> None:
+        head = stored.group.head
+        copies = {NO_PAGE: NO_PAGE}  # several columns can share a bitmap
+
+        def copy(record: PageRecord) -> PageRecord:
+            return copies.get(record) or copies.setdefault(record, stored.copy_page(record, self._write))
+
+        self._times.append(copy(head.times.item(page)))
+        for number, key in enumerate(self._keys):
+            column = head.columns.get(key)
+            sizes = head.text_bytes.get(key)
+            self._bitmaps[number].append(NO_PAGE if column is None else copy(head.bitmaps[column].item(page)))
+            self._values[number].append(NO_PAGE if column is None else copy(head.values[column].item(page)))
+            self._text_bytes[number].append(0 if sizes is None else sizes.item(page + 1) - sizes.item(page))
+
     def continues(self, device: int) -> bool:
         """Return whether the last appended row belongs to this device."""
         return bool(self._devices[-1][-1] == device)
 
-    def ends_before(self, device: int) -> bool:
-        """Return whether the group is so large that the next rows, of this device, belong into a new one."""
-        fullness = max(self.rows / GROUP_ROWS_MAX, len(self._times) * len(self._keys) / GROUP_PAGES_MAX)
-        return fullness >= (2 if self.continues(device) else 1)
+    def ends_before(self, following: DeviceSlice) -> bool:
+        """Return whether the group is so large that the following rows belong into a new one."""
+
+        def fullness(rows: int = 0, pages: int = 0) -> float:
+            page_count = (len(self._times) + pages) * len(self._keys)
+            return max((self.rows + rows) / GROUP_ROWS_MAX, page_count / GROUP_PAGES_MAX)
+
+        if isinstance(following, StoredDevices):
+            return fullness(int(following.counts.sum()), len(following.whole_pages)) > COPIED_FULLNESS_MAX
+        return fullness() >= (2 if self.continues(int(following[0][0])) else 1)
 
     def _page_end(self, times: Int64Array, row_ends: Int64Array, begin: int) -> int:
         """Return the row before which a page ends. It is beyond the given rows if the page has room for more."""
@@ -200,7 +255,7 @@ class MultiDeviceWriter:
         self._page_bytes += len(data)
         return self._write(data), len(data), crc32c(data), count, int(codec), CODEC_VERSION, 0
 
-    def finish(self) -> tuple[layout.MultiDeviceRecord, Int64Array, Int64Array]:
+    def finish(self, version: int) -> tuple[layout.MultiDeviceRecord, Int64Array, Int64Array]:
         """Write the remaining pages and the head; return the group's record, its devices and their row counts."""
         if self._pending:
             self._write_pages(final=True)
@@ -217,6 +272,7 @@ class MultiDeviceWriter:
                 np.array(pages, layout.PAGE).tobytes(),
                 np.array(sizes, "<i8").tobytes(),
                 b"" if self._statistics is None else self._statistics.finish(self._write, used),
+                bytes([self._level]) if version >= layout.SUMMARIES_VERSION else b"",
             )
         )
         packed: bytes = lz4.block.compress(plain, store_size=False)

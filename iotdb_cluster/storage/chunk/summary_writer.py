@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 
 import numpy as np
 from crc32c import crc32c
@@ -11,7 +11,7 @@ from iotdb_cluster.common.columns import Array, Column, Float64Array, Int64Array
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk import layout
-from iotdb_cluster.storage.chunk.summaries import ColumnField
+from iotdb_cluster.storage.chunk.summaries import ColumnField, Summaries
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION
 from iotdb_cluster.storage.codecs.numbers import EncodingHints, decimals_of, encode_lines
 from iotdb_cluster.storage.codecs.pages import PageEncoder
@@ -124,6 +124,18 @@ class SummaryWriter:
                 states = segment_states(column, times, offsets)
                 pieces.append(States(states.keys + self._segment_count, states.partials))
         self._segment_count += len(offsets) - 1
+
+    def copy(self, stored: Summaries, keys: Container[SeriesKey], rows: slice) -> None:
+        """Add the summaries of the rows of whole devices in another group, which has the columns `keys`."""
+        offsets, firsts, lasts = stored.segments
+        begin, end = offsets.searchsorted((rows.start, rows.stop)).tolist()
+        self._segments.append(np.stack((np.diff(offsets[begin : end + 1]), firsts[begin:end], lasts[begin:end])))
+        numbers = self._segment_count + np.arange(end - begin)
+        for key, pieces in zip(self._keys, self._states, strict=True):
+            if key in keys:
+                partials = stored.states(key, stored_needs(key[1]), slice(begin, end))
+                pieces.append(States(numbers, partials).take(np.flatnonzero(partials.count)))
+        self._segment_count += end - begin
 
     def finish(self, write: Callable[[bytes], int], columns: Sequence[int]) -> bytes:
         """Write the summaries of the columns with these numbers, and return their part of the group's head."""

@@ -15,12 +15,17 @@ from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.index import encode_directory
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
-from iotdb_cluster.storage.chunk.multi_device_writer import LONG_PAGE_SECONDS_MAX, LongPages, MultiDeviceWriter
+from iotdb_cluster.storage.chunk.multi_device_writer import (
+    LONG_PAGE_SECONDS_MAX,
+    DeviceSlice,
+    LongPages,
+    MultiDeviceWriter,
+)
 from iotdb_cluster.storage.chunk.page_filters import TextPages
+from iotdb_cluster.storage.chunk.stored_devices import StoredDevices
 from iotdb_cluster.storage.chunk.summary_writer import SummaryWriter
 from iotdb_cluster.storage.codecs.numbers import EncodingHints
 from iotdb_cluster.storage.disk.durable import SyncedWriter
-from iotdb_cluster.storage.rows.row_set import RowSet
 
 
 class _ChunkOutput:
@@ -63,7 +68,7 @@ class ChunkWriter:
         self.ticks_per_second = ticks_per_second  # the unit of the timestamps
         self._long_pages = LongPages(page_rows, LONG_PAGE_SECONDS_MAX * ticks_per_second)
         self._out = _ChunkOutput(files, path)
-        self._level = level
+        self.level = level
         self.hints: EncodingHints = {}
         self._summary_hints: EncodingHints = {}
         self.text_pages = TextPages(self._out.append, with_filters=page_filters)
@@ -90,7 +95,7 @@ class ChunkWriter:
         self,
         names: Sequence[str],
         series: Sequence[tuple[str, DataType]],
-        slices: Iterable[tuple[Int64Array, Int64Array, RowSet]],
+        slices: Iterable[DeviceSlice],
         *,
         with_summaries: bool,
         density: float = 1.0,
@@ -102,25 +107,28 @@ class ChunkWriter:
         """
         self._directory_names = names
         group: MultiDeviceWriter | None = None
-        for devices, counts, rows in slices:
-            if group is not None and group.ends_before(int(devices[0])):
-                self._multi_device_groups.append(group.finish())
+        for piece in slices:
+            if group is not None and group.ends_before(piece):
+                self._multi_device_groups.append(group.finish(self.version))
                 group = None
             if group is None:
                 group = MultiDeviceWriter(
                     self._out.append,
                     series,
-                    self._level,
+                    self.level,
                     self.hints,
                     self._statistics_writer(series, with_summaries, density),
                     density,
                     self.text_pages,
                     self._long_pages,
                 )
-            group.append(devices, counts, rows)
+            if isinstance(piece, StoredDevices):
+                yield from group.copy(piece)
+            else:
+                group.append(*piece)
             yield
         if group is not None:
-            self._multi_device_groups.append(group.finish())
+            self._multi_device_groups.append(group.finish(self.version))
 
     def _statistics_writer(
         self, series: Sequence[tuple[str, DataType]], with_summaries: bool, density: float
@@ -137,7 +145,7 @@ class ChunkWriter:
         numbers = np.concatenate(devices)
         used = np.bincount(numbers, minlength=len(self._directory_names)) > 0
         names = self._directory_names if used.all() else list(compress(self._directory_names, used.tolist()))
-        data = encode_directory(names, (np.cumsum(used) - 1)[numbers], np.concatenate(counts), self._level)
+        data = encode_directory(names, (np.cumsum(used) - 1)[numbers], np.concatenate(counts), self.level)
         self.directory = data, list(map(len, devices))
         head = layout.DIRECTORY.pack(len(records), self._out.append(data), len(data), crc32c(data))
         return head + b"".join([layout.MULTI_DEVICE_RECORD.pack(*record) for record in records])

@@ -3,34 +3,51 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 
 from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.storage.chunk.layout import SUMMARIES_VERSION
+from iotdb_cluster.storage.chunk.multi_device_writer import DeviceSlice
+from iotdb_cluster.storage.chunk.stored_devices import StoredDevices
 from iotdb_cluster.storage.chunk.summary_writer import are_summaries_worthwhile
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
+from iotdb_cluster.storage.maintenance.untouched import untouched_devices
 from iotdb_cluster.storage.read.inventory import Inventory, InventoryGroup
-from iotdb_cluster.storage.rows.row_set import RowSet
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 
 def rewrite(
     writer: ChunkWriter,
     readers: Sequence[SnapshotReader],
-    on_rows: Callable[[Int64Array], None] = lambda _: None,
+    on_rows: Callable[[Int64Array], None] | None = None,
 ) -> Iterator[None]:
     """Write the live rows of shards to a chunk file, yielding between steps of bounded size.
 
     The shards must have disjoint, ascending time ranges. `on_rows` receives the times of all rows that are written.
+    Without it, the pages of devices that need no change are copied.
     """
     inventory = Inventory(readers)
 
-    def group_rows(group: InventoryGroup) -> Iterator[tuple[Int64Array, Int64Array, RowSet]]:
-        for piece in inventory.scan(group):
-            on_rows(piece.times)
+    def merged(group: InventoryGroup, positions: Int64Array) -> Iterator[DeviceSlice]:
+        for piece in inventory.scan(replace(group, positions=positions)) if len(positions) else ():
+            if on_rows is not None:
+                on_rows(piece.times)
             yield piece.positions, piece.counts, piece.rows
 
+    def slices(group: InventoryGroup, untouched: Sequence[StoredDevices]) -> Iterator[DeviceSlice]:
+        done = 0
+        for stored in untouched:
+            begin = int(group.positions.searchsorted(stored.devices[0]))
+            yield from merged(group, group.positions[done:begin])
+            yield stored
+            done = begin + len(stored.devices)
+        yield from merged(group, group.positions[done:])
+
+    may_copy = on_rows is None and writer.version >= SUMMARIES_VERSION
     row_counts = inventory.row_counts()
     for group in inventory.groups():
         with_summaries = are_summaries_worthwhile(row_counts[group.positions] * group.density)
+        untouched = untouched_devices(group, writer.level, with_summaries=with_summaries) if may_copy else []
         yield from writer.write_multi_device_groups(
-            inventory.names, group.keys, group_rows(group), with_summaries=with_summaries, density=group.density
+            inventory.names, group.keys, slices(group, untouched), with_summaries=with_summaries, density=group.density
         )
