@@ -71,7 +71,10 @@ class Summarizer:
     def applies_to(self, located: LocatedDevices) -> bool:
         """Return whether any rows of a source may be replaced."""
         group = located.source.device_set
-        return isinstance(group, MultiDeviceGroup) and (self._only_counts or self._summaries(located) is not None)
+        if not isinstance(group, MultiDeviceGroup):
+            return False
+        with reporting_corruption(located.source.readers):
+            return self._only_counts or self._is_group_count(located, group) or self._summaries(located) is not None
 
     def split(self, located: LocatedDevices, overlapping: Sequence[LocatedDevices] = ()) -> _Split:
         """Summarize a source's rows. Only the `overlapping` sources may have rows of the same device and time."""
@@ -165,8 +168,7 @@ class Summarizer:
         group = located.source.device_set
         if not isinstance(group, MultiDeviceGroup) or (summaries := group.summaries) is None:
             return None
-        with reporting_corruption(located.source.readers):
-            begins, ends = (group.starts[located.indexes], group.starts[1:][located.indexes])
+        begins, ends = (group.starts[located.indexes], group.starts[1:][located.indexes])
         return summaries if (ends - begins).sum() >= len(summaries) + REPLACED_ROWS_MIN else None
 
     def _split_segments(
