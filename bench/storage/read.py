@@ -21,7 +21,7 @@ from iotdb_cluster.query.requests import Aggregate, AggregateOutput, DevicePart,
 from iotdb_cluster.query.shard_reads import aggregation
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.storage import ShardReader, Store, StoreOptions, latest_points
+from iotdb_cluster.storage import ShardRead, ShardReader, Store, StoreOptions, latest_points
 from iotdb_cluster.storage.latest.search import SeriesPoints
 from iotdb_cluster.storage.statistics.states import Partials, dense, stored_needs
 
@@ -62,7 +62,7 @@ def read_range(reader: ShardReader, low: int, high: int) -> int:
 def last_of(store: Store) -> list[SeriesPoints]:
     """Read the latest point with a new reader, as a query does."""
     with store.reader(support.SHARD) as reader:
-        return latest_points([reader], [SERIES[0]], [SERIES[1:]])
+        return latest_points(ShardRead([reader], [SERIES[0]], [SERIES[1:]]))
 
 
 def check(measured: Any, expected: Any, label: str) -> None:

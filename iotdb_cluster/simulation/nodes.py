@@ -83,7 +83,7 @@ def scrub_settings(seed: int) -> dict[str, Any]:
 
 
 def small_groups(seed: int | None = None) -> AbstractContextManager[None]:
-    """Lower the storage thresholds, so that tiny fleets get row groups as well as table groups of several pages.
+    """Lower the storage thresholds, so that tiny fleets get groups of several pages.
 
     A seed also draws test values for the other thresholds.
     """

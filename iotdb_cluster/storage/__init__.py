@@ -3,8 +3,8 @@
 A `Store` is a directory of shards. A shard (`ShardId`) holds the points of one database, time partition and bucket.
 Writes, deletions and expiry arrive in log order, each with its position (slot epoch, log index), and go to a memtable.
 `seal` freezes memtables and returns flush jobs, which a worker turns into immutable chunk files. `reader` pins a
-snapshot of a shard: `ShardReader` reads one device, and `scan_devices`, `summarize_shards` and `latest_points` read
-many devices from several readers at once.
+snapshot of a shard: `ShardReader` reads one device. A `ShardRead` selects many devices in several readers, for
+`scan_devices`, `scan_shards`, `summarize_shards`, `end_rows` and `latest_points`.
 
 Each subpackage imports only those before it: `codecs`, `disk`, `rows`, `statistics`, `chunk`, `memory`, `shared`,
 `shards`, `read`, `latest`, `maintenance`.
@@ -22,10 +22,12 @@ from iotdb_cluster.storage.disk.move_stage import MoveStage, StagedShard
 from iotdb_cluster.storage.latest.search import latest_points
 from iotdb_cluster.storage.maintenance.compaction_policy import expired_up_to
 from iotdb_cluster.storage.maintenance.shared_jobs import AnyCompactionJob, AnyFlushJob
-from iotdb_cluster.storage.read.device_scan import DeviceRows, has_long_history, has_many_cells, scan_devices
+from iotdb_cluster.storage.read.device_scan import DeviceRows, has_long_history, scan_devices
 from iotdb_cluster.storage.read.digest import digest_of
+from iotdb_cluster.storage.read.end_rows import end_rows
 from iotdb_cluster.storage.read.interface import ReadInterface
 from iotdb_cluster.storage.read.reader import ShardReader
+from iotdb_cluster.storage.read.request import ShardRead
 from iotdb_cluster.storage.read.shard_scan import scan_cost, scan_shards, summarize_shards
 from iotdb_cluster.storage.read.skipping import statistics_disabled, statistics_enabled
 from iotdb_cluster.storage.read.summarizer import SummarizedRows, WindowRequest
@@ -49,6 +51,7 @@ __all__ = [
     "RowKeys",
     "ScanCounters",
     "ShardId",
+    "ShardRead",
     "ShardReader",
     "StagedShard",
     "Store",
@@ -58,9 +61,9 @@ __all__ = [
     "WindowRequest",
     "describe_chunk_file",
     "digest_of",
+    "end_rows",
     "expired_up_to",
     "has_long_history",
-    "has_many_cells",
     "latest_points",
     "round_values",
     "scan_cost",

@@ -154,9 +154,7 @@ def test_multi_device_plans_match_series_by_series_plans(
     monkeypatch.setattr(last_rows, "CHUNK_SERIES_MAX", 11)
     monkeypatch.setattr(part_rows, "SLICE_CELLS", 100)
     monkeypatch.setattr("iotdb_cluster.query.aggregation.device_states.SORTED_ROWS_MIN", 1)
-    monkeypatch.setattr(
-        pushdown, "has_long_history", lambda _, names, *__: np.array([name[-1] == "5" for name in names])
-    )
+    monkeypatch.setattr(pushdown, "has_long_history", lambda read: np.array([name[-1] == "5" for name in read.devices]))
     assert_same(table(database, text), expected, text)
 
 

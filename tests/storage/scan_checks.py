@@ -6,6 +6,7 @@ import math
 import random
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import groupby
 from typing import Any
 
 import numpy as np
@@ -14,10 +15,12 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage import (
     DeviceRows,
+    ShardRead,
     ShardReader,
     SummarizedRows,
     ValueBounds,
     WindowRequest,
+    end_rows,
     scan_devices,
     scan_shards,
     summarize_shards,
@@ -62,6 +65,7 @@ class ScanCheck:
                     expected[position, time] = [column.get(time) for column in columns]
         self.check_bounds(expected)
         self.check_totals(expected)
+        self.check_end_rows(expected)
 
     @property
     def arguments(self) -> tuple[Any, ...]:
@@ -89,11 +93,11 @@ class ScanCheck:
             return not any(cell is None or cell < low or cell > high for cell, low, high in numeric)
 
         scan, slice_cells = rng.choice([scan_devices, scan_shards]), rng.choice([60, 300, 1 << 20])
-        actual = cells_of(scan(*self.arguments, bounds=bounds, slice_cells=slice_cells))
+        actual = cells_of(scan(ShardRead(*self.arguments, bounds=bounds, slice_cells=slice_cells)))
         assert repr(actual) == repr({key: expected.get(key) for key in actual})
         assert not any(is_required(row) for key, row in expected.items() if key not in actual)
         assert scan is scan_shards or list(actual) == sorted(actual)
-        slices = scan_shards(*self.arguments, slice_cells=slice_cells, with_times=False, presence_only=[0])
+        slices = scan_shards(ShardRead(*self.arguments, slice_cells=slice_cells, with_times=False, presence_only=[0]))
         untimed = [
             (device, first is None, repr(others))
             for rows in slices
@@ -103,6 +107,16 @@ class ScanCheck:
         ]
         assert sorted(untimed) == sorted((key[0], row[0] is None, repr(row[1:])) for key, row in expected.items())
 
+    def check_end_rows(self, expected: Cells) -> None:
+        rng = random.Random(repr(self.arguments[1:]))
+        count = rng.choice([1, 2, 5, 17])
+        newest = rng.random() < 0.5
+        ends = []
+        for _, keys in groupby(sorted(expected), key=lambda key: key[0]):
+            ends += list(keys)[slice(-count, None) if newest else slice(count)]
+        read = ShardRead(*self.arguments, slice_cells=rng.choice([20, 300, 1 << 20]))
+        assert repr(cells_of(end_rows(read, count, newest=newest))) == repr({key: expected[key] for key in ends})
+
     def check_totals(self, expected: Cells) -> None:
         """Check that `summarize_shards` returns correct rows, and totals that cover exactly the remaining rows."""
         rng, times = self.rng, sorted({time for _, time in expected} - {self.low})
@@ -111,7 +125,9 @@ class ScanCheck:
         counts_only = rng.random() < 0.3
         needs = [Needs.COUNT if counts_only else stored_needs(kind) for _, kind in self.wanted]
         request = WindowRequest(np.array(starts), ends, needs, with_times=not counts_only or len(starts) == 1)
-        results = list(summarize_shards(*self.arguments[:3], request, slice_cells=30 if len(starts) % 2 else 1 << 20))
+        results = list(
+            summarize_shards(ShardRead(*self.arguments[:3], slice_cells=30 if len(starts) % 2 else 1 << 20), request)
+        )
         actual = cells_of(rows for rows in results if isinstance(rows, DeviceRows))
         for key, row in actual.items():
             for needed, cell, expected_cell in zip(needs, row, expected[key], strict=True):
@@ -145,7 +161,7 @@ class ScanCheck:
             np.array([self.low]), np.array([self.high]), [Needs.COUNT] * len(self.wanted), False, merges
         )
         counts = np.zeros((len(self.wanted), len(self.arguments[1])), np.int64)
-        for piece in summarize_shards(*self.arguments[:3], request):
+        for piece in summarize_shards(ShardRead(*self.arguments[:3]), request):
             for number, own in enumerate(counts):
                 if isinstance(piece, DeviceRows):
                     np.add.at(own, piece.devices.repeat(np.diff(piece.starts)), piece.columns[number].mask())

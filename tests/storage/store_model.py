@@ -18,7 +18,7 @@ from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.sparse_columns import compact as compact_column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.thresholds import preset, use_thresholds
-from iotdb_cluster.storage import ReadInterface, ShardId, ShardReader, Store, digest_of, scan_devices
+from iotdb_cluster.storage import ReadInterface, ShardId, ShardRead, ShardReader, Store, digest_of, scan_devices
 from iotdb_cluster.storage.latest.search import SCALAR_DEVICES_MAX
 from iotdb_cluster.storage.statistics.states import Needs
 from tests.storage.latest_lookup import latest_by_series, latest_of
@@ -324,7 +324,9 @@ def check_scan(
         ]
     actual = []
     slice_cells = rng.choice([1, 60, 300, 1 << 20])
-    for rows in scan_devices(readers, devices, wanted, *bounds, presence_only=undecoded, slice_cells=slice_cells):
+    for rows in scan_devices(
+        ShardRead(readers, devices, wanted, *bounds, presence_only=undecoded, slice_cells=slice_cells)
+    ):
         assert len(rows)
         assert (np.diff(rows.starts) > 0).all()
         assert [column.type for column in rows.columns] == [kind for _, kind in wanted]

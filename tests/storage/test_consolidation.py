@@ -14,7 +14,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import read_file
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import AnyCompactionJob, ShardId, Store, StoreOptions
+from iotdb_cluster.storage import AnyCompactionJob, ShardId, ShardRead, Store, StoreOptions
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.maintenance import compaction_policy, jobs
 from iotdb_cluster.storage.read.device_scan import scan_devices
@@ -93,7 +93,7 @@ class Replica:
     def check_values(self) -> None:
         for partition, written in self.values.items():
             with self.store.reader(ShardId(1, partition)) as reader:
-                slices = scan_devices([reader], [DEVICE], [("v", DataType.INT64)], INT64_MIN, INT64_MAX)
+                slices = scan_devices(ShardRead([reader], [DEVICE], [("v", DataType.INT64)], INT64_MIN, INT64_MAX))
                 stored = np.concatenate([np.asarray(rows.columns[0].values) for rows in slices])
             assert np.array_equal(stored, np.concatenate(written))
 

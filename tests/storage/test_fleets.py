@@ -15,6 +15,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import (
     ShardId,
+    ShardRead,
     Store,
     SummarizedRows,
     WindowRequest,
@@ -106,7 +107,9 @@ def test_scan_slices_stay_within_their_byte_limit_with_long_strings(fleet: Fleet
     fleet.add(Tablet(Devices(names(100)), shape_of(("t",), (DataType.TEXT,)), np.zeros(100, np.int64), [column]))
     for _ in range(2):
         with fleet.store.reader(SHARD) as reader:
-            slices = list(scan_devices([reader], names(100), [("t", DataType.TEXT)], MIN, MAX, slice_cells=1 << 17))
+            slices = list(
+                scan_devices(ShardRead([reader], names(100), [("t", DataType.TEXT)], MIN, MAX, slice_cells=1 << 17))
+            )
         assert sum(map(len, slices)) == 100
         assert max(rows.columns[0].values.nbytes for rows in slices) <= 1.1 * (8 << 17)
         store_model.flush(fleet.store)
@@ -170,7 +173,7 @@ def test_counts_use_stored_totals_for_files_that_do_not_overlap(fleet: Fleet) ->
             request = WindowRequest(
                 np.array([low, high]), np.array([high - 1, high]), [Needs.COUNT] * 2, with_times=False
             )
-            for piece in summarize_shards([reader], devices, wanted, request):
+            for piece in summarize_shards(ShardRead([reader], devices, wanted), request):
                 if isinstance(piece, SummarizedRows):
                     counts[piece.devices] += sum(piece.states(number, Needs.COUNT).count for number in range(2))
                 else:

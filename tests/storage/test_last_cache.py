@@ -16,7 +16,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, ShardReader, Store, StoreOptions
 from iotdb_cluster.storage.latest import search
-from iotdb_cluster.storage.read.latest_cache import ENTRY_BYTES, LatestCache
+from iotdb_cluster.storage.shards.latest_cache import ENTRY_BYTES, LatestCache
 from tests.storage import store_model
 from tests.storage.latest_lookup import latest_by_series, latest_of
 

@@ -9,7 +9,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import InlineWork
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import ScanCounters, ShardId, Store, ValueBounds, latest_points, scan_shards
+from iotdb_cluster.storage import ScanCounters, ShardId, ShardRead, Store, ValueBounds, latest_points, scan_shards
 from iotdb_cluster.storage.memory import buffers
 from iotdb_cluster.storage.memory.runs import SortedRun
 from iotdb_cluster.storage.rows.time_index import SAMPLE_ROWS, TimeIndex
@@ -44,7 +44,9 @@ class Meters:
         counters = ScanCounters()
         bounds = [ValueBounds(0, low=threshold)]
         with self.store.reader(SHARD) as reader:
-            cells = cells_of(scan_shards([reader], DEVICES, WANTED, low, high, bounds=bounds, counters=counters))
+            cells = cells_of(
+                scan_shards(ShardRead([reader], DEVICES, WANTED, low, high, bounds=bounds, counters=counters))
+            )
         matches = np.argwhere(self.values > threshold).tolist()
         expected = {(device, time): [self.values[time, device]] for time, device in matches if low <= time <= high}
         assert {key: row for key, row in cells.items() if row[0] > threshold} == expected
@@ -52,7 +54,7 @@ class Meters:
 
     def check_latest(self, time: int, device_count: int) -> None:
         with self.store.reader(SHARD) as reader:
-            (points,) = InlineWork(1e9).run(latest_points, [reader], DEVICES[:device_count], WANTED, 0, time)
+            (points,) = InlineWork(1e9).run(latest_points, ShardRead([reader], DEVICES[:device_count], WANTED, 0, time))
         assert points.column.tolist() == self.values[time, :device_count].tolist()
 
     def tidy(self) -> None:

@@ -13,7 +13,7 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.limits import SHARED_SHARDS_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.storage import ScanCounters, ShardId, Store, scan_devices
+from iotdb_cluster.storage import ScanCounters, ShardId, ShardRead, Store, scan_devices
 from iotdb_cluster.storage import store as store_module
 from iotdb_cluster.storage.maintenance import shared_jobs
 from iotdb_cluster.storage.maintenance.compaction_policy import IDLE_MS
@@ -44,7 +44,7 @@ def write(
 def read(store: Store, table: int, counters: ScanCounters | None = None) -> list[tuple[int, int]]:
     """Return the time of each row, and the log index that wrote it."""
     readers = list(map(store.reader, store.shards_up_to(table, 100)))
-    slices = list(scan_devices(readers, ["d"], [("v", DataType.INT64)], 0, 10_000, counters=counters))
+    slices = list(scan_devices(ShardRead(readers, ["d"], [("v", DataType.INT64)], 0, 10_000, counters=counters)))
     for reader in readers:
         reader.close()
     return [row for rows in slices for row in zip(rows.times, rows.columns[0].values - 1_000 * table, strict=True)]

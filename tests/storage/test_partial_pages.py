@@ -14,7 +14,7 @@ from iotdb_cluster.common.columns import Array, Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import ScanCounters, ShardId, Store, scan_shards
+from iotdb_cluster.storage import ScanCounters, ShardId, ShardRead, Store, scan_shards
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
 from iotdb_cluster.storage.codecs.numbers import NumberEncoder, decode_slice
@@ -68,7 +68,9 @@ def test_scan_uses_the_cache_only_if_whole_pages_fit(
         for _ in range(3):
             counters, selected = ScanCounters(), devices[250:650:10]
             scan = list(
-                scan_shards([reader], selected, [("a", kind)], 0, 9, slice_cells=slice_cells, counters=counters)
+                scan_shards(
+                    ShardRead([reader], selected, [("a", kind)], 0, 9, slice_cells=slice_cells, counters=counters)
+                )
             )
             assert [time for rows in scan for time in rows.times] == times[250:650].tolist()
             assert [value for rows in scan for value in rows.columns[0].tolist()] == values[250:650].tolist()

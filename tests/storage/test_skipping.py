@@ -20,6 +20,7 @@ from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import (
     ScanCounters,
     ShardId,
+    ShardRead,
     Store,
     SummarizedRows,
     ValueBounds,
@@ -78,13 +79,15 @@ class History:
     def scan(self, *bounds: ValueBounds, low: int = 0, scan: Any = scan_shards) -> tuple[Cells, ScanCounters]:
         counters = ScanCounters()
         with self.store.reader(SHARD) as reader:
-            return cells_of(scan([reader], DEVICES, WANTED, low, END, bounds=bounds, counters=counters)), counters
+            return cells_of(
+                scan(ShardRead([reader], DEVICES, WANTED, low, END, bounds=bounds, counters=counters))
+            ), counters
 
     def summarized(self, low: int = 0) -> list[int]:
         """Compare all shards with the model; return how many values of `a` each device has in totals."""
         readers, counts = list(map(self.store.reader, self.store.shards())), np.zeros(6, np.int64)
         request = WindowRequest(np.array([low]), np.array([END]), [Needs.SUM] * 2)
-        for piece in summarize_shards(readers, DEVICES, WANTED, request):
+        for piece in summarize_shards(ShardRead(readers, DEVICES, WANTED), request):
             if isinstance(piece, SummarizedRows) and (states := piece.states(0, Needs.SUM)) is not None:
                 np.add.at(counts, piece.devices, states.count)
         ScanCheck(readers, DEVICES, WANTED, low, END, random.Random(self.index)).run(self.model.points)
@@ -138,7 +141,7 @@ def test_the_cost_of_a_scan_counts_the_selected_devices_rows(either: History) ->
     either.fill()
     either.write([(1, 500, 1.0, 1.0), (5, 500, 1.0, 1.0)])
     with either.store.reader(SHARD) as reader:
-        cost = shard_scan.scan_cost([reader], DEVICES[:3], 0, END, limit=1 << 30)
+        cost = shard_scan.scan_cost(ShardRead([reader], DEVICES[:3], (), 0, END), limit=1 << 30)
     assert cost == 3 * len(TIMES) + 1
 
 
@@ -192,7 +195,7 @@ def test_counts_subtract_deleted_rows_without_decoding_times_again(history: Hist
             patch.object(multi_device_reader.MultiDeviceGroup, "times") as times,
         ):
             request = WindowRequest(np.array([0]), np.array([END]), [Needs.COUNT] * 2, with_times=False)
-            (totals,) = summarize_shards([reader], DEVICES, WANTED, request)
+            (totals,) = summarize_shards(ShardRead([reader], DEVICES, WANTED), request)
         expected = [len(history.model.points.get((device, *WANTED[0]), ())) for device in DEVICES]
         assert totals.states(0, Needs.COUNT).count.tolist() == expected
         assert not times.called

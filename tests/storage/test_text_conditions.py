@@ -17,7 +17,15 @@ from iotdb_cluster.common.columns import Column, DictionaryText, TextColumn, con
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.text_patterns import TextPatterns, containing, either, like_patterns, one_of, starting_with
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.storage import ScanCounters, Store, ValueBounds, describe_chunk_file, scan_devices, scan_shards
+from iotdb_cluster.storage import (
+    ScanCounters,
+    ShardRead,
+    Store,
+    ValueBounds,
+    describe_chunk_file,
+    scan_devices,
+    scan_shards,
+)
 from iotdb_cluster.storage.chunk import index, layout, page_filters
 from iotdb_cluster.storage.codecs.ids import Codec
 from iotdb_cluster.storage.codecs.string_hashes import string_hashes
@@ -111,7 +119,9 @@ class TextHistory(History):
     def search(self, patterns: TextPatterns, scan: Any = scan_shards) -> tuple[Cells, ScanCounters]:
         counters, bounds = ScanCounters(), [ValueBounds(0, patterns=patterns)]
         with self.store.reader(SHARD) as reader:
-            return cells_of(scan([reader], DEVICES, WANTED, 0, END, bounds=bounds, counters=counters)), counters
+            return cells_of(
+                scan(ShardRead([reader], DEVICES, WANTED, 0, END, bounds=bounds, counters=counters))
+            ), counters
 
 
 @pytest.fixture(params=["table groups", "indexed table groups", "row groups"])

@@ -138,7 +138,7 @@ def _outside(pieces: Iterator[ScanPiece], gaps: Sequence[tuple[int, int]]) -> It
 
 
 def _combine(pieces: Iterator[ScanPiece]) -> Iterator[ScanPiece]:
-    """Concatenate the small pieces of a scan, which has one for each device with row groups."""
+    """Concatenate the small pieces of a scan."""
     small, size = list[ScanPiece](), 0
     for piece in pieces:
         if piece.rows.nbytes >= SMALL_PIECE_BYTES:

@@ -23,6 +23,7 @@ from iotdb_cluster.query.shard_reads.rows import (
     columns_of,
     computed_columns,
     groups_of,
+    part_read,
     part_rows,
     round_rows,
     slice_cells_max,
@@ -32,10 +33,12 @@ from iotdb_cluster.sql.ast.expressions import reads_time
 from iotdb_cluster.storage import (
     DeviceRows,
     ScanCounters,
+    ShardRead,
     ShardReader,
     SummarizedRows,
     WindowRequest,
     round_values,
+    scan_shards,
     statistics_enabled,
     summarize_shards,
 )
@@ -103,7 +106,7 @@ class _Aggregation:
             starts = np.array([max(low, shard.low) for shard in batch])
             ends = np.array([min(high, shard.high) for shard in batch])
             windows = structs.replace(self._request, with_times=True, starts=starts, ends=ends)
-            overlaps = _layer_overlaps(batch, windows, part)
+            overlaps = _layer_overlaps(batch, windows, part, self._counters)
             is_mixed = overlaps.any(axis=0)
             self._within([batch[index] for index in np.flatnonzero(~is_mixed)]).add(plain)
             for index in np.flatnonzero(is_mixed):
@@ -122,14 +125,10 @@ class _Aggregation:
         """Aggregate a part by scanning its rows."""
         groups = groups_of(part)
         compute = computed_columns(part) if part.computed else None
-        for rows in part_rows(
-            self._shards,
-            part,
-            (self._span,),
-            with_times=self._with_times or any(reads_time(expression_from_json(node)) for node in part.computed),
-            presence_only=_presence_only(part),
-            counters=self._counters,
-        ):
+        read = part_read(self._shards, part, self._span, self._counters)
+        read.with_times = self._with_times or any(reads_time(expression_from_json(node)) for node in part.computed)
+        read.presence_only = _presence_only(part)
+        for rows in part_rows(read, part, scan_shards):
             self._reduce(part, groups, rows, compute)
 
     def _reduce(self, part: DevicePart, groups: Int64Array, rows: DeviceRows, compute: _Compute | None = None) -> None:
@@ -204,7 +203,8 @@ class _Aggregation:
             merges_devices=not np.count_nonzero(groups != groups[:1]),
         )
         pieces = summarize_shards(
-            readers, part.devices, columns_of(part), windows, slice_cells=slice_cells_max(), counters=self._counters
+            ShardRead(readers, part.devices, columns_of(part), slice_cells=slice_cells_max(), counters=self._counters),
+            windows,
         )
         with Reservation("the rows of a scan") as reservation:
             for piece in interruptible(pieces):
@@ -235,14 +235,16 @@ def _round_states(states: Partials, decimals: int | None) -> Partials:
     return replace(states, low=low, high=high, first=first, last=last)
 
 
-def _layer_overlaps(shards: Sequence[ReadableShard], windows: Aggregate, part: DevicePart) -> BoolArray:
+def _layer_overlaps(
+    shards: Sequence[ReadableShard], windows: Aggregate, part: DevicePart, counters: ScanCounters
+) -> BoolArray:
     """Return for each device and window whether the time ranges of two of its layered series overlap."""
     count, cells = len(part.devices), len(part.devices) * len(windows.starts)
     positions = sorted({position for layers in part.layers for position in layers})
     outputs = [AggregateOutput(position, Needs.COUNT, number * count) for number, position in enumerate(positions)]
     counted = _with_outputs(structs.replace(part, layers=(), groups=None, stride=1), outputs)
     kind = DataType.INT64, Needs.COUNT
-    states = aggregate(shards, structs.replace(windows, parts=(counted,))).get(kind)
+    states = aggregate(shards, structs.replace(windows, parts=(counted,)), counters).get(kind)
     ranges = {position: dense(states, kind, number * cells, cells) for number, position in enumerate(positions)}
     overlaps = np.zeros(cells, np.bool_)
     for layers in part.layers:

@@ -14,7 +14,7 @@ from iotdb_cluster.query.requests import AggregateOutput, DevicePart, Latest
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
 from iotdb_cluster.query.shard_reads.rows import groups_of
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.storage import latest_points
+from iotdb_cluster.storage import ScanCounters, ShardRead, latest_points
 from iotdb_cluster.storage.rows.name_lists import name_range
 from iotdb_cluster.storage.statistics.states import Needs, Partials, States
 from iotdb_cluster.storage.statistics.sums import round_column
@@ -23,7 +23,7 @@ TEXT_DEVICES_FIRST = tunable(8, tests=(1,))  # devices in the first read of stri
 TEXT_COLUMNS_MAX = tunable(16, tests=(1,))  # string columns that are read at a time
 
 
-def read_latest(shards: Sequence[ReadableShard], request: Latest) -> StatesByKind:
+def read_latest(shards: Sequence[ReadableShard], request: Latest, counters: ScanCounters) -> StatesByKind:
     """Return the latest (or earliest) point of each requested series, as states keyed by output index."""
     collector = StateCollector()
     for part in interruptible(request.parts):
@@ -35,13 +35,17 @@ def read_latest(shards: Sequence[ReadableShard], request: Latest) -> StatesByKin
                 batch, text_count = 1 + text_count // TEXT_COLUMNS_MAX, text_count + 1
             output_batches.setdefault((batch, measurement.decimals), []).append(output)
         for outputs in output_batches.values():
-            for states in _latest_states(shards, request, part, outputs):
+            for states in _latest_states(shards, request, part, outputs, counters):
                 collector.add((states.partials.type, Needs.ENDS), states)
     return collector.result()
 
 
 def _latest_states(
-    shards: Sequence[ReadableShard], request: Latest, part: DevicePart, outputs: Sequence[AggregateOutput]
+    shards: Sequence[ReadableShard],
+    request: Latest,
+    part: DevicePart,
+    outputs: Sequence[AggregateOutput],
+    counters: ScanCounters,
 ) -> Iterator[States]:
     """Yield the latest points of outputs with the same rounding. Strings are read in steps, to respect the budget."""
     low = max(request.low, part.visible_from)
@@ -54,9 +58,8 @@ def _latest_states(
         devices = name_range(part.devices, first, first + count)
         keys = output_indexes + groups[first : first + count]
         size = 1
-        for series, times, column in latest_points(
-            readers, devices, columns, low, request.high, earliest=request.earliest
-        ):
+        read = ShardRead(readers, devices, columns, low, request.high, counters=counters)
+        for series, times, column in latest_points(read, earliest=request.earliest):
             values = round_column(column, measurements[0].decimals).values
             points = Partials(column.type, np.ones(len(times), np.int64), times, times)
             points.first, points.last = (values, None) if request.earliest else (None, values)

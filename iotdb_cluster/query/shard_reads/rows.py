@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
-from functools import partial
+from dataclasses import replace
 
 import numpy as np
 
@@ -24,8 +24,8 @@ from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_withi
 from iotdb_cluster.query.shard_reads.value_bounds import text_bounds, value_bounds
 from iotdb_cluster.runtime.cancellation import interruptible, is_inline
 from iotdb_cluster.sql.ast.expressions import reads_time
-from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds, scan_devices, scan_shards
-from iotdb_cluster.storage.read.device_scan import SLICE_CELLS
+from iotdb_cluster.storage import DeviceRows, ScanCounters, ShardRead
+from iotdb_cluster.storage.read.request import SLICE_CELLS
 from iotdb_cluster.storage.statistics.sums import round_column
 
 INLINE_SLICE_CELLS = 1 << 17  # reading a slice cannot be interrupted
@@ -48,55 +48,44 @@ def groups_of(part: DevicePart) -> Int64Array:
     return np.fromiter(part.groups, np.int64, len(part.groups))
 
 
-def part_rows(
-    shards: Sequence[ReadableShard],
-    part: DevicePart,
-    intervals: Intervals,
-    *,
-    ordered: bool = False,
-    keeps_sparse: bool = False,
-    with_times: bool = True,
-    presence_only: Collection[int] = (),
-    bounds: Sequence[ValueBounds] = (),
-    slice_cells: int | None = None,
-    counters: ScanCounters | None = None,
-) -> Iterator[DeviceRows]:
-    """Yield a part's rows that lie within the intervals and pass its condition, in non-empty slices.
+def part_read(
+    shards: Sequence[ReadableShard], part: DevicePart, span: tuple[int, int], counters: ScanCounters
+) -> ShardRead:
+    """Return the storage request for a part's series within a time range and its TTL."""
+    low, high = max(span[0], part.visible_from), span[1]
+    readers = readers_within(shards, low, high)
+    return ShardRead(
+        readers, part.devices, columns_of(part), low, high, slice_cells=slice_cells_max(), counters=counters
+    )
 
-    `ordered` slices follow each other by device and time, which is slower; only they are affected by `keeps_sparse`.
-    The other options are those of `scan_shards`; the part's condition adds to `bounds`.
-    """
+
+def part_rows(
+    read: ShardRead,
+    part: DevicePart,
+    scan: Callable[[ShardRead], Iterator[DeviceRows]],
+    intervals: Intervals | None = None,
+) -> Iterator[DeviceRows]:
+    """Yield the rows of a scan that pass the part's condition and lie within any intervals, in non-empty slices."""
+    intervals = [(read.low, read.high)] if intervals is None else intervals
     test, series = None, []
     if part.where is not None:
         where = expression_from_json(part.where)
         series = [series_of("", item, "", part.database_id, part.visible_from) for item in part.measurements]
         condition = compile_condition(where, lambda path: [(series[position], path) for position in part.paths[path]])
         test, intervals = condition.value, intersect([intervals, condition.intervals])
-        bounds = [*bounds, *value_bounds(where, part), *text_bounds(where, part)]
-        with_times = with_times or reads_time(where)
-    if not intervals:
+        bounds = [*read.bounds, *value_bounds(where, part), *text_bounds(where, part)]
+        read = replace(read, bounds=bounds, with_times=read.with_times or reads_time(where))
+    if not intervals or not read.readers:
         return
-    low, high = max(intervals[0][0], part.visible_from), intervals[-1][1]
-    if not (readers := readers_within(shards, low, high)):
+    low, high = max(intervals[0][0], read.low), min(intervals[-1][1], read.high)
+    if low > high:
         return
-    scan = (
-        partial(scan_devices, keeps_sparse=keeps_sparse)
-        if ordered
-        else partial(scan_shards, with_times=with_times or len(intervals) > 1)
-    )
-    slices = scan(
-        *(readers, part.devices, columns_of(part), low, high),
-        presence_only=presence_only,
-        slice_cells=slice_cells or slice_cells_max(),
-        bounds=bounds,
-        counters=counters,
-    )
+    read = replace(read, low=low, high=high, with_times=read.with_times or len(intervals) > 1)
     with Reservation("the rows of a scan") as reservation:
-        for scanned in interruptible(slices):
+        for scanned in interruptible(scan(read)):
             reservation.resize(slice_bytes(scanned))
-            if counters is not None:
-                counters.rows_read += len(scanned)
-            rows = round_rows(scanned, part, presence_only)
+            read.counters.rows_read += len(scanned)
+            rows = round_rows(scanned, part, read.presence_only)
             if len(intervals) > 1:
                 rows = rows_where(rows, times_within(rows.times, intervals))
             if test is not None and len(rows):

@@ -192,7 +192,7 @@ class MultiDeviceGroup:
             begin, end = end, end + count
             is_kept = self._cached or (count < size and self._last_pages is not None)
             if not is_kept and isinstance(part, slice) and (record := self._records(number, page)[0])[3] == size:
-                self._count_page(number)
+                self._count_pages(number)
                 self.pages.numbers_into(record, part, values[begin:end])
                 continue
             cells = (self.page_cells(kind, number, page, size) or Column.nulls(kind, size)).dense()
@@ -214,9 +214,8 @@ class MultiDeviceGroup:
             return None
         interruption_point()
         recent = self._last_pages
-        if self.counters is not None and number != _TIMES:
-            is_continued = recent is not None and number in recent and recent[number][0] == plan[0][0]
-            self.counters.pages_read += len(plan) - is_continued
+        is_continued = recent is not None and number in recent and recent[number][0] == plan[0][0]
+        self._count_pages(number, len(plan) - is_continued)
         if recent is not None:
             recent[number] = plan[-1][0], pages[-1]
         if SparseColumn in map(type, pages):
@@ -232,16 +231,20 @@ class MultiDeviceGroup:
             return self.head.times.item(page), NO_BITMAP
         return self.head.values[number].item(page), self.head.bitmaps[number].item(page)
 
-    def _count_page(self, number: int) -> None:
-        if self.counters is not None and number != _TIMES:
-            self.counters.pages_read += 1
+    def _count_pages(self, number: int, count: int = 1) -> None:
+        if self.counters is None:
+            return
+        if number == _TIMES:
+            self.counters.time_pages_read += count
+        else:
+            self.counters.pages_read += count
 
     def page_cells(self, kind: DataType, number: int, page: int, size: int) -> Column | None:
         """Return one page, which has `size` rows, of the column with this number."""
         recent = self._last_pages
         if recent is not None and number in recent and recent[number][0] == page:
             return recent[number][1]
-        self._count_page(number)
+        self._count_pages(number)
         cells = self.pages.cells(kind, *self._records(number, page), size, cached=self._cached)
         if recent is not None:
             recent[number] = page, cells

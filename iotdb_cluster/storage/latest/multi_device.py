@@ -15,16 +15,19 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.sparse_columns import is_sparse
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.storage.chunk.counters import ReadPath
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.summaries import Summaries, device_segments
 from iotdb_cluster.storage.latest.bounds import SearchBounds
-from iotdb_cluster.storage.read.device_scan import SLICE_CELLS
-from iotdb_cluster.storage.read.latest_cache import ENTRY_BYTES, LatestCache
+from iotdb_cluster.storage.read.device_scan import MultiDeviceScan
+from iotdb_cluster.storage.read.end_rows import EndWalk
+from iotdb_cluster.storage.read.request import SLICE_CELLS
 from iotdb_cluster.storage.read.selection import LocatedDevices
 from iotdb_cluster.storage.read.skipping import statistics_enabled
 from iotdb_cluster.storage.read.sources import ScanPiece
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows, group_starts, row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.shards.latest_cache import ENTRY_BYTES, LatestCache
 from iotdb_cluster.storage.statistics.states import Needs, take
 
 # the last strings of a multi-device group are cached if they are expected to be smaller
@@ -90,8 +93,11 @@ def offer_source(candidates: PointCandidates, located: LocatedDevices, cache: La
     if best_score <= bounds.score_max and (source.distinct or not bounds.earliest):
         hidden = _offer_edge(candidates, LocatedDevices(source, positions, indexes), cache)
         positions, indexes = positions[hidden], indexes[hidden]
-    for step in _steps(device_set, candidates.key, indexes):
-        _offer_rows(candidates, source.read(positions[step], indexes[step], [candidates.key], bounds.low, bounds.high))
+    if len(indexes):
+        scan = MultiDeviceScan((), 0, [candidates.key], bounds.low, bounds.high, (), SLICE_CELLS)
+        unresolved = LocatedDevices(source, positions, indexes)
+        for piece in EndWalk(scan, unresolved, np.ones_like(indexes), newest=not bounds.earliest).pieces():
+            _offer_rows(candidates, piece)
 
 
 def _offer_edge(candidates: PointCandidates, located: LocatedDevices, cache: LatestCache) -> Int64Array:
@@ -123,9 +129,9 @@ def _offer_edge(candidates: PointCandidates, located: LocatedDevices, cache: Lat
     return np.flatnonzero(hidden)
 
 
-def _offer_rows(candidates: PointCandidates, piece: ScanPiece | None) -> None:
+def _offer_rows(candidates: PointCandidates, piece: ScanPiece) -> None:
     """Add each device's latest (or earliest) row to the candidates. The piece must have no nulls."""
-    if piece is None or (column := piece.columns[0]) is None:
+    if (column := piece.columns[0]) is None:
         return
     starts = offsets_of(piece.counts)
     rows = starts[1:] - 1
@@ -142,6 +148,8 @@ def _edge(
     if not isinstance(device_set, MultiDeviceGroup):
         return _read_edge(device_set, key, indexes, first)
     if device_set.summaries is not None and key[1] is not DataType.TEXT and statistics_enabled():
+        if device_set.counters is not None:
+            device_set.counters.paths.add(ReadPath.SUMMARIES)
         return None, *_summarized_edge(
             device_set.summaries, key, (device_set.starts[indexes], device_set.starts[1:][indexes]), first
         )
@@ -182,14 +190,14 @@ def _read_edge(
     device_set: DeviceSetRows, key: SeriesKey, indexes: Int64Array, first: bool
 ) -> tuple[Int64Array, Int64Array, Column]:
     if is_sparse(device_set.cell_count(key), device_set.starts.item(-1)):
-        rows = _sparse_edge_rows(device_set, key, indexes, first)
+        rows = _edge_rows_by_page(device_set, key, indexes, first)
     else:
         rows = _edge_rows(device_set, key, indexes, first)
     return rows, device_set.times(rows), (device_set.column(key, rows) or Column.nulls(key[1], len(rows))).dense()
 
 
-def _sparse_edge_rows(device_set: DeviceSetRows, key: SeriesKey, indexes: Int64Array, first: bool) -> Int64Array:
-    """Compute `_edge_rows` for a column that is mostly null, page by page from each device's end or beginning."""
+def _edge_rows_by_page(device_set: DeviceSetRows, key: SeriesKey, indexes: Int64Array, first: bool) -> Int64Array:
+    """Compute `_edge_rows` page by page from each device's end, which suits sparse columns and long devices."""
     lows, highs = device_set.starts[indexes], device_set.starts[indexes + 1]
     rows, pending = lows.copy(), np.arange(len(indexes))
     while len(pending):
@@ -209,7 +217,10 @@ def _edge_rows(device_set: DeviceSetRows, key: SeriesKey, indexes: Int64Array, f
     rows = device_set.starts[indexes] if first else device_set.starts[indexes + 1] - 1
     valid = device_set.presence(key, rows)
     unresolved = np.flatnonzero(~valid) if valid is not None else rows[:0]
-    for step in _steps(device_set, None, indexes[unresolved]):
+    if isinstance(device_set, MultiDeviceGroup) and 2 * len(device_set.devices) <= len(device_set.head.times):
+        rows[unresolved] = _edge_rows_by_page(device_set, key, indexes[unresolved], first)
+        return rows
+    for step in _steps(device_set, indexes[unresolved]):
         devices = indexes[unresolved[step]]
         begins = device_set.starts[devices]
         counts = device_set.starts[devices + 1] - begins
@@ -226,16 +237,10 @@ def _marked_row(marks: BoolArray, counts: Int64Array, *, first: bool) -> Int64Ar
     return (np.minimum if first else np.maximum).reduceat(rows, offsets_of(counts)[:-1])
 
 
-def _steps(device_set: DeviceSetRows, key: SeriesKey | None, indexes: Int64Array) -> list[slice]:
-    """Split devices into batches whose rows, including the strings of column `key`, take about `SLICE_CELLS`."""
+def _steps(device_set: DeviceSetRows, indexes: Int64Array) -> list[slice]:
+    """Split devices into batches whose row numbers take about `SLICE_CELLS`."""
     if not len(indexes):
         return []
-    if 2 * device_set.starts.item(-1) <= SLICE_CELLS and (key is None or key[1] is not DataType.TEXT):
-        return [slice(None)]
-    begins, ends = device_set.starts[indexes], device_set.starts[indexes + 1]
-    cells = 2 * (ends - begins)
-    before, after = (device_set.text_bytes([key] if key else [], rows) for rows in (begins, ends))
-    if before is not None and after is not None:
-        cells += (after - before) // 8
-    starts = group_starts(np.cumsum(cells) // SLICE_CELLS).tolist()
+    begins, ends = device_set.rows_around(indexes, INT64_MIN, INT64_MAX)
+    starts = group_starts(np.cumsum(2 * (ends - begins)) // SLICE_CELLS).tolist()
     return list(map(slice, starts[:-1], starts[1:]))

@@ -20,15 +20,16 @@ from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
+from iotdb_cluster.storage.chunk.counters import ReadPath
 from iotdb_cluster.storage.latest.bounds import SearchBounds
 from iotdb_cluster.storage.latest.multi_device import PointCandidates, offer_source
-from iotdb_cluster.storage.latest.series import device_points, has_device
-from iotdb_cluster.storage.read.latest_cache import ENTRY_BYTES
-from iotdb_cluster.storage.read.reader import ShardReader
+from iotdb_cluster.storage.latest.series import DeviceRead, device_points, has_device
+from iotdb_cluster.storage.read.request import ShardRead
 from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.sources import ScanSource, file_uses, scan_sources
-from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.name_lists import NameList
+from iotdb_cluster.storage.shards.latest_cache import ENTRY_BYTES
+from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 SCALAR_DEVICES_MAX = tunable(8, tests=(0, 1_000_000))  # up to this many devices are looked up series by series
 # A shorter list of devices needs new lookups, so it replaces one only at this share of it.
@@ -56,23 +57,15 @@ class _CachedSearch(NamedTuple):
     points: list[SeriesPoints]
 
 
-def latest_points(
-    readers: Sequence[ShardReader],
-    devices: Sequence[str],
-    wanted: Sequence[SeriesKey],
-    low: int = INT64_MIN,
-    high: int = INT64_MAX,
-    *,
-    earliest: bool = False,
-) -> list[SeriesPoints]:
-    """Return the latest (or earliest) live point with low <= time <= high of each series that has one, in any order.
-
-    `readers` are shards in ascending order of time, and `devices` are distinct. The arrays must not be modified.
-    """
-    search, points = _Search(devices, wanted, SearchBounds(low, high, earliest)), list[SeriesPoints]()
-    ordered, partitions = readers if earliest else readers[::-1], set()
+def latest_points(read: ShardRead, *, earliest: bool = False) -> list[SeriesPoints]:
+    """Return the latest (or earliest) requested point of each series, in any order. Do not modify the arrays."""
+    read.counters.paths.add(ReadPath.LATEST)
+    search = _Search(read, earliest)
+    ordered = read.readers if earliest else read.readers[::-1]
+    points: list[SeriesPoints] = []
+    partitions = set()
     for index, reader in enumerate(ordered):
-        if not search.missing_count or low > high:
+        if not search.missing_count or read.low > read.high:
             break
         partitions.add(key_partition(reader.snapshot.shard.shard_key))
         if len(partitions) > RECENT_PARTITIONS and search.missing_count <= CACHED_SERIES_MAX:
@@ -84,15 +77,18 @@ def latest_points(
 class _Search:
     """A search for latest points across shards, which tracks the series that have no point yet."""
 
-    def __init__(self, devices: Sequence[str], wanted: Sequence[SeriesKey], bounds: SearchBounds) -> None:
-        self._devices, self._wanted, self._bounds = devices, wanted, bounds
+    def __init__(self, read: ShardRead, earliest: bool) -> None:
+        self._devices = devices = read.devices
+        self._wanted = wanted = read.wanted
+        self._counters = read.counters
+        self._bounds = SearchBounds(read.low, read.high, earliest)
         self._done = np.zeros((len(wanted), len(devices)), np.bool_)
         self.missing_count = self._done.size
         # The devices that are searched, which include all with a missing series.
         self._positions = np.arange(len(devices))
         self._names = NameList.of(devices)
 
-    def search_shard(self, reader: ShardReader) -> list[SeriesPoints]:
+    def search_shard(self, reader: SnapshotReader) -> list[SeriesPoints]:
         """Search one shard for the series that have no point yet. Return the points, and mark their series as done."""
         interruption_point()
         try:
@@ -114,7 +110,7 @@ class _Search:
                 self._names = NameList(map(self._devices.__getitem__, missing.tolist()))
         return points
 
-    def search_history(self, readers: Sequence[ShardReader]) -> list[SeriesPoints]:
+    def search_history(self, readers: Sequence[SnapshotReader]) -> list[SeriesPoints]:
         """Search the remaining shards for the series that have no point yet, or reuse a cached result."""
         bounds, cache = self._bounds, readers[0].latest_cache
         digest = sha256(repr((self._names.digest(), self._wanted, len(self._devices))).encode())
@@ -138,15 +134,15 @@ class _Search:
             cache.put(cache_key, entry, ENTRY_BYTES + VERSION_BYTES * len(versions) + size)
         return points
 
-    def _extends_past_bound(self, reader: ShardReader) -> bool:
+    def _extends_past_bound(self, reader: SnapshotReader) -> bool:
         """Return whether a shard may have points beyond the bound at which the search starts."""
         return bool(reader.snapshot.memtables) or self._best_file_score(reader) > self._bounds.score_max
 
-    def _best_file_score(self, reader: ShardReader) -> int:
+    def _best_file_score(self, reader: SnapshotReader) -> int:
         scores = [self._bounds.best_score(file.info.first_time, file.info.last_time) for file in reader.snapshot.files]
         return max(scores, default=INT64_MIN)
 
-    def _search_by_series(self, reader: ShardReader) -> Iterator[SeriesPoints]:
+    def _search_by_series(self, reader: SnapshotReader) -> Iterator[SeriesPoints]:
         by_type: dict[DataType, list[tuple[int, int, Any]]] = {}
         for position, device in zip(self._positions.tolist(), self._names, strict=True):
             interruption_point()
@@ -154,7 +150,7 @@ class _Search:
                 continue
             done = self._done[:, position].tolist()
             missing = {key: None for key, is_done in zip(self._wanted, done, strict=True) if not is_done}
-            points_by_key = device_points(reader, device, list(missing), self._bounds)
+            points_by_key = device_points(DeviceRead(reader, device, self._counters), list(missing), self._bounds)
             for number, key in enumerate(self._wanted):
                 if not done[number] and (point := points_by_key.get(key)) is not None:
                     by_type.setdefault(key[1], []).append((number * len(self._devices) + position, *point))
@@ -163,11 +159,11 @@ class _Search:
             column = Column(kind, TextColumn.of(values) if kind is DataType.TEXT else np.array(values, kind.dtype))
             yield SeriesPoints(np.array(series), np.array(times), column)
 
-    def _search_by_source(self, reader: ShardReader) -> Iterator[SeriesPoints]:
+    def _search_by_source(self, reader: SnapshotReader) -> Iterator[SeriesPoints]:
         bounds, names = self._bounds, self._names
         done = self._done if len(names) == len(self._devices) else self._done[:, self._positions]
         keys = {number: self._wanted[number] for number in np.flatnonzero(~done.all(axis=1)).tolist()}
-        uses = file_uses([reader], bounds.low, bounds.high)
+        uses = file_uses([reader], bounds.low, bounds.high, self._counters)
         sources = scan_sources([reader], uses, names, list(keys.values()), bounds.low, bounds.high)
         if not sources:
             return

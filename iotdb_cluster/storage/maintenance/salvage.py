@@ -19,8 +19,8 @@ from iotdb_cluster.storage.disk.filenames import chunk_name
 from iotdb_cluster.storage.disk.manifest import ManifestState
 from iotdb_cluster.storage.maintenance.jobs import JobStore, run_to_completion, write_file
 from iotdb_cluster.storage.maintenance.rewrite import rewrite
-from iotdb_cluster.storage.read.latest_cache import LatestCache
 from iotdb_cluster.storage.read.reader import ShardReader
+from iotdb_cluster.storage.shards.latest_cache import LatestCache
 from iotdb_cluster.storage.shards.remains import LAST_POSITION, Hole, Remains
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile, SharedFile

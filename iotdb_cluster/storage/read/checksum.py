@@ -15,6 +15,7 @@ from iotdb_cluster.common.columns import Array, TextColumn, Values, native, pick
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.storage.read.inventory import Inventory
+from iotdb_cluster.storage.read.request import ShardRead
 from iotdb_cluster.storage.read.shard_scan import scan_shards
 from iotdb_cluster.storage.read.sources import ScanPiece
 from iotdb_cluster.storage.rows.grouping import SeriesKey
@@ -33,7 +34,7 @@ def shard_checksum(reader: SnapshotReader) -> int:
             total += sum(piece_checksum(inventory.names, group.keys, piece) for piece in inventory.scan(group))
             continue
         devices = pick(inventory.names, group.positions)
-        for rows in scan_shards([reader], devices, group.keys, INT64_MIN, INT64_MAX):
+        for rows in scan_shards(ShardRead([reader], devices, group.keys, INT64_MIN, INT64_MAX)):
             piece = ScanPiece(rows.devices.astype(np.int64), np.diff(rows.starts), rows.times, [*rows.columns], 0)
             total += piece_checksum(devices, group.keys, piece)
     return total % CHECKSUM_MODULUS

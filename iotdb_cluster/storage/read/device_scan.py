@@ -19,10 +19,11 @@ from iotdb_cluster.common.sparse_columns import SparseColumn, concat_optional, t
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
-from iotdb_cluster.storage.chunk.counters import ScanCounters
+from iotdb_cluster.storage.chunk.counters import ReadPath, ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.read.long_devices import PieceStream, aligned_pieces, overlap_depth
 from iotdb_cluster.storage.read.overlap import overlap_groups
+from iotdb_cluster.storage.read.request import ShardRead
 from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.skipping import PageSkipper
 from iotdb_cluster.storage.read.sources import (
@@ -33,14 +34,11 @@ from iotdb_cluster.storage.read.sources import (
     scan_sources,
     zero_times,
 )
-from iotdb_cluster.storage.read.value_bounds import ValueBounds
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows, group_starts, row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import concat_row_sets, merge_rows, output_column
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
-# Times and values that a scan holds at a time; 8 bytes of strings count as a value.
-SLICE_CELLS = tunable(1 << 19, tests=(64, 512))
 DIRECT_SHARDS_MAX = tunable(2, tests=(0, 1_000_000))  # one device is read from this many shards without planning a scan
 COMBINED_CELLS_MAX = tunable(1 << 16, tests=(8,))  # of its pages that are combined into a slice
 UNCACHED_ROWS_MIN = tunable(1 << 16, tests=(1,))  # that a slice reads from one group
@@ -49,7 +47,7 @@ PLACEHOLDER_CELLS_DIVISOR = 4  # a column without its values takes an eighth of 
 _FIRST_POSITION = np.zeros(1, np.int64)
 _NO_ROWS = np.empty(0, np.int64)
 _NO_CELLS = {kind: Column.nulls(kind, 0).values for kind in DataType}
-LONG_HISTORY_ROWS = tunable(8_192, tests=(2, 8))
+LONG_HISTORY_ROWS = tunable(8_192, tests=(2, 8))  # of a device in one source
 
 
 @dataclass(slots=True)
@@ -93,6 +91,7 @@ class MultiDeviceScan(NamedTuple):
     presence_only: Collection[SeriesKey]
     slice_cells: int
     keeps_sparse: bool = False
+    counters: ScanCounters | None = None
     is_single_pass: bool = False  # nobody will read these pages again soon, so they should not be cached
 
     @classmethod
@@ -101,12 +100,11 @@ class MultiDeviceScan(NamedTuple):
     ) -> MultiDeviceScan:
         """Prepare a scan by locating the selected devices in the files and memtables of some shards."""
         devices, wanted, low, high = selection.devices, skipper.wanted, skipper.low, skipper.high
-        uses = file_uses(readers, low, high)
+        uses = file_uses(readers, low, high, skipper.counters)
         located = selection.locate(scan_sources(readers, uses, devices, wanted, low, high))
-        for source, _, _ in located:
-            if isinstance(source.device_set, MultiDeviceGroup):
-                source.device_set.counters = skipper.counters
-        return cls(located, len(devices), wanted, low, high, skipper.presence_only, slice_cells)
+        return cls(
+            located, len(devices), wanted, low, high, skipper.presence_only, slice_cells, counters=skipper.counters
+        )
 
     def cells_before(self, source: ScanSource, rows: Int64Array) -> Int64Array:
         """Estimate the size of the kept rows of a source that precede each of these rows, in 8-byte cells."""
@@ -181,43 +179,18 @@ def bounded_ranges(totals: Int64Array, size_max: int) -> Iterator[tuple[int, int
             yield begin, end
 
 
-def scan_devices(
-    readers: Sequence[SnapshotReader],
-    devices: Sequence[str],
-    wanted: Sequence[SeriesKey],
-    low: int,
-    high: int,
-    *,
-    presence_only: Collection[int] = (),
-    slice_cells: int | None = None,
-    bounds: Sequence[ValueBounds] = (),
-    counters: ScanCounters | None = None,
-    keeps_sparse: bool = False,
-) -> Iterator[DeviceRows]:
-    """Yield the live rows with low <= time <= high in non-empty slices, in the order of `devices`.
+def scan_devices(read: ShardRead) -> Iterator[DeviceRows]:
+    """Yield the requested rows in non-empty slices, in the order of the devices and then of time.
 
-    `readers` are shards with disjoint times, in ascending order. `devices` are distinct; sorted ones are read fastest.
-    A device with more rows than a slice holds continues in the next slice. Of the columns numbered in `presence_only`,
-    only `valid` is meaningful, which saves decoding their values. Rows outside any of the `bounds` may be left out.
-    For `keeps_sparse`, see `MultiDeviceScan`.
+    A device with more rows than a slice holds continues in the next slice.
     """
-    skipper = PageSkipper.of(wanted, low, high, presence_only, bounds, counters)
-    return ordered_rows(readers, devices, skipper, slice_cells or SLICE_CELLS, keeps_sparse)
-
-
-def ordered_rows(
-    readers: Sequence[SnapshotReader],
-    devices: Sequence[str],
-    skipper: PageSkipper,
-    slice_cells: int,
-    keeps_sparse: bool = False,
-) -> Iterator[DeviceRows]:
-    """Yield the live rows of devices, ordered by device and time, for the columns and range in `skipper`."""
+    skipper = PageSkipper.of(read)
+    keeps_sparse = read.keeps_sparse
     is_plain = not (skipper.filters or skipper.presence_only or keeps_sparse)
-    if len(devices) == 1 and len(readers) <= DIRECT_SHARDS_MAX and is_plain:
-        yield from _rows_of_device(readers, devices[0], skipper, slice_cells)
+    if len(read.devices) == 1 and len(read.readers) <= DIRECT_SHARDS_MAX and is_plain:
+        yield from _rows_of_device(read)
         return
-    scan = MultiDeviceScan.of(readers, ScanSelection(devices), skipper, slice_cells)
+    scan = MultiDeviceScan.of(read.readers, ScanSelection(read.devices), skipper, read.slice_cells)
     if skipper.filters:
         located = [
             item for cluster in overlap_groups(scan.located) for part in skipper.narrow(cluster) for item in part
@@ -228,17 +201,15 @@ def ordered_rows(
         yield DeviceRows.of(piece, scan.wanted, keeps_sparse=keeps_sparse)
 
 
-def _rows_of_device(
-    readers: Sequence[SnapshotReader], device: str, skipper: PageSkipper, slice_cells: int
-) -> Iterator[DeviceRows]:
+def _rows_of_device(read: ShardRead) -> Iterator[DeviceRows]:
     """Yield the rows of one device page by page, which needs no plan. Small pages are combined."""
-    scan = MultiDeviceScan((), 1, skipper.wanted, skipper.low, skipper.high, (), slice_cells)
+    scan = MultiDeviceScan((), 1, read.wanted, read.low, read.high, (), read.slice_cells)
+    read.counters.paths.add(ReadPath.CURSOR)
 
     def pages() -> Iterator[ScanPiece]:
-        for reader in readers:
+        for reader in read.readers:
             with reporting_corruption((reader,)):
-                for rows in reader.rows(device, scan.wanted, scan.low, scan.high):
-                    skipper.counters.pages_read += sum(column is not None for column in rows.columns)
+                for rows in reader.rows(read.devices[0], read.wanted, read.low, read.high, counters=read.counters):
                     yield ScanPiece(_FIRST_POSITION, np.array([len(rows)]), rows.times, rows.columns, 0)
 
     for piece in _resized(scan, pages()):
@@ -272,20 +243,14 @@ def _concatenated(pieces: Sequence[ScanPiece]) -> ScanPiece:
     return ScanPiece(pieces[0].positions, np.array([len(rows)]), rows.times, rows.columns, 0)
 
 
-def has_long_history(readers: Sequence[SnapshotReader], devices: Sequence[str]) -> BoolArray:
-    """Return for each device whether it has many rows."""
-    return has_many_cells(readers, devices, SLICE_CELLS, LONG_HISTORY_ROWS)
-
-
-def has_many_cells(readers: Sequence[SnapshotReader], devices: Sequence[str], columns: int, rows_min: int) -> BoolArray:
-    """Return for each device whether it has at least `rows_min` rows, and more than a slice of that many columns."""
-    rows = np.zeros(len(devices), np.int64)
-    for source, positions, indexes in ScanSelection(devices).locate(
-        scan_sources(readers, file_uses(readers), devices, None)
-    ):
-        starts = source.device_set.starts
-        rows[positions] += starts[indexes + 1] - starts[indexes]
-    return rows >= max(rows_min, SLICE_CELLS // columns)
+def has_long_history(read: ShardRead) -> BoolArray:
+    """Return for each device whether one source has many of its requested rows. This reads no pages."""
+    scan = MultiDeviceScan.of(read.readers, ScanSelection(read.devices), PageSkipper.of(read), read.slice_cells)
+    is_long = np.zeros(len(read.devices), np.bool_)
+    for source, positions, indexes in interruptible(scan.located):
+        begins, ends = source.row_bounds(indexes, read.low, read.high)
+        is_long[positions] |= ends - begins >= LONG_HISTORY_ROWS
+    return is_long
 
 
 def scan_pieces(scan: MultiDeviceScan) -> Iterator[ScanPiece]:
@@ -305,6 +270,8 @@ def scan_pieces(scan: MultiDeviceScan) -> Iterator[ScanPiece]:
                 yield piece
 
     def merge(pieces: Sequence[ScanPiece], distinct: bool) -> ScanPiece:
+        if scan.counters is not None:
+            scan.counters.paths.add(ReadPath.ROWS if distinct and len(pieces) == 1 else ReadPath.MERGED_ROWS)
         merged = merge_pieces(pieces, distinct=distinct)
         if not complete:
             return merged

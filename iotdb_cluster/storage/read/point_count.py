@@ -8,6 +8,7 @@ from iotdb_cluster.common.columns import pick
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.storage.read.inventory import Inventory
 from iotdb_cluster.storage.read.live_devices import is_empty
+from iotdb_cluster.storage.read.request import ShardRead
 from iotdb_cluster.storage.read.shard_scan import summarize_shards
 from iotdb_cluster.storage.read.summarizer import SummarizedRows, WindowRequest
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
@@ -24,7 +25,7 @@ def count_points(reader: SnapshotReader) -> int:
     for group in inventory.groups():
         devices = pick(inventory.names, group.positions)
         request = WindowRequest(*window, [Needs.COUNT] * len(group.keys), with_times=False, merges_devices=True)
-        for part in summarize_shards([reader], devices, group.keys, request):
+        for part in summarize_shards(ShardRead([reader], devices, group.keys), request):
             if isinstance(part, SummarizedRows):
                 columns = (part.states(number, Needs.COUNT) for number in range(len(group.keys)))
                 total += sum(int(states.count.sum()) for states in columns if states is not None)

@@ -14,10 +14,10 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.digest import digest_of, series_of
-from iotdb_cluster.storage.read.latest_cache import LatestCache
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.merge import PagedSource, in_batches, merge_sources
 from iotdb_cluster.storage.rows.row_set import RowSet, output_column, without_empty_rows
+from iotdb_cluster.storage.shards.latest_cache import LatestCache
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
 from iotdb_cluster.storage.shared.parts import ShardFile, whole_file
 from iotdb_cluster.storage.tombstones import NOTHING_DELETED, TimeRangeSet, deleted_ranges

@@ -2,28 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Generator, Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
 
 from iotdb_cluster.common.cache import grown
 from iotdb_cluster.common.columns import offsets_of
 from iotdb_cluster.common.limits import PAGE_CACHE_BYTES
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.storage.chunk.counters import ScanCounters
+from iotdb_cluster.storage.chunk.counters import ReadPath
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.read.deletion_masks import with_deletion_mask
 from iotdb_cluster.storage.read.device_scan import (
-    SLICE_CELLS,
     DeviceRows,
     MultiDeviceScan,
     bounded_ranges,
     in_device_order,
     merge_pieces,
-    ordered_rows,
+    scan_devices,
     scan_pieces,
 )
 from iotdb_cluster.storage.read.overlap import OverlapGroup, overlap_groups
+from iotdb_cluster.storage.read.request import ShardRead
 from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.skipping import PageSkipper, statistics_enabled
 from iotdb_cluster.storage.read.sources import (
@@ -33,9 +34,6 @@ from iotdb_cluster.storage.read.sources import (
     shard_batches,
 )
 from iotdb_cluster.storage.read.summarizer import SummarizedRows, Summarizer, WindowRequest
-from iotdb_cluster.storage.read.value_bounds import ValueBounds
-from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 # Copying fewer cells into a common slice costs less than handling a slice of their own.
 SMALL_PIECE_CELLS = tunable(1 << 15, tiny_pages=20)
@@ -43,53 +41,34 @@ COMBINED_PIECES_MAX = tunable(64, tests=(2,))
 CHUNKED_DEVICES_MIN = tunable(16_384, tests=(2,))  # a scan of this many devices is usually one chunk of a query for all
 
 
-def scan_shards(
-    readers: Sequence[SnapshotReader],
-    devices: Sequence[str],
-    wanted: Sequence[SeriesKey],
-    low: int,
-    high: int,
-    *,
-    presence_only: Collection[int] = (),
-    slice_cells: int | None = None,
-    bounds: Sequence[ValueBounds] = (),
-    counters: ScanCounters | None = None,
-    with_times: bool = True,
-) -> Iterator[DeviceRows]:
-    """Yield the live rows of devices in storage order: each slice is sorted, but the slices are in any order.
-
-    The arguments are those of `scan_devices`. Unless `with_times` is set, the times may be meaningless.
-    """
-    skipper = PageSkipper.of(wanted, low, high, presence_only, bounds, counters)
-    results = _ShardScan(skipper, None, slice_cells, with_times).run(readers, devices)
-    return (rows for rows in results if isinstance(rows, DeviceRows))
+def scan_shards(read: ShardRead) -> Iterator[DeviceRows]:
+    """Yield the requested rows in storage order: each slice is sorted, but the slices are in any order."""
+    return (rows for rows in _ShardScan(read, None).run() if isinstance(rows, DeviceRows))
 
 
-def summarize_shards(
-    readers: Sequence[SnapshotReader],
-    devices: Sequence[str],
-    wanted: Sequence[SeriesKey],
-    windows: WindowRequest,
-    *,
-    slice_cells: int | None = None,
-    counters: ScanCounters | None = None,
-) -> Iterator[SummarizedRows | DeviceRows]:
+def summarize_shards(read: ShardRead, windows: WindowRequest) -> Iterator[SummarizedRows | DeviceRows]:
     """Yield each live point from the first window to the last once: summarized if possible, otherwise in a row.
 
-    Rows lack the values of columns that are only counted, and times that are not needed. If there are many columns,
-    those that are mostly null may be sparse.
+    The windows replace the time range and the hints of `read`. Rows lack the values of columns that are only counted,
+    and times that are not needed. If there are many columns, those that are mostly null may be sparse.
     """
-    counted = {number for number, needs in enumerate(windows.needs) if not needs}
-    skipper = PageSkipper.of(wanted, windows.starts.item(0), windows.ends.item(-1), counted, (), counters)
-    summarizer = Summarizer(wanted, windows, skipper.counters) if statistics_enabled() else None
-    with_times = windows.with_times or len(windows.starts) > 1
-    return _ShardScan(skipper, summarizer, slice_cells, with_times).run(readers, devices)
+    read = replace(
+        read,
+        low=windows.starts.item(0),
+        high=windows.ends.item(-1),
+        presence_only={number for number, needs in enumerate(windows.needs) if not needs},
+        bounds=(),
+        with_times=windows.with_times or len(windows.starts) > 1,
+    )
+    return _ShardScan(read, Summarizer(read.wanted, windows, read.counters) if statistics_enabled() else None).run()
 
 
-def scan_cost(readers: Sequence[SnapshotReader], devices: Sequence[str], low: int, high: int, limit: int) -> int:
-    """Return the most rows that a scan can visit, without reading pages. Counting stops above `limit`."""
+def scan_cost(read: ShardRead, limit: int) -> int:
+    """Return the most rows that a scan of any columns can visit, without reading pages. Stop above `limit`."""
+    devices = read.devices
+    low, high = read.low, read.high
     cost = 0
-    for batch in interruptible(shard_batches(readers)):
+    for batch in interruptible(shard_batches(read.readers)):
         if cost > limit:
             break
         uses = file_uses(batch, low, high)
@@ -123,23 +102,25 @@ def _scans_per_query(scan: MultiDeviceScan) -> float:
 
 
 class _ShardScan:
-    def __init__(
-        self, skipper: PageSkipper, summarizer: Summarizer | None, slice_cells: int | None, with_times: bool
-    ) -> None:
-        self._skipper, self._summarizer = skipper, summarizer
-        self._slice_cells = slice_cells or SLICE_CELLS
-        self._with_times = with_times
+    def __init__(self, read: ShardRead, summarizer: Summarizer | None) -> None:
+        self._read = read
+        self._skipper = skipper = PageSkipper.of(read)
+        self._summarizer = summarizer
+        self._slice_cells = read.slice_cells
+        self._with_times = read.with_times
         self._keeps_sparse = summarizer is not None and skipper.is_wide
         self._reads_sparse = self._keeps_sparse or (skipper.is_wide and bool(skipper.filters))  # until rows pass them
         self._small: list[ScanPiece] = []
         self._small_cells = 0
 
-    def run(self, readers: Sequence[SnapshotReader], devices: Sequence[str]) -> Iterator[SummarizedRows | DeviceRows]:
+    def run(self) -> Iterator[SummarizedRows | DeviceRows]:
+        devices = self._read.devices
         # One device is stored in order, and planning each shard pays only if that saves reading many columns.
         if len(devices) == 1 and not self._reads_sparse and self._summarizer is None:
-            yield from ordered_rows(readers, devices, self._skipper, self._slice_cells)
+            yield from scan_devices(self._read)
             return
-        selection, batches = ScanSelection(devices), shard_batches(readers)
+        selection = ScanSelection(devices)
+        batches = shard_batches(self._read.readers)
         for batch in interruptible(batches):
             scan = MultiDeviceScan.of(batch, selection, self._skipper, self._slice_cells)
             scan = scan._replace(keeps_sparse=self._reads_sparse)
@@ -196,6 +177,7 @@ class _ShardScan:
 
         A file is read in its own order of devices, which may differ from the scan's.
         """
+        self._read.counters.paths.add(ReadPath.ROWS)
         source, positions, indexes = located
         is_shuffled = (
             len(indexes) > 1 and isinstance(source.device_set, MultiDeviceGroup) and (indexes[1:] < indexes[:-1]).any()

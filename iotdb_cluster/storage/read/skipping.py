@@ -9,17 +9,17 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
-from iotdb_cluster.storage.chunk.counters import ScanCounters
+from iotdb_cluster.storage.chunk.counters import ReadPath, ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.read.overlap import OverlapGroup
 from iotdb_cluster.storage.read.rare_values import rare_rows
+from iotdb_cluster.storage.read.request import ShardRead
 from iotdb_cluster.storage.read.selection import LocatedDevices
 from iotdb_cluster.storage.read.sources import SELECTIVE_TEXT_SHARE, reporting_corruption
 from iotdb_cluster.storage.read.value_bounds import (
     ColumnFilter,
     RangeFilter,
     TextFilter,
-    ValueBounds,
     admitted_pages,
     column_filters,
 )
@@ -57,19 +57,12 @@ class PageSkipper:
     presence_only: Collection[SeriesKey]
 
     @classmethod
-    def of(
-        cls,
-        wanted: Sequence[SeriesKey],
-        low: int,
-        high: int,
-        presence_only: Collection[int],
-        bounds: Sequence[ValueBounds],
-        counters: ScanCounters | None,
-    ) -> PageSkipper:
-        """Create a skipper from a scan's arguments, resolving column indexes to series keys."""
-        undecoded = set(wanted) - {key for number, key in enumerate(wanted) if number not in presence_only}
-        filters = column_filters(bounds, wanted, undecoded) if statistics_enabled() else []
-        return cls(wanted, low, high, filters, counters or ScanCounters(), undecoded)
+    def of(cls, read: ShardRead) -> PageSkipper:
+        """Create a skipper for a request, resolving its column numbers to series keys."""
+        wanted = read.wanted
+        undecoded = set(wanted) - {key for number, key in enumerate(wanted) if number not in read.presence_only}
+        filters = column_filters(read.bounds, wanted, undecoded) if statistics_enabled() else []
+        return cls(wanted, read.low, read.high, filters, read.counters, undecoded)
 
     @property
     def is_wide(self) -> bool:
@@ -130,6 +123,7 @@ class PageSkipper:
                 rare = rare_rows(device_set, condition, may_build=may_build)
             if rare is None:
                 continue
+            self.counters.paths.add(ReadPath.RARE_VALUES)
             if len(rare.rows) and (self.low > device_set.first_time or self.high < device_set.last_time):
                 rare = rare.where((rare.times >= self.low) & (rare.times <= self.high))
             if isinstance(device_set, MultiDeviceGroup):

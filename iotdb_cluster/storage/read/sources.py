@@ -16,6 +16,7 @@ from iotdb_cluster.common.sparse_columns import SparseColumn, compact, is_sparse
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.read.rare_values import RareRows
 from iotdb_cluster.storage.read.value_bounds import ColumnFilter
@@ -400,6 +401,7 @@ class FileUse:
     """The parts of one chunk file that a query reads."""
 
     file: ChunkFile
+    counters: ScanCounters | None
     readers: list[SnapshotReader] = field(default_factory=list)
     parts: list[tuple[ShardFile, int]] = field(default_factory=list)  # of each reader, with its rank in the shard
 
@@ -412,6 +414,8 @@ class FileUse:
             groups = self.file.multi_device_groups(devices, low, high)
         if not groups:
             return []
+        for group in groups:
+            self.file.count_reads(group, self.counters)
         deletions, ranks = self._deletions(low, high), [rank for _, rank in self.parts]
         spans, share = None, 1.0
         if self.parts[0][0] is not self.file:
@@ -433,13 +437,15 @@ class FileUse:
         return [ScanDeletion(tombstone, TimeRangeSet(ranges)) for tombstone, ranges in by_pattern.values()]
 
 
-def file_uses(readers: Sequence[SnapshotReader], low: int = INT64_MIN, high: int = INT64_MAX) -> list[FileUse]:
+def file_uses(
+    readers: Sequence[SnapshotReader], low: int = INT64_MIN, high: int = INT64_MAX, counters: ScanCounters | None = None
+) -> list[FileUse]:
     """Return the files that overlap a time range, each with the shards that use it. `readers` ascend in time."""
     uses: dict[str, FileUse] = {}
     for reader in readers:
         for rank, part in enumerate(reader.snapshot.files, FIRST_FILE_RANK):
             if part.info.first_time <= high and part.info.last_time >= low:
-                use = uses.get(part.info.path) or uses.setdefault(part.info.path, FileUse(whole_file(part)))
+                use = uses.get(part.info.path) or uses.setdefault(part.info.path, FileUse(whole_file(part), counters))
                 use.readers.append(reader)
                 use.parts.append((part, rank))
     return list(uses.values())

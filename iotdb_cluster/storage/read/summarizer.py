@@ -12,7 +12,7 @@ from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.storage.chunk.counters import ScanCounters
+from iotdb_cluster.storage.chunk.counters import ReadPath, ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
 from iotdb_cluster.storage.chunk.summaries import Summaries
 from iotdb_cluster.storage.read.deletion_masks import with_deletion_mask
@@ -104,7 +104,8 @@ class Summarizer:
     def _has_no_nulls(self, group: MultiDeviceGroup) -> bool:
         return all(group.cell_count(key) == group.head.page_starts[-1] for key in self.wanted if key in group.keys)
 
-    def _count_pages(self, group: MultiDeviceGroup, pages: int) -> None:
+    def _count_pages(self, path: ReadPath, group: MultiDeviceGroup, pages: int) -> None:
+        self.counters.paths.add(path)
         self.counters.pages_summarized += pages * len(group.head.columns.keys() & self.wanted)
 
     # --- counts from the index ----------------------------------------------------------------------------------------
@@ -127,7 +128,7 @@ class Summarizer:
                 return None
             return Partials(DataType.INT64, *np.array([[group.cell_count(key)], [group.first_time], [group.last_time]]))
 
-        self._count_pages(group, len(group.head.times))
+        self._count_pages(ReadPath.INDEX_COUNTS, group, len(group.head.times))
         return SummarizedRows(located.positions[:1], np.array([window]), group.head.page_starts[-1], states)
 
     def _count_devices(self, located: LocatedDevices, group: MultiDeviceGroup) -> _Split:
@@ -158,7 +159,7 @@ class Summarizer:
             return Partials(DataType.INT64, counts.astype(np.int64, copy=False), *np.zeros((2, len(rows)), np.int64))
 
         pages = group.pages_with(located.indexes) & ~group.pages_with(located.indexes[~is_usable])
-        self._count_pages(group, int(np.count_nonzero(pages)))
+        self._count_pages(ReadPath.INDEX_COUNTS, group, int(np.count_nonzero(pages)))
         return SummarizedRows(positions, windows[is_usable], int(rows.sum()), states), located.where(~is_usable)
 
     # --- summaries ----------------------------------------------------------------------------------------------------
@@ -200,7 +201,9 @@ class Summarizer:
             with reporting_corruption(located.source.readers):
                 return summaries.states(key, needs, numbers)
 
-        self._count_pages(group, -(-replaced_rows * len(group.head.times) // group.head.page_starts[-1]))
+        self._count_pages(
+            ReadPath.SUMMARIES, group, -(-replaced_rows * len(group.head.times) // group.head.page_starts[-1])
+        )
         summarized = SummarizedRows(located.positions[selected.owners[usable]], windows[usable], replaced_rows, states)
         return summarized, selected.rows_of(~is_usable)
 

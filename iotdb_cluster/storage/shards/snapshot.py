@@ -11,6 +11,7 @@ from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet
+from iotdb_cluster.storage.shards.latest_cache import LatestCache
 from iotdb_cluster.storage.shared.parts import ShardFile
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import ShardId
@@ -31,6 +32,11 @@ class ShardSnapshot:
 
 class SnapshotReader(Protocol):
     """The part of a `ShardReader` that multi-device scans use."""
+
+    latest_cache: LatestCache
+
+    @property
+    def version(self) -> tuple[int, int]: ...
 
     @property
     def snapshot(self) -> ShardSnapshot: ...

@@ -16,6 +16,7 @@ from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.common.widened_series import earlier_series
 from iotdb_cluster.query.devices.pages import device_of_rows
+from iotdb_cluster.storage import ShardRead
 from iotdb_cluster.storage.read.device_scan import scan_devices
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER
@@ -79,7 +80,9 @@ def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> CollisionCheck:
     is_old = _may_be_stored(reader, tablet.devices, tablet.times)
     for low, high in _spans(times[np.unique(ranks[is_old])], gap) if is_old.any() else ():
         positions = np.unique(devices[is_old & (tablet.times >= low) & (tablet.times <= high)])
-        for stored in scan_devices([reader], pick(names, positions), wanted, low, high, presence_only=undecoded):
+        for stored in scan_devices(
+            ShardRead([reader], pick(names, positions), wanted, low, high, presence_only=undecoded)
+        ):
             tablet_rows, stored_rows = _matches(row_ids, times, positions[device_of_rows(stored)], stored.times)
             stored_remainders = stored.columns[remainder_column][stored_rows]
             differs = (

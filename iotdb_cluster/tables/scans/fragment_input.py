@@ -14,10 +14,10 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import DevicePart
-from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
-from iotdb_cluster.query.shard_reads.rows import groups_of, part_rows
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard
+from iotdb_cluster.query.shard_reads.rows import groups_of, part_read, part_rows
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds, scan_cost
+from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds, scan_cost, scan_devices, scan_shards
 from iotdb_cluster.storage.rows.name_lists import name_range
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, integer_array, labels_at, to_int64
 from iotdb_cluster.tables.catalog import Category
@@ -150,7 +150,8 @@ class FragmentInput:
     def exceeds_cost(self, rows: int) -> bool:
         """Return whether reading the whole input may visit more than this many rows."""
         for part, _, low, high in self.regions():
-            rows -= scan_cost(readers_within(self._shards, low, high), self._parts[part].devices, low, high, rows)
+            read = part_read(self._shards, self._parts[part], (low, high), self._counters)
+            rows -= scan_cost(read, rows)
         return rows < 0
 
     def encode_regions(self, regions: Sequence[InputRegion]) -> list[tuple[list[int], Spans]]:
@@ -186,16 +187,12 @@ class FragmentInput:
             for number, item in enumerate(part.measurements)
             if key_of(item) in self._keys[name]
         ]
-        return part_rows(
-            self._shards,
-            structs.replace(part, devices=name_range(part.devices, region.devices.start, region.devices.stop)),
-            ((region.low, region.high),),
-            ordered=ordered,
-            with_times=any(column.category is Category.TIME for column in self._fragment.inputs.values()),
-            presence_only=[number for number, item in enumerate(part.measurements) if key_of(item) not in decoded],
-            bounds=bounds,
-            counters=self._counters,
-        )
+        part = structs.replace(part, devices=name_range(part.devices, region.devices.start, region.devices.stop))
+        read = part_read(self._shards, part, (region.low, region.high), self._counters)
+        read.with_times = any(column.category is Category.TIME for column in self._fragment.inputs.values())
+        read.presence_only = [number for number, item in enumerate(part.measurements) if key_of(item) not in decoded]
+        read.bounds = bounds
+        return part_rows(read, part, scan_devices if ordered else scan_shards)
 
     def _batch(self, region: InputRegion, rows: DeviceRows, indexes: Int64Array) -> pa.RecordBatch:
         counts = np.diff(rows.starts)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
-from functools import partial
+from dataclasses import replace
 from unittest.mock import patch
 
 import pytest
@@ -59,7 +59,7 @@ def test_only_the_colliding_lines_of_a_request_are_rejected(trial: Trial) -> Non
 
     assert send(trial, 1, "\n".join(line(number, 1, 5) for number in range(1, 41))) == []
     second = "\n".join(line(number, 2, 5 if number % 2 else number % 4 * 3) for number in range(1, 61))
-    with patch(SCAN, partial(scan_devices, slice_cells=10)):
+    with patch(SCAN, lambda read: scan_devices(replace(read, slice_cells=10))):
         assert send(trial, 2, second) == list(range(2, 41, 2))
     assert SqlSession(trial)("SELECT a, count(*) FROM m GROUP BY a ORDER BY a") == [(1, 20), (2, 40)]
 
