@@ -16,6 +16,7 @@ import weakref
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Hashable, Sequence, Sized
 from dataclasses import dataclass, replace
+from random import Random
 from typing import Any, Generic, Protocol, TypeVar
 
 from iotdb_cluster.common.errors import check
@@ -24,6 +25,8 @@ K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
 SHRINK_ENTRIES_MAX = 4_096  # evictions of one `shrink`, which runs on the event loop
+SPARED_SHARE = 0.8  # of the entries that a `scanned` cache would evict
+SPARING_ENTRIES_MIN = 32  # with fewer, sparing the old entries would often evict the new one
 # What a cached function keeps grows with its arguments, such as the columns of a row. Each call has a few items free.
 ARGUMENT_ITEMS_MAX = 1 << 17
 FREE_ITEMS = 8
@@ -85,16 +88,36 @@ class Cache(Generic[K, V]):
     """A thread-safe LRU cache with a limit on its entries, its bytes or both. Values must not be None.
 
     If it `grows`, `bytes_max` is its limit on a node of 1 GiB, and a larger node raises it.
+
+    Strict LRU has no hits at all when a repeated scan needs slightly more than fits. A cache that is `scanned` spares
+    most of its oldest entries for another round, so its hit rate falls gradually.
     """
 
-    __slots__ = ("__weakref__", "_bytes_max", "_counters", "_entries", "_entries_max", "_grows", "_lock", "bytes")
+    __slots__ = (
+        "__weakref__",
+        "_bytes_max",
+        "_counters",
+        "_entries",
+        "_entries_max",
+        "_grows",
+        "_lock",
+        "_lottery",
+        "bytes",
+    )
 
     def __init__(
-        self, name: str, *, entries_max: int = sys.maxsize, bytes_max: int = sys.maxsize, grows: bool = False
+        self,
+        name: str,
+        *,
+        entries_max: int = sys.maxsize,
+        bytes_max: int = sys.maxsize,
+        grows: bool = False,
+        scanned: bool = False,
     ) -> None:
         check(min(entries_max, bytes_max) < sys.maxsize, "the cache %s has no limit", name)
         self._entries_max, self._bytes_max = entries_max, bytes_max
         self._grows = grows
+        self._lottery = Random(0) if scanned else None  # a fixed pattern can fall into step with a scan
         self._entries: OrderedDict[K, tuple[V, int]] = OrderedDict()
         self._lock = threading.Lock()
         self.bytes = 0
@@ -161,6 +184,9 @@ class Cache(Generic[K, V]):
             if evict_first:
                 entries.move_to_end(key, last=False)
             while len(entries) > self._entries_max or self.bytes > bytes_max:
+                if self._lottery and not evict_first and len(entries) >= SPARING_ENTRIES_MIN:
+                    while self._lottery.random() < SPARED_SHARE:
+                        entries.move_to_end(next(iter(entries)))
                 self.bytes -= entries.popitem(last=False)[1][1]
                 self._counters.evictions += 1
 

@@ -96,9 +96,11 @@ def test_a_device_with_a_long_history_shares_a_group_with_the_others(fleet: Flee
     assert [(group["devices"], group["rows"]) for group in fleet.flushed("table group")] == [(50, 349)]
 
 
-def test_a_flush_writes_chunk_version_4(fleet: Fleet) -> None:
+@pytest.mark.parametrize("version", [4, 5])
+def test_a_flush_writes_the_chunk_version_of_its_store(fleet: Fleet, version: int) -> None:
+    fleet.store.file_version = version
     fleet.write(names(5) * 100, np.arange(500) // 5, ["a"])
-    assert [file["version"] for file in fleet.flushed("file")] == [4]
+    assert [file["version"] for file in fleet.flushed("file")] == [version]
     assert any(page["codec"] == "LINES" for page in fleet.flushed("page"))
 
 

@@ -7,12 +7,13 @@ from typing import Any, TypeVar
 
 from iotdb_cluster.common import cache
 from iotdb_cluster.common.columns import Column
-from iotdb_cluster.common.limits import PAGE_CACHE_BYTES
+from iotdb_cluster.common.limits import MIB, PAGE_CACHE_BYTES
 from iotdb_cluster.common.sparse_columns import SparseColumn
 
 T = TypeVar("T")
 SEEN_PAGES_MAX = 8_192  # keys of pages that were decoded once, some 200 bytes each
 PAGE_OVERHEAD_BYTES = 400  # memory of a cache entry besides its values
+NAME_BLOCKS_BYTES_MAX = 16 * MIB  # decoded blocks of device names, about 200,000 names
 SECTIONS_CACHE = "file_indexes"
 
 cache.keep_longer(SECTIONS_CACHE, 8)  # a scan needs each index again for every chunk of its devices
@@ -48,7 +49,11 @@ class FileCache:
 
     def __init__(self, bytes_max: int, pages_bytes_max: int = PAGE_CACHE_BYTES) -> None:
         self.pages = PageCache(pages_bytes_max)
-        self._sections = cache.Cache[Hashable, Any](SECTIONS_CACHE, bytes_max=bytes_max, grows=True)
+        self._sections = cache.Cache[Hashable, Any](SECTIONS_CACHE, bytes_max=bytes_max, grows=True, scanned=True)
+        self.names = cache.Cache[Hashable, list[str]](
+            "file_names", bytes_max=NAME_BLOCKS_BYTES_MAX, grows=True, scanned=True
+        )
+        self.identity = object()  # stands for this cache in the keys of others, without keeping it alive
         self._size_max = max(1, bytes_max)
 
     def get(self, key: Hashable, load: Callable[[], tuple[T, int]], *, evict_first: bool = False) -> T:
@@ -81,4 +86,4 @@ class FileCache:
     @property
     def bytes(self) -> int:
         """The estimated memory used by the cache, including decoded pages."""
-        return self._sections.bytes + self.pages.bytes
+        return self._sections.bytes + self.names.bytes + self.pages.bytes

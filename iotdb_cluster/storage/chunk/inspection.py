@@ -14,6 +14,7 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import FileSystem, file_checksum
 from iotdb_cluster.storage.chunk.caches import FileCache
+from iotdb_cluster.storage.chunk.directory_check import check_directory
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.page_filters import WORD_BYTES, filter_admits, probes_of
 from iotdb_cluster.storage.chunk.reader import ChunkFile, text_presence
@@ -57,6 +58,8 @@ def describe_chunk_file(
             "row_groups": len(row_groups),
             "table_groups": len(multi_device_groups),
         }
+        if check and multi_device_groups:
+            check_directory(file.directory(), file.index)
         for number, row_group in enumerate(row_groups):
             yield from _describe_row_group(row_group, number, check, blocks)
         for group in multi_device_groups:

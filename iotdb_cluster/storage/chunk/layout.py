@@ -75,6 +75,18 @@ INDEX = struct.Struct("<III")
 # CRC32C of the device directory.
 DIRECTORY = struct.Struct("<IQII")
 
+# A block of a directory from version 5 on: its offset in the directory, length, CRC32C, uncompressed length and codec.
+DIRECTORY_BLOCK = struct.Struct("<IIIIB")
+
+# The names of such a directory: the SHA-256 of their blocks, their number, and the names per block.
+DIRECTORY_NAMES = struct.Struct("<32sII")
+
+# A group in it: the numbers of its first and last device, and whether all its devices have equally many rows.
+DIRECTORY_GROUP = struct.Struct("<II?")
+
+# An array of integers in it: their number, and the integers per block.
+DIRECTORY_INTEGERS = struct.Struct("<II")
+
 
 class MultiDeviceRecord(NamedTuple):
     """The index entry of a multi-device group: the location and checksum of its head, its size and time range."""

@@ -20,7 +20,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.counters import ScanCounters
-from iotdb_cluster.storage.chunk.index import DeviceDirectory
+from iotdb_cluster.storage.chunk.directory import DeviceDirectory, GroupDevices
 from iotdb_cluster.storage.chunk.multi_device_statistics import MultiDeviceStatistics
 from iotdb_cluster.storage.chunk.pages import NO_BITMAP, FieldReader, PageReader, PageRecord
 from iotdb_cluster.storage.chunk.summaries import ArraySummaries, Summaries, device_totals
@@ -84,7 +84,7 @@ def load_head(record: layout.MultiDeviceRecord, pages: PageReader, version: int)
     return head, record.raw + 500 * column_count + 48 * page_count + 1000
 
 
-class MultiDeviceGroup:
+class MultiDeviceGroup(GroupDevices):
     """The rows of many devices in a chunk file, sorted by device and time.
 
     Implements `DeviceSetRows`. Each read has its own instances.
@@ -97,16 +97,13 @@ class MultiDeviceGroup:
     def __init__(
         self, pages: PageReader, number: int, record: layout.MultiDeviceRecord, directory: DeviceDirectory, version: int
     ) -> None:
+        super().__init__(directory.names, directory.index.groups[number], directory)
         self.pages = pages
         self.number = number
-        self.names = directory.names
-        self.devices, self.starts = directory.devices[number], directory.starts[number]
         self.first_time, self.last_time = record.first_time, record.last_time
         self.head: MultiDeviceHead = pages.cache.get(
             (pages.path, "table", number), lambda: load_head(record, pages, version)
         )
-        if self.starts.item(-1) != record.rows:
-            raise CorruptData(f"{pages.path}: the devices of table group {number} do not have {record.rows} rows")
 
     @contextmanager
     def sequential(self, *, cached: bool, single_read: bool = False) -> Iterator[None]:
@@ -120,11 +117,6 @@ class MultiDeviceGroup:
             yield
         finally:
             self._last_pages, self._cached = before
-
-    def rows_of(self, device: str) -> slice:
-        """Return the rows of one of the group's devices."""
-        index = int(self.devices.searchsorted(self.names.find(device)))
-        return slice(self.starts.item(index), self.starts.item(index + 1))
 
     @property
     def keys(self) -> Collection[SeriesKey]:

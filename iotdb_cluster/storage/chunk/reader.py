@@ -17,10 +17,13 @@ from iotdb_cluster.runtime.world import FileSystem, file_checksum
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.counters import ReadPath, ScanCounters
-from iotdb_cluster.storage.chunk.index import DeviceDirectory, FileIndex, load_directory, load_index
+from iotdb_cluster.storage.chunk.directory import DeviceDirectory
+from iotdb_cluster.storage.chunk.directory_blocks import BlockReader, CorruptionHandler
+from iotdb_cluster.storage.chunk.index import FileIndex, load_index
 from iotdb_cluster.storage.chunk.multi_device_reader import DeviceSource, MultiDeviceGroup
 from iotdb_cluster.storage.chunk.pages import PageReader
 from iotdb_cluster.storage.chunk.row_groups import RowGroups
+from iotdb_cluster.storage.chunk.whole_directory import convert_whole_directory
 from iotdb_cluster.storage.disk.durable import open_listed_file
 from iotdb_cluster.storage.rows.device_set import device_shape
 from iotdb_cluster.storage.rows.grouping import SeriesKey
@@ -48,7 +51,7 @@ class ChunkFile:
 
     def close(self) -> None:
         self._pages.close()
-        self.cache.evict((self.info.path, "directory"))  # it keeps the device names, which the cache does not count
+        self.cache.evict((self.info.path, "directory"))
 
     def verify(self) -> None:
         """Read the whole file and verify its checksum. Raises CorruptData on a mismatch."""
@@ -77,28 +80,41 @@ class ChunkFile:
     def has_device(self, device: str) -> bool:
         index = self.index
         return device in index.row_groups or (
-            bool(index.multi_device_groups) and self._directory().names.find(device) >= 0
+            bool(index.multi_device_groups) and self.directory().names.find(device) >= 0
         )
 
     def last_span(self, device: str) -> tuple[int, int] | None:
         """Return the time range of the latest-ending group that has rows of a device, or None if there is none."""
         index = self.index
         spans = self._row_groups.spans(device) if index.row_groups else []
-        numbers = self._directory().groups_of(device) if index.multi_device_groups else []
+        numbers = self.directory().groups_of(device) if index.multi_device_groups else []
         spans += [
             (index.multi_device_groups[number].first_time, index.multi_device_groups[number].last_time)
             for number in numbers
         ]
         return max(spans, key=itemgetter(1), default=None)
 
-    def _directory(self) -> DeviceDirectory:
-        return self.cache.get((self.info.path, "directory"), lambda: load_directory(self.index, self._pages))
+    def directory(self, on_corruption: CorruptionHandler | None = None) -> DeviceDirectory:
+        """Return a reader of the device directory. The file must have multi-device groups."""
+        index = self.index
+        directory_index = index.directory_index or self.cache.get(
+            (self.info.path, "directory"),
+            lambda: convert_whole_directory(self._pages, index.directory, index.multi_device_groups),
+        )
+        return DeviceDirectory(directory_index, BlockReader(self._pages, directory_index.section, on_corruption))
 
     def multi_device_groups(
-        self, devices: Sequence[str] | None = None, low: int = INT64_MIN, high: int = INT64_MAX
+        self,
+        devices: Sequence[str] | None = None,
+        low: int = INT64_MIN,
+        high: int = INT64_MAX,
+        on_corruption: CorruptionHandler | None = None,
     ) -> list[MultiDeviceGroup]:
-        """Return the multi-device groups that may hold rows of these devices (None for all) in a time range."""
-        groups = self._listed_groups(devices, low, high)
+        """Return the multi-device groups that may hold rows of these devices (None for all) in a time range.
+
+        The groups read their devices on demand, and call `on_corruption` before they raise CorruptData for them.
+        """
+        groups = self._listed_groups(devices, low, high, on_corruption)
         return [*self._row_groups.select(devices, low, high), *groups] if self.index.row_groups else groups
 
     def _groups_of(self, device: str, low: int, high: int) -> Sequence[MultiDeviceGroup]:
@@ -107,11 +123,13 @@ class ChunkFile:
             return self._row_groups.select((device,), low, high)
         return self._listed_groups((device,), low, high)
 
-    def _listed_groups(self, devices: Sequence[str] | None, low: int, high: int) -> list[MultiDeviceGroup]:
+    def _listed_groups(
+        self, devices: Sequence[str] | None, low: int, high: int, on_corruption: CorruptionHandler | None = None
+    ) -> list[MultiDeviceGroup]:
         records = self.index.multi_device_groups
         if not records:
             return []
-        directory = self._directory()
+        directory = self.directory(on_corruption)
         numbers = range(len(records)) if devices is None else directory.candidate_groups(devices)
         return [
             MultiDeviceGroup(self._pages, number, records[number], directory, self.index.version)

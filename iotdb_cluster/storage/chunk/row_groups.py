@@ -15,6 +15,7 @@ from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk import layout
+from iotdb_cluster.storage.chunk.directory import GroupDevices, GroupEntries
 from iotdb_cluster.storage.chunk.index import FileIndex
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup, MultiDeviceHead
 from iotdb_cluster.storage.chunk.multi_device_statistics import MultiDeviceStatistics
@@ -138,9 +139,10 @@ class RowGroup(MultiDeviceGroup):
         self.descriptions = descriptions = ColumnDescriptions(pages, stored)
         self.pages = pages
         self.number = len(index.multi_device_groups) + number
-        self.names = names
-        self.devices = np.array([names.find(device)])
-        self.starts = np.array([0, stored.page_offsets.item(-1)])
+        listed = names.find(device)
+        GroupDevices.__init__(
+            self, names, GroupEntries(1, stored.page_offsets.item(-1), listed, listed, is_regular=True)
+        )
         cell_counts = stored.columns["count"].tolist()
         columns = stored.numbers
         if not all(cell_counts):

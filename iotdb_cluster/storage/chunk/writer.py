@@ -13,7 +13,8 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk import layout
-from iotdb_cluster.storage.chunk.index import encode_directory
+from iotdb_cluster.storage.chunk.directory import encode_directory
+from iotdb_cluster.storage.chunk.file_names import encode_names
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
 from iotdb_cluster.storage.chunk.multi_device_writer import (
     LONG_PAGE_SECONDS_MAX,
@@ -24,6 +25,7 @@ from iotdb_cluster.storage.chunk.multi_device_writer import (
 from iotdb_cluster.storage.chunk.page_filters import TextPages
 from iotdb_cluster.storage.chunk.stored_devices import StoredDevices
 from iotdb_cluster.storage.chunk.summary_writer import SummaryWriter
+from iotdb_cluster.storage.chunk.whole_directory import encode_whole_directory
 from iotdb_cluster.storage.codecs.numbers import EncodingHints
 from iotdb_cluster.storage.disk.durable import SyncedWriter
 
@@ -73,7 +75,6 @@ class ChunkWriter:
         self._summary_hints: EncodingHints = {}
         self.text_pages = TextPages(self._out.append, with_filters=page_filters)
         self._multi_device_groups: list[tuple[layout.MultiDeviceRecord, Int64Array, Int64Array]] = []
-        self.directory: tuple[bytes, list[int]] = b"", []  # set by `finish`: its bytes, and the device count per group
         self._directory_names: Sequence[str] = ()
         self._out.append(layout.HEADER.pack(layout.MAGIC, self.version))
 
@@ -145,10 +146,13 @@ class ChunkWriter:
         numbers = np.concatenate(devices)
         used = np.bincount(numbers, minlength=len(self._directory_names)) > 0
         names = self._directory_names if used.all() else list(compress(self._directory_names, used.tolist()))
-        data = encode_directory(names, (np.cumsum(used) - 1)[numbers], np.concatenate(counts), self.level)
-        self.directory = data, list(map(len, devices))
+        entries = (np.cumsum(used) - 1)[numbers], np.concatenate(counts)
+        if self.version >= layout.SUMMARIES_VERSION:
+            data, index = encode_directory(encode_names(names), *entries, list(map(len, devices)))
+        else:
+            data, index = encode_whole_directory(names, *entries, self.level), b""
         head = layout.DIRECTORY.pack(len(records), self._out.append(data), len(data), crc32c(data))
-        return head + b"".join([layout.MULTI_DEVICE_RECORD.pack(*record) for record in records])
+        return head + b"".join([layout.MULTI_DEVICE_RECORD.pack(*record) for record in records]) + index
 
     def _encode_index(self) -> bytes:
         return layout.INDEX.pack(0, 0, 0) + self._write_directory()  # no row groups

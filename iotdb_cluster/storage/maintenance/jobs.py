@@ -11,7 +11,6 @@ from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS, MIB, PAGE_ROWS
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk.caches import FileCache
-from iotdb_cluster.storage.chunk.index import cache_directory
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.codecs.numbers import BIT_PACKING_LEVEL
@@ -96,7 +95,6 @@ def write_file(
         writer.abandon()
         store.discard(path)
         raise
-    cache_directory(store.cache, path, *writer.directory)
     return WrittenFile(path, size, crc, *writer.times)
 
 

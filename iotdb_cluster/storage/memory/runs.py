@@ -56,6 +56,7 @@ class SortedRun:
     __slots__ = (
         *("_columns", "_order", "all_sequences", "all_times", "devices", "distinct"),
         *("first_time", "last_time", "names", "newest", "starts", "_indexes", "device_rows_max"),
+        *("device_bounds", "device_count", "row_count"),
     )
 
     def __init__(self, names: DeviceNames, rows: _RunInput) -> None:
@@ -85,6 +86,9 @@ class SortedRun:
             self.devices = owners[self.starts[:-1]]
             self.device_rows_max = int((self.starts[1:] - self.starts[:-1]).max())
             self.first_time, self.last_time = int(times.min()), int(times.max())
+        self.device_count = len(self.devices)
+        self.device_bounds = self.devices.item(0), self.devices.item(-1)
+        self.row_count = len(times)
 
     @classmethod
     def of(cls, names: DeviceNames, written: Sequence[WrittenRows]) -> SortedRun:
@@ -197,6 +201,16 @@ class SortedRun:
     @property
     def keys(self) -> Collection[SeriesKey]:
         return self._columns.keys()
+
+    def devices_between(self, low: int, high: int) -> tuple[int, Int64Array]:
+        begin, end = self.devices.searchsorted((low, high)).tolist()
+        return begin, self.devices[begin:end]
+
+    def numbers_at(self, indexes: Int64Array) -> Int64Array:
+        return self.devices[indexes]
+
+    def row_bounds(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
+        return self.starts[indexes], self.starts[1:][indexes]
 
     def cell_count(self, key: SeriesKey) -> int:
         return self._columns[key].value_count

@@ -125,7 +125,7 @@ class Inventory:
         self._readers = readers
         self._uses = file_uses(readers)
         sources = scan_sources(readers, self._uses, None, None)
-        lists = [names.names[:] for names in dict.fromkeys(source.device_set.names for source in sources)]
+        lists = [names.names for names in dict.fromkeys(source.device_set.names for source in sources)]
         self.names = sorted_union(lists)
         selection = ScanSelection(self.names)
         self._located = selection.locate(sources)

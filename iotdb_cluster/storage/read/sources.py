@@ -392,8 +392,11 @@ class reporting_corruption:  # noqa: N801 - used like a function; a generator wo
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if isinstance(error, CorruptData):
-            for reader in self._readers:
-                reader.report_corruption(error)
+            self.report(error)
+
+    def report(self, error: CorruptData) -> None:
+        for reader in self._readers:
+            reader.report_corruption(error)
 
 
 @dataclass(slots=True)
@@ -410,8 +413,9 @@ class FileUse:
         return min(1.0, sum(part.info.bytes for part, _ in self.parts) / self.file.info.bytes)
 
     def sources(self, devices: Sequence[str] | None, low: int, high: int) -> list[ScanSource]:
-        with reporting_corruption(self.readers):
-            groups = self.file.multi_device_groups(devices, low, high)
+        reporter = reporting_corruption(self.readers)
+        with reporter:
+            groups = self.file.multi_device_groups(devices, low, high, reporter.report)
         if not groups:
             return []
         for group in groups:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
+from functools import cache
 from itertools import chain, compress, count, filterfalse, repeat
 from operator import getitem
 from typing import NamedTuple
 
+import lz4.block
 import numpy as np
 
 from iotdb_cluster.common.cache import Cache
@@ -16,15 +19,15 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.rows.name_lists import NAMES_PER_STEP as NAMES_PER_STEP
-from iotdb_cluster.storage.rows.name_lists import NameIndex, NameList
-from iotdb_cluster.storage.rows.packed_names import BLOCK_NAMES, PackedNames, names_at
+from iotdb_cluster.storage.rows.name_lists import NameList
+from iotdb_cluster.storage.rows.packed_names import names_at
 from iotdb_cluster.storage.tombstones import Tombstone
 
 SAMPLES_PER_STEP = tunable(32, tiny_pages=2)
-MATCHES_BYTES_MAX = 8 * MIB  # size of the cache of tombstone matches, which is cleared when full
+MATCHES_BYTES_MAX = 16 * MIB  # of each cache of tombstone matches
 MATCHES_OVERHEAD_BYTES = 300
 SEARCHED_DEVICES_MAX = tunable(16, tiny_pages=1)  # up to this many names are found one by one, by binary search
-NAMES_PER_LOOKUP_MAX = 64  # a list is indexed only when at least one in this many of its names is looked up
+SHARED_NUMBERS = 1 << 19
 ADDED_SHARE_MAX = 1 / 4  # a memtable's new names are looked up in a request's list if they are at most this share of it
 LOOKUPS_BYTES_MAX = 24 * MIB
 NO_DEVICES: Int64Array = np.empty(0, np.int64)
@@ -48,26 +51,58 @@ class NameMatches(NamedTuple):
     numbers: Int64Array
     checked: int
 
+    @classmethod
+    def of(cls, numbers: Int64Array, checked: int) -> NameMatches:
+        """Collect the matches from a number for each name, which is negative if the name was not found."""
+        (positions,) = (numbers >= 0).nonzero()
+        return cls(positions, numbers if len(positions) == len(numbers) else numbers[positions], checked)
 
-_lookups: Cache[tuple[object, object], NameMatches] = Cache("device_numbers", bytes_max=LOOKUPS_BYTES_MAX, grows=True)
+
+_lookups: Cache[tuple[object, object], NameMatches | range | bytes] = Cache(
+    "device_numbers", bytes_max=LOOKUPS_BYTES_MAX, grows=True, scanned=True
+)
+# By list and pattern: the candidates. By list, pattern and measurement: a state for each candidate.
+_candidates: Cache[Hashable, _Candidates] = Cache(
+    "deleted_devices", bytes_max=MATCHES_BYTES_MAX, grows=True, scanned=True
+)
+_tested: Cache[Hashable, Array] = Cache("deleted_devices", bytes_max=MATCHES_BYTES_MAX, grows=True, scanned=True)
+
+
+@cache
+def _shared_numbers() -> Int64Array:
+    numbers: Int64Array = np.arange(SHARED_NUMBERS)
+    numbers.flags.writeable = False
+    return numbers
+
+
+def number_range(begin: int, end: int) -> Int64Array:
+    """Return `np.arange(begin, end)`, which must not be modified, usually without allocating it."""
+    return _shared_numbers()[begin:end] if end <= SHARED_NUMBERS else np.arange(begin, end)
 
 
 class DeviceNames:
     """Maps device names to numbers: device i is `names[i]`. Thread-safe.
 
-    The list is sorted and immutable, except in `GrowingNames`.
+    The list is sorted and immutable, except in `GrowingNames`. Lists with the same `cache_key` are equal, and share
+    their cached lookups. Unlike the names, the key may stay in a cache after its file is gone.
     """
 
     def __init__(self, names: Sequence[str]) -> None:
-        self.names = names
-        self._candidates: dict[str, _Candidates] = {}  # by pattern
-        self._tested: dict[tuple[str, str], Array] = {}  # by pattern and measurement: a state for each candidate
-        self._cached_bytes = 0
-        self._index: NameIndex | None = None
-        self._cache_key = object()  # unlike the names themselves, it may stay in a cache after its file is gone
+        self._names = names
+        self.cache_key: Hashable = object()
+
+    @property
+    def names(self) -> Sequence[str]:
+        return self._names
 
     def __len__(self) -> int:
         return len(self.names)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, DeviceNames) and self.cache_key == other.cache_key
+
+    def __hash__(self) -> int:
+        return hash(self.cache_key)
 
     def find(self, name: str) -> int:
         """Return the number of a device, or -1."""
@@ -79,57 +114,48 @@ class DeviceNames:
         return bisect_left(self.names, name)
 
     def hashes(self, marks: BoolArray) -> Int64Array:
-        """Return the hashes of the marked names, in any order. The names must be those of a file."""
-        index = self._name_index()
-        return index.hashes[marks[index.positions]]
+        """Return the hashes of the marked names."""
+        steps = interruptible(np.array_split(np.flatnonzero(marks), 1 + len(marks) // NAMES_PER_STEP))
+        return np.concatenate([np.fromiter(map(hash, names_at(self.names, step)), np.int64) for step in steps])
 
     def find_all(self, devices: Sequence[str]) -> Int64Array:
         """Return the number of each of these distinct devices, or -1."""
-        names = self.names
-        if not len(devices):
-            return NO_DEVICES
-        first = self.find(devices[0])
-        if first >= 0 and names[first : first + len(devices)] == devices:
-            return np.arange(first, first + len(devices))
-        is_sparse = self._index is None and NAMES_PER_LOOKUP_MAX * len(devices) < len(names)
+        if len(devices) <= SEARCHED_DEVICES_MAX:
+            return np.fromiter(map(self.find, devices), np.int64, len(devices))
+        return self._find_many(NameList.of(devices))
+
+    def _find_many(self, devices: NameList) -> Int64Array:
         numbers = np.full(len(devices), -1)
-        if len(devices) <= SEARCHED_DEVICES_MAX or is_sparse:
-            for begin in range(0, len(devices), NAMES_PER_STEP):
-                interruption_point()
-                numbers[begin : begin + NAMES_PER_STEP] = list(map(self.find, devices[begin : begin + NAMES_PER_STEP]))
-        else:
-            positions, found = NameList.of(devices).name_index().common(self._name_index())
-            numbers[positions] = found
+        positions, found = devices.find_among(self.names)
+        numbers[positions] = found
         return numbers
 
-    def _name_index(self) -> NameIndex:
-        if self._index is None:
-            self._index = NameIndex.of(self.names)
-        return self._index
-
     def matches(self, devices: NameList) -> NameMatches:
-        """Return which of these devices are listed, and their numbers. The result is cached if requests share them."""
-        if devices.cache_key is None:
-            return self._match(devices, None)
-        key = devices.cache_key, self._cache_key
-        matches = _lookups.get(key)
-        if matches is None or matches.checked < len(self.names):
-            matches = self._match(devices, matches)
-            _lookups.put(key, matches, 2 * matches.numbers.nbytes + 2 * MATCHES_OVERHEAD_BYTES)
-        return matches
+        """Return which of these devices are listed, and their numbers.
 
-    def _match(self, devices: NameList, earlier: NameMatches | None) -> NameMatches:
-        """Look up devices. Given an `earlier` result, only the names that were added since then need a lookup."""
-        count = len(self.names)
-        if earlier is None or count - earlier.checked > ADDED_SHARE_MAX * len(devices):
-            numbers = self.find_all(devices)
+        The result is cached compactly, because a query of an untidy fleet has a different one for each file.
+        """
+        if len(devices) <= SEARCHED_DEVICES_MAX:
+            return NameMatches.of(self.find_all(devices), len(self))
+        key = devices.cache_key or devices.digest(), self.cache_key
+        positions = number_range(0, len(devices))
+        cached = _lookups.get(key)
+        if isinstance(cached, range):
+            return NameMatches(positions[: len(cached)], number_range(cached.start, cached.stop), len(self))
+        if isinstance(cached, bytes):
+            shifts = np.frombuffer(lz4.block.decompress(cached), np.int32)
+            return NameMatches.of(positions + shifts, len(self))
+        numbers = self.find_all(devices)
+        matches = NameMatches.of(numbers, len(self))
+        shifts = (numbers - positions).astype(np.int32)  # constant where both lists have the same names in a row
+        shifts[numbers < 0] = -len(devices)
+        if shifts.min() == shifts.max():
+            first = max(0, numbers.item(0))
+            _lookups.put(key, range(first, first + len(matches.numbers)), MATCHES_OVERHEAD_BYTES)
         else:
-            numbers = np.full(len(devices), -1)
-            numbers[earlier.positions] = earlier.numbers
-            added, offsets = devices.find_among(self.names[earlier.checked : count])
-            numbers[added] = earlier.checked + offsets
-        (positions,) = (numbers >= 0).nonzero()
-        return NameMatches(positions, numbers if len(positions) == len(numbers) else numbers[positions], count)
+            packed = lz4.block.compress(shifts.tobytes())
+            _lookups.put(key, packed, len(packed) + MATCHES_OVERHEAD_BYTES)
+        return matches
 
     def indexes_in(self, devices: Sequence[str], numbers: Int64Array) -> Int64Array:
         """Return for each device number the index of its name in a non-empty list of distinct names, or -1."""
@@ -159,12 +185,13 @@ class DeviceNames:
             if not tombstone.may_cover(measurement):
                 result.append(NO_DEVICES)
                 continue
-            states = self._tested.get((tombstone.pattern, measurement), NO_DEVICES)
-            if len(states) < len(candidates):
-                self._charge(len(candidates) - len(states))
-                grown = np.zeros(len(candidates), np.int8)
-                grown[: len(states)] = states
-                states = self._tested[tombstone.pattern, measurement] = grown
+            key = self.cache_key, tombstone.pattern, measurement
+            states = _tested.get(key)
+            if states is None or len(states) < len(candidates):
+                known = NO_DEVICES if states is None else states
+                states = np.zeros(len(candidates), np.int8)
+                states[: len(known)] = known
+                _tested.put(key, states, states.nbytes + MATCHES_OVERHEAD_BYTES)
             untested = candidate_indexes[states[candidate_indexes] == _UNTESTED]
             for begin in range(0, len(untested), NAMES_PER_STEP):
                 interruption_point()
@@ -175,7 +202,8 @@ class DeviceNames:
         return result
 
     def _candidates_of(self, pattern: str, prefixes: tuple[str, ...]) -> Int64Array:
-        cached, total = self._candidates.get(pattern, _Candidates(0, NO_DEVICES)), len(self.names)
+        cached = _candidates.get((self.cache_key, pattern)) or _Candidates(0, NO_DEVICES)
+        total = len(self)
         if cached.checked < total:
             # A prefix may reach into the measurement: then the device is one of its leading parts.
             leading = {prefix[:end] for prefix in prefixes for end, char in enumerate(prefix) if char == "."}
@@ -185,47 +213,17 @@ class DeviceNames:
             ]
             added = np.sort(np.concatenate(parts))
             added = added[(added >= cached.checked) & (added < total) & (np.diff(added, prepend=-1) > 0)]
-            self._charge(added.nbytes)
-            cached = self._candidates[pattern] = _Candidates(total, np.concatenate((cached.numbers, added)))
+            cached = _Candidates(total, np.concatenate((cached.numbers, added)))
+            _candidates.put((self.cache_key, pattern), cached, cached.numbers.nbytes + MATCHES_OVERHEAD_BYTES)
         return cached.numbers
 
     def _starting_with(self, prefixes: tuple[str, ...], begin: int, end: int) -> list[Int64Array]:
         def matching(prefix: str) -> Int64Array:
-            low = bisect_left(self.names, prefix, begin, end)
-            return np.arange(low, bisect_left(self.names, True, low, end, key=lambda name: not name.startswith(prefix)))
+            stem = prefix.rstrip(chr(sys.maxunicode))
+            stop = self.count_below(stem[:-1] + chr(ord(stem[-1]) + 1)) if stem else end
+            return np.arange(max(begin, self.count_below(prefix)), stop)
 
         return list(map(matching, prefixes))
-
-    def _charge(self, size: int) -> None:
-        self._cached_bytes += size + MATCHES_OVERHEAD_BYTES
-        if self._cached_bytes > MATCHES_BYTES_MAX:
-            self._candidates, self._tested, self._cached_bytes = {}, {}, size
-
-
-class PackedDeviceNames(DeviceNames):
-    """A file's device names that are kept packed. A lookup unpacks only those within the range of its own names."""
-
-    names: PackedNames
-
-    def count_below(self, name: str) -> int:
-        return self.names.count_below(name)
-
-    def hashes(self, marks: BoolArray) -> Int64Array:
-        steps = interruptible(np.array_split(np.flatnonzero(marks), 1 + len(marks) // NAMES_PER_STEP))
-        return np.concatenate([np.fromiter(map(hash, self.names.at(step)), np.int64) for step in steps])
-
-    def find_all(self, devices: Sequence[str]) -> Int64Array:
-        if not len(devices):
-            return NO_DEVICES
-        wanted = NameList.of(devices)
-        begin, last = map(self.count_below, wanted.bounds())
-        if len(wanted) * BLOCK_NAMES <= last - begin:
-            return np.fromiter(map(self.find, interruptible(wanted)), np.int64)
-        numbers = np.full(len(wanted), -1)
-        if candidates := self.names[begin : last + 1]:
-            positions, offsets = wanted.find_among(candidates)
-            numbers[positions] = begin + offsets
-        return numbers
 
 
 class GrowingNames(DeviceNames):
@@ -234,11 +232,15 @@ class GrowingNames(DeviceNames):
     A name is numbered before it is listed, so `find` finds every listed name but may return a number beyond the list.
     """
 
-    names: list[str]
+    _names: list[str]
 
     def __init__(self) -> None:
         super().__init__([])
         self._numbers: dict[str, int] = {}
+
+    @property
+    def names(self) -> list[str]:
+        return self._names
 
     def find(self, name: str) -> int:
         return self._numbers.get(name, -1)
@@ -249,6 +251,29 @@ class GrowingNames(DeviceNames):
             step = devices[begin : begin + NAMES_PER_STEP]
             numbers[begin : begin + len(step)] = np.fromiter(map(self._numbers.get, step, repeat(-1)), np.int64)
         return numbers
+
+    def matches(self, devices: NameList) -> NameMatches:
+        """Return which of these devices are listed, and their numbers. The result is cached if requests share them."""
+        if devices.cache_key is None:
+            return self._match(devices, None)
+        key = devices.cache_key, self.cache_key
+        matches = cached if isinstance(cached := _lookups.get(key), NameMatches) else None
+        if matches is None or matches.checked < len(self.names):
+            matches = self._match(devices, matches)
+            _lookups.put(key, matches, 2 * matches.numbers.nbytes + 2 * MATCHES_OVERHEAD_BYTES)
+        return matches
+
+    def _match(self, devices: NameList, earlier: NameMatches | None) -> NameMatches:
+        """Look up devices. Given an `earlier` result, only the names that were added since then need a lookup."""
+        count = len(self.names)
+        if earlier is None or count - earlier.checked > ADDED_SHARE_MAX * len(devices):
+            numbers = self.find_all(devices)
+        else:
+            numbers = np.full(len(devices), -1)
+            numbers[earlier.positions] = earlier.numbers
+            added, offsets = devices.find_among(self.names[earlier.checked : count])
+            numbers[added] = earlier.checked + offsets
+        return NameMatches.of(numbers, count)
 
     def add(self, name: str) -> int:
         """Return the number of a device, adding it if it is new."""
@@ -265,7 +290,7 @@ class GrowingNames(DeviceNames):
         except KeyError:
             new, first = list(dict.fromkeys(filterfalse(self._numbers.__contains__, devices))), len(self.names)
         self._numbers.update(zip(new, count(first)))
-        self.names += new
+        self._names += new
         return np.arange(first, first + len(new)) if len(new) == len(devices) else self.find_all(devices)
 
     def _starting_with(self, prefixes: tuple[str, ...], begin: int, end: int) -> list[Int64Array]:

@@ -32,10 +32,33 @@ class DeviceSetRows(Protocol):
     """
 
     names: DeviceNames
-    devices: Int64Array  # ascending numbers in `names`
-    starts: Int64Array
+    device_count: int
+    device_bounds: tuple[int, int]  # the first and the last of `devices`
+    row_count: int
     first_time: int
     last_time: int
+
+    @property
+    def devices(self) -> Int64Array:
+        """Ascending numbers in `names`. A file decodes all of them, so prefer the methods for a few devices."""
+        ...
+
+    @property
+    def starts(self) -> Int64Array:
+        """Each device's first row, and `row_count`. A file decodes all of them, so prefer `row_bounds`."""
+        ...
+
+    def devices_between(self, low: int, high: int) -> tuple[int, Int64Array]:
+        """Return the part of `devices` with low <= number < high, preceded by the index at which it begins."""
+        ...
+
+    def numbers_at(self, indexes: Int64Array) -> Int64Array:
+        """Return `devices[indexes]`."""
+        ...
+
+    def row_bounds(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
+        """Return `starts[indexes]` and `starts[indexes + 1]`."""
+        ...
 
     @property
     def keys(self) -> Collection[SeriesKey]:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from abc import abstractmethod
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import accumulate, chain, pairwise
 from typing import NamedTuple, overload
@@ -21,41 +22,27 @@ _DECODER = msgspec.json.Decoder(list[str])
 
 
 class _Block(NamedTuple):
-    first_name: str
     length: int
     data: bytes  # a JSON array, compressed with LZ4
 
 
-class PackedNames(Sequence[str]):
-    """An immutable list of names that are decompressed when they are read. Slices are plain lists. Thread-safe."""
+class BlockedNames(Sequence[str]):
+    """An immutable list of names that are decoded in blocks when they are read. Slices are plain lists. Thread-safe."""
 
-    def __init__(self, blocks: Sequence[_Block]) -> None:
-        self._blocks = blocks
-        self._starts = [0, *accumulate(block.length for block in blocks)]
+    def __init__(self, starts: Sequence[int]) -> None:
+        """Block i has the names `starts[i]:starts[i + 1]`."""
+        self._starts = starts
         self._recent: tuple[int, list[str]] = -1, []
 
-    @classmethod
-    def of(cls, *lists: Sequence[str]) -> PackedNames:
-        """Concatenate lists of names, packing those that are not packed yet."""
-        blocks: list[_Block] = []
-        for names in lists:
-            if isinstance(names, PackedNames):
-                blocks += names._blocks
-                continue
-            for begin in interruptible(range(0, len(names), BLOCK_NAMES)):
-                part = names[begin : begin + BLOCK_NAMES]
-                blocks.append(_Block(part[0], len(part), lz4.block.compress(msgspec.json.encode(part))))
-        return cls(blocks)
-
-    @property
-    def nbytes(self) -> int:
-        return sum(len(block.data) + BLOCK_OVERHEAD_BYTES for block in self._blocks)
+    @abstractmethod
+    def _decode(self, number: int) -> list[str]:
+        """Return the names of a block."""
 
     def __len__(self) -> int:
         return self._starts[-1]
 
     def __iter__(self) -> Iterator[str]:
-        return chain.from_iterable(map(self._unpack, range(len(self._blocks))))
+        return chain.from_iterable(map(self._unpack, range(len(self._starts) - 1)))
 
     @overload
     def __getitem__(self, index: int) -> str: ...
@@ -83,17 +70,40 @@ class PackedNames(Sequence[str]):
             names += block if is_whole else map(block.__getitem__, offsets.tolist())
         return names
 
-    def count_below(self, name: str) -> int:
-        """Return the number of names that are less than this one. The list must be sorted."""
-        number = bisect_right(self._blocks, name, key=lambda block: block.first_name) - 1
-        return 0 if number < 0 else self._starts[number] + bisect_left(self._unpack(number), name)
-
     def _unpack(self, number: int) -> list[str]:
         recent_number, names = self._recent
         if number != recent_number:
-            names = _DECODER.decode(lz4.block.decompress(self._blocks[number].data))
+            names = self._decode(number)
             self._recent = number, names
         return names
+
+
+class PackedNames(BlockedNames):
+    """A list of names whose blocks are compressed in memory."""
+
+    def __init__(self, blocks: Sequence[_Block]) -> None:
+        super().__init__([0, *accumulate(block.length for block in blocks)])
+        self._blocks = blocks
+
+    @classmethod
+    def of(cls, *lists: Sequence[str]) -> PackedNames:
+        """Concatenate lists of names, packing those that are not packed yet."""
+        blocks: list[_Block] = []
+        for names in lists:
+            if isinstance(names, PackedNames):
+                blocks += names._blocks
+                continue
+            for begin in interruptible(range(0, len(names), BLOCK_NAMES)):
+                part = names[begin : begin + BLOCK_NAMES]
+                blocks.append(_Block(len(part), lz4.block.compress(msgspec.json.encode(part))))
+        return cls(blocks)
+
+    @property
+    def nbytes(self) -> int:
+        return sum(len(block.data) + BLOCK_OVERHEAD_BYTES for block in self._blocks)
+
+    def _decode(self, number: int) -> list[str]:
+        return _DECODER.decode(lz4.block.decompress(self._blocks[number].data))
 
 
 class PackedSubset(Sequence[str]):
@@ -125,7 +135,7 @@ def names_at(names: Sequence[str], positions: Array) -> list[str]:
     """Return the names at these positions as a plain list."""
     if isinstance(names, PackedSubset):
         return names.names.at(names.positions[positions])
-    return names.at(positions) if isinstance(names, PackedNames) else list(map(names.__getitem__, positions.tolist()))
+    return names.at(positions) if isinstance(names, BlockedNames) else list(map(names.__getitem__, positions.tolist()))
 
 
 def subset_of(names: Sequence[str], positions: Array) -> Sequence[str]:
