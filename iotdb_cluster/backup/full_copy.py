@@ -108,7 +108,7 @@ class FullCopyWriter:
 
     def _commit(self, capture: Capture) -> int:
         """Write the meta state and the list of files. Return the size of the former."""
-        meta = capture.meta.dump()
+        meta = capture.meta.dump(for_backup=True)
         for name in (META_FILE, META_FILE + SPARE_SUFFIX):
             replace_file(self._files, f"{self._directory}/{name}", meta)
         groups = [

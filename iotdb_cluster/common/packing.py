@@ -92,17 +92,17 @@ def convert_json(value: Any, kind: type[T]) -> T:
 class ChecksumEnvelope:
     """A checksummed header for stored bytes: magic, u8 version, u32 CRC32C and, with `length`, a u64 length.
 
-    `description` names the content in error messages. All `versions` can be read, and the last one is written.
+    `description` names the content in error messages. All `versions` can be read, and the last is the default.
     """
 
     def __init__(self, description: str, magic: bytes, *versions: int, length: bool = False) -> None:
         self._description, self._magic, self._versions, self._has_length = description, magic, versions, length
         self._head = struct.Struct(f">{len(magic)}sBI{'Q' if length else ''}")
 
-    def seal(self, content: bytes) -> bytes:
+    def seal(self, content: bytes, version: int | None = None) -> bytes:
         """Return the content preceded by its checksummed header."""
         length = (len(content),) if self._has_length else ()
-        return self._head.pack(self._magic, self._versions[-1], crc32c.crc32c(content), *length) + content
+        return self._head.pack(self._magic, version or self._versions[-1], crc32c.crc32c(content), *length) + content
 
     def open(self, data: bytes | memoryview, location: str = "") -> tuple[int, memoryview]:
         """Verify the header and checksum of stored bytes, and return (version, content).

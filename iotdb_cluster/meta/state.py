@@ -45,7 +45,10 @@ from iotdb_cluster.partition.table import PartitionTable
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import PathPattern
 
-_ENVELOPE = packing.ChecksumEnvelope("a meta snapshot", b"META", 1, 2)
+_SNAPSHOT_VERSION = 2
+# The same content. It makes 0.6.0 refuse a backup with chunk files of version 5 before it restores a part of it.
+_BACKUP_VERSION = 3
+_ENVELOPE = packing.ChecksumEnvelope("a meta snapshot", b"META", 1, _SNAPSHOT_VERSION, _BACKUP_VERSION)
 _CHANGES_THAT_FREE_NAMES = ("DropDatabase", "DropTable", "RenameTable")
 
 
@@ -666,7 +669,7 @@ class MetaState:
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
-    def dump(self) -> bytes:
+    def dump(self, *, for_backup: bool = False) -> bytes:
         """Serialize the complete state at `applied`. Equal states give equal bytes."""
         record_counts, record_buffers = self.mqtt_records.dump() if self.mqtt_records else ([], [])
         state = packing.pack(
@@ -697,7 +700,9 @@ class MetaState:
             },
             record_buffers,
         )
-        return _ENVELOPE.seal(state)
+        return _ENVELOPE.seal(
+            state, _BACKUP_VERSION if for_backup and self.features.file_summaries else _SNAPSHOT_VERSION
+        )
 
     @classmethod
     def load(cls, data: bytes | memoryview) -> MetaState:

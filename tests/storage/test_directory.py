@@ -1,5 +1,6 @@
 """The device directory of chunk files against plain dictionaries, what its lookups read, and its corruption."""
 
+import os
 import random
 from collections import Counter
 from types import SimpleNamespace
@@ -214,3 +215,12 @@ def test_repeated_scan_that_outgrows_the_cache_reloads_only_a_part(sections, sha
         for key in range(sections):
             cache.get(key, lambda: (loads.append(1) or "section", 1))
     assert len(loads) <= share_max * sections
+
+
+def test_files_beyond_the_limit_do_not_stay_open(write, monkeypatch):
+    monkeypatch.setattr("iotdb_cluster.storage.chunk.pages.OPEN_FILES_MAX", 2)
+    files = [write({name: 3}) for name in FLEET[:6]]
+    before = len(os.listdir("/dev/fd"))
+    for name, file in zip(FLEET, files, strict=False):
+        assert found_rows(file, [name]) == {(0, name): slice(0, 3)}
+    assert len(os.listdir("/dev/fd")) <= before + 2

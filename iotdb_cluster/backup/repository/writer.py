@@ -150,7 +150,7 @@ class SnapshotWriter:
     def _store_metadata(self, capture: Capture, uploads: list[_GroupUpload]) -> tuple[list[ArchivedFile], int]:
         """Store the meta state and the indexes. Return their files, and the size of the whole snapshot."""
         indexes, files = [upload.index() for upload in uploads], []
-        for data in (capture.meta.dump(), *map(msgspec.msgpack.encode, indexes)):
+        for data in (capture.meta.dump(for_backup=True), *map(msgspec.msgpack.encode, indexes)):
             file, added_bytes = self._repository.put_compressed(data, self._generation, self._base.root_objects)
             files.append(file)
             self._added_bytes += added_bytes

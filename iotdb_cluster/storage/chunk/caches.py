@@ -53,6 +53,7 @@ class FileCache:
         self.names = cache.Cache[Hashable, list[str]](
             "file_names", bytes_max=NAME_BLOCKS_BYTES_MAX, grows=True, scanned=True
         )
+        self.open_files: set[int] = set()  # the id() of each reader that keeps its file open
         self.identity = object()  # stands for this cache in the keys of others, without keeping it alive
         self._size_max = max(1, bytes_max)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from contextlib import closing
 from typing import Any
 
 import lz4.block
@@ -12,6 +13,7 @@ from crc32c import crc32c
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, spread
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.sparse_columns import SparseColumn, is_sparse
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import File, FileSystem
 from iotdb_cluster.storage.chunk.caches import FileCache
@@ -23,6 +25,7 @@ from iotdb_cluster.storage.disk.durable import read_fault
 
 LZ4_FACTOR_MAX = 260  # LZ4 never shrinks data by more, which bounds what a corrupt length can allocate
 CHEAP_FACTOR = 64  # STRIDE and RUNS pages that compress this much are cheaper to decode than to cache
+OPEN_FILES_MAX = tunable(1_024, tests=(1,))  # per store; further chunk files are opened for each read
 SEALED_CRC = crc32c(bytes(4))  # the CRC32C of any bytes that end with their own
 
 PageRecord = tuple[int, ...]  # offset, length, CRC32C, cells, codec, version, words of the filter
@@ -96,16 +99,23 @@ class PageReader:
             if self._file is not None:
                 self._file.close()
                 self._file = None
+                self.cache.open_files.discard(id(self))
 
-    def _open(self) -> File:
+    def _open_and_read(self, offset: int, length: int) -> bytes:
         with self._lock:
-            if self._file is None:
+            if self._file is None and len(self.cache.open_files) < OPEN_FILES_MAX:
                 self._file = self._files.open(self.path)
-            return self._file
+                self.cache.open_files.add(id(self))
+            kept = self._file
+        if kept is not None:
+            return kept.read(offset, length)
+        with closing(self._files.open(self.path)) as file:
+            return file.read(offset, length)
 
     def read(self, offset: int, length: int, crc: int, description: str) -> bytes:
         try:
-            data = (self._file or self._open()).read(offset, length)
+            file = self._file
+            data = self._open_and_read(offset, length) if file is None else file.read(offset, length)
         except OSError as error:  # a context manager would cost as much as the read
             raise read_fault(self.path, error) from error
         if len(data) != length or crc32c(data) != crc:

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.runtime.world import FileSystem, read_file
+from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.disk.durable import disk_faults, open_listed_file
@@ -22,6 +23,12 @@ from iotdb_cluster.storage.shards.shard import Shard
 from iotdb_cluster.storage.shards.spill import Spill
 from iotdb_cluster.storage.shared.files import SharedFiles
 from iotdb_cluster.storage.types import NO_POSITION, ExpectedShard, Position, ShardId
+
+# If 0.6.0 is started after an upgrade, it examines files until it has a quorum and learns that it must stop.
+_TOO_NEW_FOR_0_6 = (
+    "not a chunk file of version 2 or 3 or 4: it begins with "
+    + layout.HEADER.pack(layout.MAGIC, layout.SUMMARIES_VERSION).hex()
+)
 
 
 @dataclass(slots=True)
@@ -104,9 +111,7 @@ class ShardLoader:
         if expected is not None and (generation == expected.generation or not key_bucket(shard_id.shard_key)):
             required = expected.flushed  # the positions of other generations are not comparable
         try:
-            with disk_faults(path):
-                if self._files.exists(f"{path}/{ABSENT}"):
-                    raise CorruptData(read_file(self._files, f"{path}/{ABSENT}").decode(errors="replace"))
+            self._check_marker(f"{path}/{ABSENT}")
             if spill is None or required == NO_POSITION:
                 shard = self.load(shard_id, path, required)
             else:
@@ -116,6 +121,15 @@ class ShardLoader:
             shard = Shard(shard_id, path, None, ManifestState())
             shard.required = required
         stored.shards.append(shard)
+
+    def _check_marker(self, path: str) -> None:
+        """Raise CorruptData if a shard is marked as corrupt, unless release 0.6.0 merely could not read it."""
+        with disk_faults(path):
+            if self._files.exists(path):
+                reason = read_file(self._files, path).decode(errors="replace")
+                if not reason.endswith(_TOO_NEW_FOR_0_6):
+                    raise CorruptData(reason)
+                self._files.remove(path)  # writes that the shard has missed since are detected by its position
 
     def _with_spill(self, shard: Shard, spill: Spill) -> Shard:
         """Durably add the spilled changes to a shard whose files were put back, and return the result."""
