@@ -8,11 +8,13 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
+from iotdb_cluster.common.blocks import Devices, Tablet, shape_of
 from iotdb_cluster.common.cache import cache_statistics, clear_caches
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import RealFileSystem
+from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage.chunk import directory, directory_blocks, file_names, index, layout
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.inspection import describe_chunk_file
@@ -20,9 +22,13 @@ from iotdb_cluster.storage.chunk.pages import PageReader
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.read.selection import ScanSelection
+from iotdb_cluster.storage.read.sources import file_uses, scan_sources
 from iotdb_cluster.storage.rows.row_set import RowSet
-from iotdb_cluster.storage.types import NO_POSITION, FileInfo
+from iotdb_cluster.storage.store import Store
+from iotdb_cluster.storage.types import NO_POSITION, ExpectedShard, FileInfo, ShardId
+from tests.storage import store_model
 
+SHARD = ShardId(1, 0)
 FLEET = [f"root.grid.t.s{number // 1_000:02}.m{number:06}" for number in range(100_000)]
 
 
@@ -224,3 +230,36 @@ def test_files_beyond_the_limit_do_not_stay_open(write, monkeypatch):
     for name, file in zip(FLEET, files, strict=False):
         assert found_rows(file, [name]) == {(0, name): slice(0, 3)}
     assert len(os.listdir("/dev/fd")) <= before + 2
+
+
+def flushed_store(disk):
+    store = Store.open(disk, "/s")
+    store.open_shard(SHARD, (1, 0))
+    times = np.arange(5)
+    shape = shape_of(("v",), (DataType.INT64,))
+    store.write(SHARD, 1, 1, [Tablet(Devices(FLEET[:5]), shape, times, [Column(DataType.INT64, times)])])
+    store_model.flush(store)
+    return store
+
+
+def test_corruption_that_is_found_after_opening_a_group_marks_the_shard():
+    disk = SimulatedDisk(random.Random(1))
+    store = flushed_store(disk)
+    with store.reader(SHARD) as reader:
+        (use,) = file_uses([reader])
+        (source,) = scan_sources([reader], [use], None, None)
+        disk.open(use.file.info.path).write(use.file.index.directory[0], b"????")
+        with pytest.raises(CorruptData):
+            ScanSelection(FLEET[:2]).locate([source])
+    assert "the device directory" in store.corrupt[SHARD]
+
+
+@pytest.mark.parametrize(("version", "written", "is_corrupt"), [("05", 1, False), ("05", 2, True), ("45", 1, True)])
+def test_shard_that_was_only_too_new_for_0_6_is_not_corrupt(version, written, is_corrupt):
+    disk = SimulatedDisk(random.Random(1))
+    store = flushed_store(disk)
+    header = f"4954534348554e4b{version}00000000000000"
+    store.mark_corrupt(SHARD, f"/s/000001.chunk: not a chunk file of version 2 or 3 or 4: it begins with {header}")
+    store.persist_corruption()
+    store.close()
+    assert bool(Store.open(disk, "/s", expected={SHARD: ExpectedShard(0, (1, written))}).corrupt) == is_corrupt
