@@ -293,7 +293,7 @@ class MultiDeviceGroup(GroupDevices):
         return self.head.page_offsets
 
     def rows_around(self, indexes: Int64Array, low: int, high: int) -> tuple[Int64Array, Int64Array]:
-        begins, ends = self.starts[indexes], self.starts[1:][indexes]
+        begins, ends = self.row_bounds(indexes)
         if (statistics := self.head.statistics) is None:
             return begins, ends
         # A device's times ascend, so a page outside the range also rules out the device's rows beyond that page.
@@ -307,7 +307,7 @@ class MultiDeviceGroup(GroupDevices):
         return begins, ends
 
     def time_index(self, indexes: Int64Array) -> TimeIndex | None:
-        if self.head.statistics is not None and len(self.devices) <= len(self.head.times):
+        if self.head.statistics is not None and self.device_count <= len(self.head.times):
             return None  # the time bounds of the pages serve as well
         index: TimeIndex | None = self.cached_index("times")
         if index is None and self._is_worth_indexing(indexes):
@@ -328,13 +328,13 @@ class MultiDeviceGroup(GroupDevices):
 
     def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
         key = self.pages.path, "spans", self.number
-        if len(self.devices) == 1 or not (
+        if self.device_count == 1 or not (
             self.summaries is not None or self.pages.cache.find(key) or self._is_worth_indexing(indexes)
         ):
             return np.full(len(indexes), self.first_time), np.full(len(indexes), self.last_time)
 
         def load() -> tuple[list[Int64Array], int]:
-            size = 16 * len(self.devices) + ENTRY_BYTES
+            size = 16 * self.device_count + ENTRY_BYTES
             if self.summaries is None:
                 return [self.times(rows).copy() for rows in (self.starts[:-1], self.starts[1:] - 1)], size
             segments = self.summaries.segments
@@ -351,7 +351,7 @@ class MultiDeviceGroup(GroupDevices):
 
     def cell_counts(self, key: SeriesKey) -> Array:
         """Return each device's number of non-null values in a column, reading only the null bitmaps."""
-        if len(self.devices) == 1:
+        if self.device_count == 1:
             return np.array([self.cell_count(key)])
 
         def load() -> tuple[Array, int]:
@@ -372,11 +372,10 @@ class MultiDeviceGroup(GroupDevices):
     def pages_with(self, indexes: Int64Array) -> BoolArray:
         """Return which pages have rows of the devices `devices[indexes]`."""
         offsets = self.head.page_offsets
-        if len(indexes) == len(self.devices):
+        if len(indexes) == self.device_count:
             return np.ones(len(offsets) - 1, np.bool_)
-        indexes = np.sort(indexes)
-        begun, ended = self.starts[indexes].searchsorted(offsets[1:]), self.starts[indexes + 1]
-        return begun > ended.searchsorted(offsets[:-1], "right")
+        begins, ends = self.row_bounds(np.sort(indexes))
+        return begins.searchsorted(offsets[1:]) > ends.searchsorted(offsets[:-1], "right")
 
     def _plan(self, rows: RowIndex) -> tuple[list[_PagePart], Int64Array | None]:
         """Map row numbers to the pages that store them.
@@ -435,7 +434,7 @@ class DeviceSource:
         statistics = group.head.statistics
         # Only the first and the last page can have rows of other devices, which their stored time bounds include.
         decoded = range(len(inner) + 1) if statistics is None or len(inner) < 2 else (0, len(inner))
-        if inner and statistics is not None and len(group.devices) == 1:
+        if inner and statistics is not None and group.device_count == 1:
             decoded = ()
         self._times = {page: group.times(self._rows_of(page)) for page in decoded}
         if not inner:

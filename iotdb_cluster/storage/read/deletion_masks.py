@@ -36,8 +36,8 @@ def with_deletion_mask(located: LocatedDevices, wanted: Sequence[SeriesKey]) -> 
         return located
     if any(deletion.tombstone.rows is not None for deletion in source.deletions):
         return located
-    share = source.share * len(located.indexes) / len(group.devices)
-    if share < MASKED_SHARE_MIN or group.starts.item(-1) > MASKED_ROWS_MAX:
+    share = source.share * len(located.indexes) / group.device_count
+    if share < MASKED_SHARE_MIN or group.row_count > MASKED_ROWS_MAX:
         return located
     measurements = [key[0] for key in wanted if key in group.keys]
     deletions: list[_RowDeletion] = []
@@ -57,7 +57,7 @@ def with_deletion_mask(located: LocatedDevices, wanted: Sequence[SeriesKey]) -> 
 
 def _build_mask(group: MultiDeviceGroup, deletions: Sequence[_RowDeletion], digest: bytes) -> tuple[LiveRowMask, int]:
     """Return the mask of the rows that no deletion covers, and its size in bytes."""
-    live, deleted_counts = np.ones(group.starts.item(-1), np.bool_), np.zeros(len(group.devices), np.int64)
+    live, deleted_counts = np.ones(group.row_count, np.bool_), np.zeros(group.device_count, np.int64)
     for step in group.steps():
         starts = group.starts.clip(step.start, step.stop)
         counts = np.diff(starts)

@@ -45,7 +45,7 @@ class _Census:
         complete = set()
         for key in interruptible(device_set.keys):
             with_values = positions
-            if device_set.cell_count(key) == device_set.starts.item(-1):
+            if device_set.cell_count(key) == device_set.row_count:
                 complete.add(key)
             else:
                 with reporting_corruption(source.readers):

@@ -113,7 +113,7 @@ def _overlaps_earlier(spans: Sequence[_Spans]) -> list[BoolArray]:
 
 def _is_worth_comparing(located: LocatedDevices) -> bool:
     device_set = located.source.device_set
-    is_wide = len(located.indexes) >= COMPARED_SHARE_MIN * len(device_set.devices)
+    is_wide = len(located.indexes) >= COMPARED_SHARE_MIN * device_set.device_count
     return (
         is_wide
         and isinstance(device_set, MultiDeviceGroup)

@@ -44,7 +44,7 @@ class RareRows(NamedTuple):
 
 def rare_rows(device_set: DeviceSetRows, condition: ColumnFilter, *, may_build: bool) -> RareRows | None:
     """Return all rows of a source that pass a filter, or None if they are not indexed."""
-    is_small_group = isinstance(device_set, MultiDeviceGroup) and device_set.starts.item(-1) < GROUP_ROWS_MIN
+    is_small_group = isinstance(device_set, MultiDeviceGroup) and device_set.row_count < GROUP_ROWS_MIN
     if is_small_group or condition.key not in device_set.keys:
         return None
     kind = _kind_of_index(condition)
@@ -72,7 +72,7 @@ def _kind_of_index(condition: ColumnFilter) -> Hashable:
 
 def _find_rows(device_set: DeviceSetRows, condition: ColumnFilter) -> RareRows | None:
     """Return the rows that pass a filter, or None as soon as they are too many."""
-    allowed_rows = RARE_SHARE_MAX * device_set.starts.item(-1) + RARE_ROWS_ALLOWED
+    allowed_rows = RARE_SHARE_MAX * device_set.row_count + RARE_ROWS_ALLOWED
     allowed_bytes = RARE_TEXT_BYTES_MAX if condition.key[1] is DataType.TEXT else math.inf
     numbers = [np.empty(0, np.int64)]
     cells = [Column.of(condition.key[1], [])]

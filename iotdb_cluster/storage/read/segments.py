@@ -34,7 +34,7 @@ class SelectedSegments(NamedTuple):
     @classmethod
     def of(cls, located: LocatedDevices, summaries: Summaries, low: int, high: int) -> SelectedSegments:
         group, segments = located.source.device_set, summaries.segments
-        first, counts = device_segments(segments, *(group.starts[located.indexes], group.starts[1:][located.indexes]))
+        first, counts = device_segments(segments, *group.row_bounds(located.indexes))
         index = row_ranges(first, counts)
         arrays = [
             np.arange(index.start, index.stop) if isinstance(index, slice) else index,
@@ -132,7 +132,7 @@ def deleted_ranges(
     rows = located.source.device_set
     is_deleted = np.zeros(len(owners), np.bool_)
     for tombstone, times, _ in interruptible(located.source.deletions):
-        devices = rows.devices[located.indexes]
+        devices = rows.numbers_at(located.indexes)
         is_covered = np.zeros(len(devices), np.bool_)
         for indexes in rows.names.covered(tombstone, devices, [name for name, _ in wanted]):
             is_covered[indexes] = True

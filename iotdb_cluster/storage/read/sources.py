@@ -288,10 +288,10 @@ class ScanSource:
         device_set = self.device_set
         first, last = device_set.first_time, device_set.last_time
         outside = (max(low - first, 0) + max(last - high, 0)) / (last - first + 1)
-        rows = device_set.starts.item(-1)
+        rows = device_set.row_count
         if outside and self.kept_rows is not None:
             rows = int((self.kept_rows[1] - self.kept_rows[0]).sum())
-        outside_rows = outside * rows / len(device_set.devices)
+        outside_rows = outside * rows / device_set.device_count
         is_narrow = outside > 1 - DENSE_SHARE and outside_rows >= INDEXED_ROWS_MIN
         if is_narrow and self.rare is None and (index := device_set.time_index(indexes)) is not None:
             return index.rows_around(indexes, low, high)
@@ -334,7 +334,7 @@ class ScanSource:
         """Set the deleted cells of a piece to null. `indexes` locate its devices in this source."""
         if not self.deletions:
             return
-        numbers, measurements = self.device_set.devices[indexes], [name for name, _ in wanted]
+        numbers, measurements = self.device_set.numbers_at(indexes), [name for name, _ in wanted]
         begins = np.cumsum(piece.counts) - piece.counts
         for tombstone, times, sequence in interruptible(self.deletions):
             covered = self.device_set.names.covered(tombstone, numbers, measurements)
@@ -372,7 +372,7 @@ def _presence(device_set: DeviceSetRows, key: SeriesKey, rows: RowIndex, count: 
     """Return a cheap placeholder for a column, with its null mask but without its values."""
     if key not in device_set.keys:
         return None
-    if is_wide and isinstance(rows, slice) and is_sparse(device_set.cell_count(key), device_set.starts.item(-1)):
+    if is_wide and isinstance(rows, slice) and is_sparse(device_set.cell_count(key), device_set.row_count):
         valued = device_set.valued_rows_in(key, rows) - rows.start
         return SparseColumn(DataType.BOOLEAN, count, valued, np.zeros(len(valued), np.bool_))
     column = Column(DataType.BOOLEAN, np.zeros(count, np.bool_), device_set.presence(key, rows))
