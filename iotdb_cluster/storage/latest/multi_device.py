@@ -150,17 +150,15 @@ def _edge(
     if device_set.summaries is not None and key[1] is not DataType.TEXT and statistics_enabled():
         if device_set.counters is not None:
             device_set.counters.paths.add(ReadPath.SUMMARIES)
-        return None, *_summarized_edge(
-            device_set.summaries, key, (device_set.starts[indexes], device_set.starts[1:][indexes]), first
-        )
+        return None, *_summarized_edge(device_set.summaries, key, device_set.row_bounds(indexes), first)
     cache_key = device_set.pages.path, device_set.number, first
-    is_full = device_set.cell_count(key) == device_set.starts.item(-1)
+    is_full = device_set.cell_count(key) == device_set.row_count
     times_key = cache_key, "times", None if is_full else key  # columns without nulls have the same times
     times, column = cache.get_many([times_key, (cache_key, key)])
     if times is None or column is None:
         if not _is_worth_caching(device_set, key, len(indexes)):
             return _read_edge(device_set, key, indexes, first)
-        _, times, column = _read_edge(device_set, key, np.arange(len(device_set.devices)), first)
+        _, times, column = _read_edge(device_set, key, np.arange(device_set.device_count), first)
         cache.put(times_key, times, ENTRY_BYTES + times.nbytes)
         cache.put((cache_key, key), column, ENTRY_BYTES + column.values.nbytes + len(column))
     return None, times[indexes], column[indexes]
@@ -181,15 +179,15 @@ def _summarized_edge(
 
 
 def _is_worth_caching(group: MultiDeviceGroup, key: SeriesKey, wanted_devices: int) -> bool:
-    text_bytes = group.text_bytes([key], group.starts[-1:])
-    expected = 0 if text_bytes is None else text_bytes.item(0) * len(group.devices) // max(1, group.cell_count(key))
-    return wanted_devices >= CACHED_SHARE_MIN * len(group.devices) and expected <= CACHED_TEXT_BYTES_MAX
+    text_bytes = group.text_bytes([key], np.array([group.row_count]))
+    expected = 0 if text_bytes is None else text_bytes.item(0) * group.device_count // max(1, group.cell_count(key))
+    return wanted_devices >= CACHED_SHARE_MIN * group.device_count and expected <= CACHED_TEXT_BYTES_MAX
 
 
 def _read_edge(
     device_set: DeviceSetRows, key: SeriesKey, indexes: Int64Array, first: bool
 ) -> tuple[Int64Array, Int64Array, Column]:
-    if is_sparse(device_set.cell_count(key), device_set.starts.item(-1)):
+    if is_sparse(device_set.cell_count(key), device_set.row_count):
         rows = _edge_rows_by_page(device_set, key, indexes, first)
     else:
         rows = _edge_rows(device_set, key, indexes, first)
@@ -198,7 +196,7 @@ def _read_edge(
 
 def _edge_rows_by_page(device_set: DeviceSetRows, key: SeriesKey, indexes: Int64Array, first: bool) -> Int64Array:
     """Compute `_edge_rows` page by page from each device's end, which suits sparse columns and long devices."""
-    lows, highs = device_set.starts[indexes], device_set.starts[indexes + 1]
+    lows, highs = device_set.row_bounds(indexes)
     rows, pending = lows.copy(), np.arange(len(indexes))
     while len(pending):
         present, page_begins, page_ends = device_set.valued_rows_near(key, lows if first else highs - 1)
@@ -214,16 +212,17 @@ def _edge_rows_by_page(device_set: DeviceSetRows, key: SeriesKey, indexes: Int64
 
 def _edge_rows(device_set: DeviceSetRows, key: SeriesKey, indexes: Int64Array, first: bool) -> Int64Array:
     """Return each device's last or first row with a value in a column, or any of its rows if it has none."""
-    rows = device_set.starts[indexes] if first else device_set.starts[indexes + 1] - 1
+    begins, ends = device_set.row_bounds(indexes)
+    rows = begins if first else ends - 1
     valid = device_set.presence(key, rows)
     unresolved = np.flatnonzero(~valid) if valid is not None else rows[:0]
-    if isinstance(device_set, MultiDeviceGroup) and 2 * len(device_set.devices) <= len(device_set.head.times):
+    if isinstance(device_set, MultiDeviceGroup) and 2 * device_set.device_count <= len(device_set.head.times):
         rows[unresolved] = _edge_rows_by_page(device_set, key, indexes[unresolved], first)
         return rows
     for step in _steps(device_set, indexes[unresolved]):
         devices = indexes[unresolved[step]]
-        begins = device_set.starts[devices]
-        counts = device_set.starts[devices + 1] - begins
+        begins, ends = device_set.row_bounds(devices)
+        counts = ends - begins
         present = device_set.presence(key, row_ranges(begins, counts))
         if present is not None:
             offsets = _marked_row(present, counts, first=first) - offsets_of(counts)[:-1]

@@ -332,8 +332,8 @@ def _bypassing_cache_if_large(
     """Let a read of many pages decode them directly into its slice, without evicting the pages of small queries."""
     has_all_times = scan.low <= device_set.first_time and device_set.last_time <= scan.high
     if has_all_times and len(indexes) > 1 and isinstance(device_set, MultiDeviceGroup):
-        starts = device_set.starts
-        if (starts[1:][indexes] - starts[indexes]).sum() >= UNCACHED_ROWS_MIN:
+        begins, ends = device_set.row_bounds(indexes)
+        if (ends - begins).sum() >= UNCACHED_ROWS_MIN:
             return device_set.sequential(cached=False, single_read=True)
     return nullcontext()
 
@@ -347,8 +347,7 @@ def _complete_columns(scan: MultiDeviceScan) -> set[SeriesKey]:
         key
         for key in scan.presence_only
         if all(
-            key in device_set.keys and device_set.cell_count(key) == device_set.starts.item(-1)
-            for device_set in device_sets
+            key in device_set.keys and device_set.cell_count(key) == device_set.row_count for device_set in device_sets
         )
     }
 

@@ -88,7 +88,7 @@ def _edge_cells(scan: MultiDeviceScan) -> int:
     rows = sum(
         source.device_set.head.page_starts[1]
         for source, _, indexes in scan.located
-        if isinstance(source.device_set, MultiDeviceGroup) and len(indexes) < len(source.device_set.devices)
+        if isinstance(source.device_set, MultiDeviceGroup) and len(indexes) < source.device_set.device_count
     )
     return rows * (1 + len(scan.wanted) - len(scan.presence_only))
 
@@ -98,7 +98,7 @@ def _scans_per_query(scan: MultiDeviceScan) -> float:
     selected = sum(len(item.indexes) for item in scan.located)
     if scan.device_count < CHUNKED_DEVICES_MIN or not selected:
         return 1
-    return sum(len(item.source.device_set.devices) for item in scan.located) / selected
+    return sum(item.source.device_set.device_count for item in scan.located) / selected
 
 
 class _ShardScan:

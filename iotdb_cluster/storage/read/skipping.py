@@ -112,7 +112,7 @@ class PageSkipper:
     ) -> list[LocatedDevices] | None:
         """Restrict a source to the indexed rows that pass one of the filters. Return None if there is no index."""
         source, device_set = item.source, item.source.device_set
-        reads_most = 2 * source.share * len(item.indexes) > len(device_set.devices)
+        reads_most = 2 * source.share * len(item.indexes) > device_set.device_count
         span = device_set.last_time - device_set.first_time
         reads_most_times = 2 * (min(self.high, device_set.last_time) - max(self.low, device_set.first_time)) >= span
         pages_read = self.counters.pages_read
@@ -134,7 +134,7 @@ class PageSkipper:
                 self.counters.pages_skipped += max(0, unread)
             if not len(rare.rows):
                 return []
-            has_match = np.zeros(len(device_set.devices), np.bool_)
+            has_match = np.zeros(device_set.device_count, np.bool_)
             has_match[device_set.starts[1:].searchsorted(rare.rows, "right")] = True
             source = replace(source, rare=rare, filters=[other for other in filters if other is not condition])
             return LocatedDevices(source, item.positions, item.indexes).where(has_match[item.indexes])
@@ -214,15 +214,15 @@ def _page_rows(group: MultiDeviceGroup, pages: BoolArray) -> tuple[Int64Array, I
 
 def _has_rows(located: LocatedDevices, begins: Int64Array, ends: Int64Array) -> BoolArray:
     """Return which devices have a row in any of these ascending ranges."""
-    starts = located.source.device_set.starts
-    return begins.searchsorted(starts[located.indexes + 1]) > ends.searchsorted(starts[located.indexes], "right")
+    device_begins, device_ends = located.source.device_set.row_bounds(located.indexes)
+    return begins.searchsorted(device_ends) > ends.searchsorted(device_begins, "right")
 
 
 def _has_match(located: LocatedDevices, condition: ColumnFilter) -> BoolArray:
     """Return which devices have a matching value in a source in memory, which has no statistics."""
     device_set = located.source.device_set
-    begins = device_set.starts[located.indexes]
-    counts = device_set.starts[located.indexes + 1] - begins
+    begins, ends = device_set.row_bounds(located.indexes)
+    counts = ends - begins
     column = device_set.column(condition.key, row_ranges(begins, counts))
     if column is None:
         return np.zeros(len(counts), np.bool_)

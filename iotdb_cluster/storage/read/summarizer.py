@@ -114,9 +114,9 @@ class Summarizer:
         """Return whether the number of a group's values and its time range are all that is needed of it."""
         request = self.request
         return (
-            (request.merges_devices or len(group.devices) == 1)
+            (request.merges_devices or group.device_count == 1)
             and not any(request.needs)
-            and len(located.indexes) == len(group.devices)
+            and len(located.indexes) == group.device_count
             and not located.source.deletions
             and (not request.with_times or self._has_no_nulls(group))
             and _is_all_visible(located.source, group)
@@ -146,7 +146,7 @@ class Summarizer:
         if not is_usable.any():
             return None, [located]
         ((source, positions, indexes),) = located.where(is_usable)
-        begins, ends = (group.starts[indexes], group.starts[1:][indexes])
+        begins, ends = group.row_bounds(indexes)
         rows = ends - begins - (0 if source.live is None else source.live.deleted_counts[indexes])
 
         def states(column: int, _: Needs) -> Partials | None:
@@ -169,7 +169,7 @@ class Summarizer:
         group = located.source.device_set
         if not isinstance(group, MultiDeviceGroup) or (summaries := group.summaries) is None:
             return None
-        begins, ends = (group.starts[located.indexes], group.starts[1:][located.indexes])
+        begins, ends = group.row_bounds(located.indexes)
         return summaries if (ends - begins).sum() >= len(summaries) + REPLACED_ROWS_MIN else None
 
     def _split_segments(
