@@ -44,7 +44,7 @@ def test_levels_are_merged_in_larger_chunks(database, monkeypatch):
 
 def test_paths_that_match_the_same_devices_need_no_signatures(database, monkeypatch):
     device = table(database, "SELECT a FROM root.** WHERE a + b IS NOT NULL ALIGN BY DEVICE")[0][1].decode()
-    monkeypatch.delattr(sets, "_Signatures")
+    monkeypatch.delattr(sets._Signatures, "add")
     assert point_requests(database, f"SELECT sum(a), count(b) FROM {device} ALIGN BY DEVICE") == [requests.Aggregate]
 
 

@@ -66,6 +66,26 @@ class ScanCheck:
         self.check_bounds(expected)
         self.check_totals(expected)
         self.check_end_rows(expected)
+        self.check_every_device(points)
+
+    def check_every_device(self, points: dict[tuple[str, str, DataType], dict[int, Any]]) -> None:
+        """Check the rows and counts of a read that names no devices."""
+        expected = []
+        for device in {series[0] for series in points}:
+            columns = [points.get((device, *key), {}) for key in self.wanted]
+            times = [time for time in set().union(*columns) if self.low <= time <= self.high]
+            expected += [(time, [column.get(time) for column in columns]) for time in times]
+        read = ShardRead(self.readers, (), self.wanted, self.low, self.high, every_device=True)
+        actual = [(time, row) for (_, time), row in cells_of(scan_shards(read)).items()]
+        assert sorted(map(repr, actual)) == sorted(map(repr, expected))
+        windows = WindowRequest(np.array([self.low]), np.array([self.high]), [Needs.COUNT] * len(self.wanted))
+        count = 0
+        for piece in summarize_shards(read, windows._replace(merges_devices=True)):
+            if isinstance(piece, DeviceRows):
+                count += piece.columns[0].mask().sum()
+            elif (states := piece.states(0, Needs.COUNT)) is not None:
+                count += states.count.sum()
+        assert count == sum(row[0] is not None for _, row in expected)
 
     @property
     def arguments(self) -> tuple[Any, ...]:

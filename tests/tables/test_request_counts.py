@@ -115,6 +115,15 @@ def test_devices_are_named_if_the_result_depends_on_them(fleet: Fleet, query: st
     assert {part.is_whole_database for request in fleet.requests(query) for part in request.parts} == {False}
 
 
+@pytest.mark.parametrize("long_list_min", [1, 8, 1_000])
+def test_replaced_rows_count_once_although_each_source_numbers_its_own_devices(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, long_list_min: int
+) -> None:
+    monkeypatch.setattr("iotdb_cluster.storage.read.every_device.LONG_LIST_MIN", long_list_min)
+    monkeypatch.setattr("iotdb_cluster.storage.read.every_device.NAMES_PER_LOOKUP", 3)
+    assert len(fleet.requests("SELECT date_bin(1d, time), count(*), count(v), sum(v) FROM t GROUP BY 1")) == 1
+
+
 def test_devices_are_named_during_a_rolling_upgrade(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(MetaState, "features", features_at(PREVIOUS_LEVEL))
     (request,) = fleet.requests("SELECT count(*) FROM t")

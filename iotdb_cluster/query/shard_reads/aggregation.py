@@ -20,21 +20,17 @@ from iotdb_cluster.query.requests import Aggregate, AggregateOutput, DevicePart
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
 from iotdb_cluster.query.shard_reads.rows import (
     SLICE_COPIES,
-    columns_of,
     computed_columns,
     groups_of,
     part_read,
     part_rows,
     round_rows,
-    slice_cells_max,
 )
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.expressions import reads_time
 from iotdb_cluster.storage import (
     DeviceRows,
     ScanCounters,
-    ShardRead,
-    ShardReader,
     SummarizedRows,
     WindowRequest,
     round_values,
@@ -83,7 +79,7 @@ class _Aggregation:
     def add(self, part: DevicePart) -> None:
         """Choose how to read each output and device of a part, and add their states."""
         low, high = self._span
-        if not part.outputs or not (readers := readers_within(self._shards, max(low, part.visible_from), high)):
+        if not part.outputs or not readers_within(self._shards, max(low, part.visible_from), high):
             return
         if part.where is not None or part.computed or not statistics_enabled():
             self._add_rows(part)
@@ -93,7 +89,7 @@ class _Aggregation:
             self._add_rows(_with_outputs(part, scanned))
             self.add(_with_outputs(part, [output for output in part.outputs if _statistics_suffice(part, output)]))
         else:
-            self._add_summary(readers, part)
+            self._add_summary(part)
 
     def _add_layered(self, part: DevicePart) -> None:
         """Aggregate a part with layers. A device's rows in a shard are scanned if one layer may hide another there."""
@@ -186,7 +182,7 @@ class _Aggregation:
         keys = states.keys + output.output_index * self._window_count
         self.collector.add((states.partials.type, output.needs), States(keys, states.partials))
 
-    def _add_summary(self, readers: Sequence[ShardReader], part: DevicePart) -> None:
+    def _add_summary(self, part: DevicePart) -> None:
         """Aggregate a part from stored summaries, and from the rows that they do not cover."""
         request = self._request
         groups = groups_of(part)
@@ -200,12 +196,9 @@ class _Aggregation:
             request.ends[expired:],
             needs,
             request.with_times,
-            merges_devices=not np.count_nonzero(groups != groups[:1]),
+            merges_devices=part.is_whole_database or not np.count_nonzero(groups != groups[:1]),
         )
-        pieces = summarize_shards(
-            ShardRead(readers, part.devices, columns_of(part), slice_cells=slice_cells_max(), counters=self._counters),
-            windows,
-        )
+        pieces = summarize_shards(part_read(self._shards, part, self._span, self._counters), windows)
         with Reservation("the rows of a scan") as reservation:
             for piece in interruptible(pieces):
                 if isinstance(piece, SummarizedRows):

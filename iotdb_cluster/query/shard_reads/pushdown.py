@@ -26,7 +26,6 @@ from iotdb_cluster.query.shard_reads.aggregation import aggregate
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, open_cursor
 from iotdb_cluster.query.shard_reads.latest import read_latest
 from iotdb_cluster.query.shard_reads.rows import part_read, part_rows
-from iotdb_cluster.query.shard_reads.whole_database import aggregate_database
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import (
     DeviceRows,
@@ -44,8 +43,8 @@ def execute(
     counters = counters or ScanCounters()
     if isinstance(request, ReadPages):
         return scan_pages(shards, request, counters)
-    if any(part.is_whole_database for part in request.parts):
-        return aggregate_database(shards, request, counters)
+    if isinstance(request, Latest) and any(part.is_whole_database for part in request.parts):
+        request = Aggregate(request.parts, True, np.array([request.low]), np.array([request.high]))
     if not isinstance(request, Latest):
         return aggregate(shards, request, counters)
     counters.rows_read += sum(len(part.devices) for part in request.parts)

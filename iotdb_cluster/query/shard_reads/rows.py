@@ -13,7 +13,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import rows_where
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.devices.pages import batch_of
-from iotdb_cluster.query.devices.sets import series_of
+from iotdb_cluster.query.devices.sets import series_of, shared_zeros
 from iotdb_cluster.query.expressions.serialization import expression_from_json
 from iotdb_cluster.query.expressions.values import InputFrame, compute_all
 from iotdb_cluster.query.intervals import times_within
@@ -43,6 +43,8 @@ def columns_of(part: DevicePart) -> list[tuple[str, DataType]]:
 
 def groups_of(part: DevicePart) -> Int64Array:
     """Return the aggregation group of each device of a part."""
+    if part.is_whole_database:
+        return shared_zeros(np.iinfo(np.int32).max)  # for any position that storage assigns
     if part.groups is None:
         return np.arange(len(part.devices)) * part.stride
     return np.fromiter(part.groups, np.int64, len(part.groups))
@@ -55,7 +57,14 @@ def part_read(
     low, high = max(span[0], part.visible_from), span[1]
     readers = readers_within(shards, low, high)
     return ShardRead(
-        readers, part.devices, columns_of(part), low, high, slice_cells=slice_cells_max(), counters=counters
+        readers,
+        () if part.is_whole_database else part.devices,
+        columns_of(part),
+        low,
+        high,
+        every_device=part.is_whole_database,
+        slice_cells=slice_cells_max(),
+        counters=counters,
     )
 
 

@@ -21,6 +21,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.chunk.counters import ReadPath, ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
+from iotdb_cluster.storage.read.every_device import locate_every_device
 from iotdb_cluster.storage.read.long_devices import PieceStream, aligned_pieces, overlap_depth
 from iotdb_cluster.storage.read.overlap import overlap_groups
 from iotdb_cluster.storage.read.request import ShardRead
@@ -96,15 +97,18 @@ class MultiDeviceScan(NamedTuple):
 
     @classmethod
     def of(
-        cls, readers: Sequence[SnapshotReader], selection: ScanSelection, skipper: PageSkipper, slice_cells: int
+        cls, readers: Sequence[SnapshotReader], selection: ScanSelection | None, skipper: PageSkipper, slice_cells: int
     ) -> MultiDeviceScan:
-        """Prepare a scan by locating the selected devices in the files and memtables of some shards."""
-        devices, wanted, low, high = selection.devices, skipper.wanted, skipper.low, skipper.high
+        """Prepare a scan by locating the selected devices (None: all) in the files and memtables of some shards."""
+        wanted, low, high = skipper.wanted, skipper.low, skipper.high
         uses = file_uses(readers, low, high, skipper.counters)
-        located = selection.locate(scan_sources(readers, uses, devices, wanted, low, high))
-        return cls(
-            located, len(devices), wanted, low, high, skipper.presence_only, slice_cells, counters=skipper.counters
-        )
+        if selection is None:
+            located = locate_every_device(scan_sources(readers, uses, None, wanted, low, high))
+            count = 1 + max([item.positions.item(-1) for item in located], default=0)
+        else:
+            located = selection.locate(scan_sources(readers, uses, selection.devices, wanted, low, high))
+            count = len(selection)
+        return cls(located, count, wanted, low, high, skipper.presence_only, slice_cells, counters=skipper.counters)
 
     def cells_before(self, source: ScanSource, rows: Int64Array) -> Int64Array:
         """Estimate the size of the kept rows of a source that precede each of these rows, in 8-byte cells."""

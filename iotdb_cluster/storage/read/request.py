@@ -29,6 +29,8 @@ class ShardRead:
     low: int = INT64_MIN
     high: int = INT64_MAX
     _: KW_ONLY
+    # Reads all devices in place of `devices`, at arbitrary positions. Only `scan_shards` and `summarize_shards` can.
+    every_device: bool = False
     slice_cells: int = field(default_factory=lambda: SLICE_CELLS)
     counters: ScanCounters = field(default_factory=ScanCounters)
     presence_only: Collection[int] = ()  # the numbers of the columns of which only the nulls matter

@@ -119,7 +119,7 @@ class _ShardScan:
         if len(devices) == 1 and not self._reads_sparse and self._summarizer is None:
             yield from scan_devices(self._read)
             return
-        selection = ScanSelection(devices)
+        selection = None if self._read.every_device else ScanSelection(devices)
         batches = shard_batches(self._read.readers)
         for batch in interruptible(batches):
             scan = MultiDeviceScan.of(batch, selection, self._skipper, self._slice_cells)
