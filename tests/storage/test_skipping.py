@@ -33,7 +33,7 @@ from iotdb_cluster.storage import (
 )
 from iotdb_cluster.storage.chunk import layout, multi_device_reader, multi_device_statistics, summary_writer
 from iotdb_cluster.storage.codecs.numbers import decode_numbers, encode_lines
-from iotdb_cluster.storage.read import shard_scan, summarizer
+from iotdb_cluster.storage.read import computed_totals, shard_scan, summarizer
 from iotdb_cluster.storage.statistics.states import Needs
 from tests.storage import store_model
 from tests.storage.old_files import OldFormat, old_files
@@ -206,6 +206,7 @@ def test_counts_subtract_deleted_rows_without_decoding_times_again(history: Hist
 def test_deletion_masks_match_the_model(history: History, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(multi_device_reader, "ROWS_PER_STEP", 17)
     monkeypatch.setattr(shard_scan, "SMALL_PIECE_CELLS", 8)
+    monkeypatch.setattr(computed_totals, "SOURCE_ROWS_MIN", 1 if seed > 2 else END)
     rng, values = random.Random(seed), [1.0, -2.5, None if seed % 2 else 7.0]
     history.write([(n, time, rng.random(), rng.choice(values)) for n in range(6) for time in TIMES])
     for step in range(8):
@@ -219,6 +220,26 @@ def test_deletion_masks_match_the_model(history: History, seed: int, monkeypatch
         for start in (0, 0, 15, low + 5):
             history.summarized(start)
         history.write([(rng.randrange(6), low + 1, 3.0, 4.0)])
+
+
+@pytest.mark.parametrize("stored_rows_min", [4, END], ids=["stored totals", "no stored totals"])
+def test_repeated_aggregates_use_totals_without_the_deleted_rows(history: History, stored_rows_min: int) -> None:
+    with patch.object(summary_writer, "GROUP_ROWS_MIN", stored_rows_min):
+        history.fill()
+    with (
+        patch.multiple(computed_totals, SOURCE_ROWS_MIN=1, ROWS_PER_STEP=20),
+        patch.object(shard_scan, "SMALL_PIECE_CELLS", 8),
+    ):
+        history.summarized()
+        assert history.summarized() == [12] * 6
+        history.delete(".*", 50, 60)
+        assert [history.summarized() for _ in range(2)] == [[0] * 6, [10] * 6]
+        history.delete(r".*d1\..*", 0, END)
+        history.write([(3, 10, 8.0, None)])
+        assert [history.summarized() for _ in range(2)] == [[0] * 6, [10, 0, 10, 0, 10, 10]]
+        assert history.summarized(low=1) == [0] * 6
+        history.delete(r".*\.a", 0, 0)
+        assert [history.summarized() for _ in range(2)] == [[0] * 6] * 2
 
 
 def test_summaries_of_a_shared_file_require_all_shards_that_they_span(history: History) -> None:

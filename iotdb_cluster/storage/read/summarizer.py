@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
@@ -15,19 +14,21 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.counters import ReadPath, ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
 from iotdb_cluster.storage.chunk.summaries import Summaries
+from iotdb_cluster.storage.read.computed_totals import ComputedTotals
 from iotdb_cluster.storage.read.deletion_masks import with_deletion_mask
 from iotdb_cluster.storage.read.segments import SelectedSegments, deleted_ranges
 from iotdb_cluster.storage.read.selection import LocatedDevices
 from iotdb_cluster.storage.read.sources import ScanSource, reporting_corruption
 from iotdb_cluster.storage.rows.device_set import RowIndex
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.statistics.states import Needs, Partials
+from iotdb_cluster.storage.statistics.states import Needs, Partials, take, with_needs
 
 WHOLE_FILE_SHARE = 0.9  # the sizes of the parts of a shared file are rounded down, so they add up to slightly less
 # Summaries are decoded for a whole group. That must replace a row for each of its segments, and this many more.
 REPLACED_ROWS_MIN = tunable(4_096, tiny_pages=-1_000_000, small_groups=-1_000_000, statistics=-1_000_000)
 # If summaries replace less of the rows, reading all of them is faster than picking the others.
 REPLACED_SHARE_MIN = tunable(0.4, tiny_pages=0, statistics=0)
+SHORT_DEVICE_PAGES_MAX = tunable(3, tests=(0, 1_000))
 
 
 class WindowRequest(NamedTuple):
@@ -56,17 +57,15 @@ class SummarizedRows(NamedTuple):
 _Split = tuple[SummarizedRows | None, list[LocatedDevices]]  # and the rows that remain to be read
 
 
-@dataclass(frozen=True, slots=True)
 class Summarizer:
     """Divides the rows of each source into those that need not be read for an aggregation, and the others."""
 
-    wanted: Sequence[SeriesKey]
-    request: WindowRequest
-    counters: ScanCounters
-
-    @property
-    def _only_counts(self) -> bool:
-        return not (self.request.with_times or any(self.request.needs))
+    def __init__(self, wanted: Sequence[SeriesKey], request: WindowRequest, counters: ScanCounters) -> None:
+        self.wanted = wanted
+        self.request = request
+        self.counters = counters
+        self._only_counts = not (request.with_times or any(request.needs))
+        self._totals = ComputedTotals(wanted)
 
     def applies_to(self, located: LocatedDevices) -> bool:
         """Return whether any rows of a source may be replaced."""
@@ -78,20 +77,42 @@ class Summarizer:
 
     def split(self, located: LocatedDevices, overlapping: Sequence[LocatedDevices] = ()) -> _Split:
         """Summarize a source's rows. Only the `overlapping` sources may have rows of the same device and time."""
-        group = located.source.device_set
-        if not isinstance(group, MultiDeviceGroup):
-            return None, [located]
-        with reporting_corruption(located.source.readers):
-            window = int(self.request.ends.searchsorted(group.last_time))
-            in_one_window = window < len(self.request.ends) and self.request.starts.item(window) <= group.first_time
-            if in_one_window and not overlapping and self._is_group_count(located, group):
-                return self._count_group(located, group, window), []
-            may_count = self._only_counts and not overlapping
-            if may_count and in_one_window and self._has_no_nulls(group) and not located.source.deletions:
-                return self._count_devices(located, group)
+        source, group = located.source, located.source.device_set
+        window = int(self.request.ends.searchsorted(group.last_time))
+        in_one_window = window < len(self.request.ends) and self.request.starts.item(window) <= group.first_time
+        is_whole = in_one_window and not overlapping
+        with reporting_corruption(source.readers):
+            if is_whole and isinstance(group, MultiDeviceGroup):
+                if self._is_group_count(located, group):
+                    return self._count_group(located, group, window), []
+                if self._only_counts and self._has_no_nulls(group) and (not source.deletions or _are_short(group)):
+                    return self._count_devices(located, group)
+            if is_whole and not self._only_counts and (totals := self._computed_totals(located, window)) is not None:
+                return totals, []
+            if not isinstance(group, MultiDeviceGroup):
+                return None, [located]
             if (summaries := self._summaries(located)) is not None:
                 return self._split_segments(located, group, summaries, overlapping)
-            return self._count_devices(located, group) if may_count else (None, [located])
+            return self._count_devices(located, group) if self._only_counts and not overlapping else (None, [located])
+
+    def _computed_totals(self, located: LocatedDevices, window: int) -> SummarizedRows | None:
+        source, positions, indexes = located
+        group = source.device_set if isinstance(source.device_set, MultiDeviceGroup) else None
+        if group is not None and group.summaries is not None and not (source.deletions and _are_short(group)):
+            return None
+        pages_read = self.counters.pages_read
+        if (totals := self._totals.of(located)) is None:
+            return None
+
+        def states(column: int, needs: Needs) -> Partials | None:
+            key = self.wanted[column]
+            return take(with_needs(totals[key], needs), indexes) if key in totals else None
+
+        self.counters.paths.add(ReadPath.SUMMARIES)
+        if group is not None and self.counters.pages_read == pages_read:
+            self._count_pages(ReadPath.SUMMARIES, group, int(np.count_nonzero(group.pages_with(indexes))))
+        rows = max(int(column.count[indexes].sum()) for column in totals.values())
+        return SummarizedRows(positions, np.full(len(positions), window), rows, states)
 
     def _windows_of(self, firsts: Int64Array, lasts: Int64Array) -> tuple[Int64Array, BoolArray]:
         """Return a window for each time range, and whether the range is inside it."""
@@ -102,7 +123,7 @@ class Summarizer:
         return windows, (windows < len(ends)) & (starts.take(windows, mode="clip") <= firsts)
 
     def _has_no_nulls(self, group: MultiDeviceGroup) -> bool:
-        return all(group.cell_count(key) == group.head.page_starts[-1] for key in self.wanted if key in group.keys)
+        return all(group.cell_count(key) == group.row_count for key in self.wanted if key in group.keys)
 
     def _count_pages(self, path: ReadPath, group: MultiDeviceGroup, pages: int) -> None:
         self.counters.paths.add(path)
@@ -129,7 +150,7 @@ class Summarizer:
             return Partials(DataType.INT64, *np.array([[group.cell_count(key)], [group.first_time], [group.last_time]]))
 
         self._count_pages(ReadPath.INDEX_COUNTS, group, len(group.head.times))
-        return SummarizedRows(located.positions[:1], np.array([window]), group.head.page_starts[-1], states)
+        return SummarizedRows(located.positions[:1], np.array([window]), group.row_count, states)
 
     def _count_devices(self, located: LocatedDevices, group: MultiDeviceGroup) -> _Split:
         """Count the values of the devices whose rows are in one window, from the directory and the bitmaps."""
@@ -153,9 +174,7 @@ class Summarizer:
             if (key := self.wanted[column]) not in group.keys:
                 return None
             with reporting_corruption(source.readers):
-                counts = (
-                    rows if group.cell_count(key) == group.head.page_starts[-1] else group.cell_counts(key)[indexes]
-                )
+                counts = rows if group.cell_count(key) == group.row_count else group.cell_counts(key)[indexes]
             return Partials(DataType.INT64, counts.astype(np.int64, copy=False), *np.zeros((2, len(rows)), np.int64))
 
         pages = group.pages_with(located.indexes) & ~group.pages_with(located.indexes[~is_usable])
@@ -188,8 +207,6 @@ class Summarizer:
         rows = selected.row_counts()
         replaced_rows = int(rows.sum(where=is_usable))
         if replaced_rows <= REPLACED_SHARE_MIN * rows.sum():
-            if self._only_counts and not overlapping and located.source.deletions:
-                return self._count_devices(located, group)
             is_cut = self.request.starts.item(0) > group.first_time or self.request.ends.item(-1) < group.last_time
             return None, selected.rows_of(np.ones_like(is_usable)) if is_cut else [located]
         usable = slice(None) if is_usable.all() else is_usable.nonzero()[0]
@@ -201,9 +218,7 @@ class Summarizer:
             with reporting_corruption(located.source.readers):
                 return summaries.states(key, needs, numbers)
 
-        self._count_pages(
-            ReadPath.SUMMARIES, group, -(-replaced_rows * len(group.head.times) // group.head.page_starts[-1])
-        )
+        self._count_pages(ReadPath.SUMMARIES, group, -(-replaced_rows * len(group.head.times) // group.row_count))
         summarized = SummarizedRows(located.positions[selected.owners[usable]], windows[usable], replaced_rows, states)
         return summarized, selected.rows_of(~is_usable)
 
@@ -224,6 +239,11 @@ class Summarizer:
             if other is not located and (is_overlapped := selected.overlapped_by(other)) is not None:
                 is_valid &= ~is_overlapped
         return is_valid
+
+
+def _are_short(group: MultiDeviceGroup) -> bool:
+    """Return whether a group's devices have so few rows that reading a segment of each decodes most of its pages."""
+    return len(group.head.times) <= SHORT_DEVICE_PAGES_MAX * group.device_count
 
 
 def _as_slice(numbers: Int64Array) -> RowIndex:

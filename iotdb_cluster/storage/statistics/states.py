@@ -116,6 +116,18 @@ def take(part: Partials, index: Array | slice) -> Partials:
     return Partials(part.type, *arrays)
 
 
+def with_needs(part: Partials, needs: Needs) -> Partials:
+    """Return states without the optional parts that are not needed."""
+    out = Partials(state_kind(part.type, needs)[0], part.count, part.first_time, part.last_time)
+    if Needs.SUM in needs:
+        out.sum_hi, out.sum_lo = part.sum_hi, part.sum_lo
+    if Needs.EXTREMES in needs:
+        out.low, out.high = part.low, part.high
+    if Needs.ENDS in needs:
+        out.first, out.last = part.first, part.last
+    return out
+
+
 def concat(parts: Sequence[Partials]) -> Partials:
     """Concatenate at least one array of states of the same kind."""
     if len(parts) == 1:
