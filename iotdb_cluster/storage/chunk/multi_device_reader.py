@@ -7,7 +7,8 @@ from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import pairwise
+from itertools import chain, groupby, pairwise
+from operator import itemgetter
 from typing import Any
 
 import numpy as np
@@ -24,7 +25,13 @@ from iotdb_cluster.storage.chunk.directory import DeviceDirectory, GroupDevices
 from iotdb_cluster.storage.chunk.multi_device_statistics import MultiDeviceStatistics
 from iotdb_cluster.storage.chunk.pages import NO_BITMAP, FieldReader, PageReader, PageRecord
 from iotdb_cluster.storage.chunk.summaries import ArraySummaries, Summaries, device_totals
-from iotdb_cluster.storage.rows.device_set import RowIndex, ValuedRows, row_count
+from iotdb_cluster.storage.rows.device_set import (
+    RowIndex,
+    RowRanges,
+    RowSelection,
+    ValuedRows,
+    row_count,
+)
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, without_empty_columns
 from iotdb_cluster.storage.rows.time_index import TimeIndex
@@ -136,16 +143,16 @@ class MultiDeviceGroup(GroupDevices):
         by_page = np.minimum(SPARSE_VALUE_CELLS * values.astype(np.int64), np.diff(head.page_offsets)).sum(axis=0)
         return np.interp(rows, head.page_offsets, offsets_of(by_page)).astype(np.int64)
 
-    def times(self, rows: RowIndex) -> Int64Array:
+    def times(self, rows: RowSelection) -> Int64Array:
         column = self._read(DataType.INT64, _TIMES, *self._plan(rows))
         if column is None:
             raise CorruptData(f"{self.pages.path}: table group {self.number} has rows without timestamps")
         return np.asarray(column.values)
 
-    def column(self, key: SeriesKey, rows: RowIndex) -> Column | None:
+    def column(self, key: SeriesKey, rows: RowSelection) -> Column | None:
         return self.columns([key], rows)[0]
 
-    def columns(self, keys: Sequence[SeriesKey], rows: RowIndex) -> list[Column | None]:
+    def columns(self, keys: Sequence[SeriesKey], rows: RowSelection) -> list[Column | None]:
         numbers, plan = self.head.columns, self._plan(rows)
         return [self._read(key[1], numbers[key], *plan) if key in numbers else None for key in keys]
 
@@ -242,7 +249,7 @@ class MultiDeviceGroup(GroupDevices):
             recent[number] = page, cells
         return cells
 
-    def presence(self, key: SeriesKey, rows: RowIndex) -> BoolArray | None:
+    def presence(self, key: SeriesKey, rows: RowSelection) -> BoolArray | None:
         number = self.head.columns[key]
         if self.head.cell_counts[number] == self.head.page_starts[-1]:
             return None
@@ -276,7 +283,7 @@ class MultiDeviceGroup(GroupDevices):
         ]
         return valued[0] if len(valued) == 1 else np.concatenate(valued)
 
-    def sequences(self, rows: RowIndex) -> None:
+    def sequences(self, rows: RowSelection) -> None:
         del rows
 
     def cached_index(self, key: Hashable) -> Any:
@@ -377,18 +384,30 @@ class MultiDeviceGroup(GroupDevices):
         begins, ends = self.row_bounds(np.sort(indexes))
         return begins.searchsorted(offsets[1:]) > ends.searchsorted(offsets[:-1], "right")
 
-    def _plan(self, rows: RowIndex) -> tuple[list[_PagePart], Int64Array | None]:
+    def _plan(self, rows: RowSelection) -> tuple[list[_PagePart], Int64Array | None]:
         """Map row numbers to the pages that store them.
 
         Returns (page, its size, its selected rows) in file order, and the permutation that restores the order of
         `rows`, or None if they are sorted.
         """
+        if isinstance(rows, RowRanges):
+            return self._pages_of_ranges(rows), None
         if isinstance(rows, slice) or bool((rows[1:] >= rows[:-1]).all()):
             return self._pages_of(rows), None
         order = np.argsort(rows, kind="stable")
         restore = np.empty_like(order)
         restore[order] = np.arange(len(order))
         return self._pages_of(rows[order]), restore
+
+    def _pages_of_ranges(self, rows: RowRanges) -> list[_PagePart]:
+        ranges = map(slice, rows.begins.tolist(), (rows.begins + rows.counts).tolist())
+        plan: list[_PagePart] = []
+        for (page, size), members in groupby(chain.from_iterable(map(self._pages_of, ranges)), itemgetter(0, 1)):
+            parts = [part for _, _, part in members]
+            if len(parts) > 1:  # each item of a plan decodes its page
+                parts = [np.concatenate(list(map(np.arange(size).__getitem__, parts)))]
+            plan.append((page, size, parts[0]))
+        return plan
 
     def _pages_of(self, rows: RowIndex) -> list[_PagePart]:
         starts = self.head.page_starts
@@ -432,20 +451,18 @@ class DeviceSource:
         inner = starts[first_page + 1 : bisect_right(starts, rows.stop - 1)]
         self._bounds = [rows.start, *inner, rows.stop]
         statistics = group.head.statistics
-        # Only the first and the last page can have rows of other devices, which their stored time bounds include.
-        decoded = range(len(inner) + 1) if statistics is None or len(inner) < 2 else (0, len(inner))
-        if inner and statistics is not None and group.device_count == 1:
-            decoded = ()
-        self._times = {page: group.times(self._rows_of(page)) for page in decoded}
-        if not inner:
-            self.firsts, self.lasts = self._times[0][:1], self._times[0][-1:]
+        self._times: dict[int, Int64Array] = {}
+        if statistics is not None and len(inner) >= 2:
+            self.firsts, self.lasts = statistics.time_bounds[:, first_page : first_page + len(inner) + 1].copy()
+            # The bounds of the first and the last page may be those of other devices.
+            self.lasts[0] = min(self.lasts.item(0), self.firsts.item(1) - 1)
+            self.firsts[-1] = max(self.firsts.item(-1), self.lasts.item(-2) + 1)
             return
-        spans = np.empty((2, len(inner) + 1), np.int64)
-        if statistics is not None:
-            spans[:] = statistics.time_bounds[:, first_page : first_page + len(inner) + 1]
-        for page, times in self._times.items():
-            spans[:, page] = times[0], times[-1]
-        self.firsts, self.lasts = spans
+        self._times = {page: group.times(self._rows_of(page)) for page in range(len(inner) + 1)}
+        if inner:
+            self.firsts, self.lasts = np.array([(times[0], times[-1]) for times in self._times.values()]).T
+        else:
+            self.firsts, self.lasts = self._times[0][:1], self._times[0][-1:]
 
     @classmethod
     def of(

@@ -17,7 +17,13 @@ from iotdb_cluster.storage.memory import deferred_columns
 from iotdb_cluster.storage.memory.deferred_columns import CellPart, DeferredColumns, UnsortedCells, are_wide_and_sparse
 from iotdb_cluster.storage.rows import grouping
 from iotdb_cluster.storage.rows.device_names import DeviceNames
-from iotdb_cluster.storage.rows.device_set import RowIndex, ValuedRows, group_starts, sort_rows
+from iotdb_cluster.storage.rows.device_set import (
+    RowSelection,
+    ValuedRows,
+    as_index,
+    group_starts,
+    sort_rows,
+)
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.time_index import TimeIndex
 
@@ -237,20 +243,23 @@ class SortedRun:
             cells += SPARSE_VALUE_CELLS * before[rows]
         return cells
 
-    def times(self, rows: RowIndex) -> Int64Array:
-        return self.all_times[rows]
+    def times(self, rows: RowSelection) -> Int64Array:
+        return self.all_times[as_index(rows)]
 
-    def column(self, key: SeriesKey, rows: RowIndex) -> Column | None:
+    def column(self, key: SeriesKey, rows: RowSelection) -> Column | None:
+        rows = as_index(rows)
         column = self._columns.get(key)
         return None if column is None else column[rows if self._order is None else self._order[rows]]
 
-    def columns(self, keys: Sequence[SeriesKey], rows: RowIndex) -> list[Column | None]:
+    def columns(self, keys: Sequence[SeriesKey], rows: RowSelection) -> list[Column | None]:
+        rows = as_index(rows)
         return take_rows_of(self._columns_of(keys), rows if self._order is None else self._order[rows])
 
     def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
         return self.all_times[self.starts[indexes]], self.all_times[self.starts[indexes + 1] - 1]
 
-    def presence(self, key: SeriesKey, rows: RowIndex) -> BoolArray | None:
+    def presence(self, key: SeriesKey, rows: RowSelection) -> BoolArray | None:
+        rows = as_index(rows)
         column = self._columns[key]
         if isinstance(column, SparseColumn) and isinstance(rows, slice):
             return column[rows].valid
@@ -268,8 +277,8 @@ class SortedRun:
         valid = self.presence(key, rows)
         return np.arange(rows.start, rows.stop) if valid is None else valid.nonzero()[0] + rows.start
 
-    def sequences(self, rows: RowIndex) -> Int64Array:
-        return self.all_sequences[rows]
+    def sequences(self, rows: RowSelection) -> Int64Array:
+        return self.all_sequences[as_index(rows)]
 
     def cached_index(self, key: Hashable) -> Any:
         return self._indexes.get(key)

@@ -9,11 +9,14 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
+from iotdb_cluster.common.tunables import tunable
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.counters import ReadPath, ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.read.overlap import OverlapGroup
 from iotdb_cluster.storage.read.rare_values import rare_rows
 from iotdb_cluster.storage.read.request import ShardRead
+from iotdb_cluster.storage.read.segments import SelectedSegments
 from iotdb_cluster.storage.read.selection import LocatedDevices
 from iotdb_cluster.storage.read.sources import SELECTIVE_TEXT_SHARE, reporting_corruption
 from iotdb_cluster.storage.read.value_bounds import (
@@ -26,6 +29,10 @@ from iotdb_cluster.storage.read.value_bounds import (
 from iotdb_cluster.storage.rows import grouping
 from iotdb_cluster.storage.rows.device_set import row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
+
+# Devices with this many rows in a source, on average, are merged only in the segments that other sources overlap, ...
+SEPARATED_ROWS_MIN = tunable(8_192, tiny_pages=3, statistics=3)
+SEPARATED_SHARE_MIN = tunable(0.8, tiny_pages=0, statistics=0)  # ... if this share of their segments needs no merge
 
 _disabled: list[None] = []  # an entry for each active `statistics_disabled`
 
@@ -74,9 +81,44 @@ class PageSkipper:
         overlapping = overlap_group.overlapping
         for condition in self.filters if overlapping else ():
             overlapping = self._drop_unmatched(overlapping, condition)
+        separated = self._separate(overlapping)
         return OverlapGroup(
-            self.restrict_to_pages(overlap_group.independent, self.filters), self.restrict_to_pages(overlapping, ())
+            self.restrict_to_pages(overlap_group.independent + separated.independent, self.filters),
+            self.restrict_to_pages(separated.overlapping, ()),
         )
+
+    def _separate(self, located: list[LocatedDevices]) -> OverlapGroup:
+        """Divide the rows of long devices into segments that need a merge, as around a late row, and the others."""
+        if len(located) < 2 or not statistics_enabled():
+            return OverlapGroup([], located)
+        result = OverlapGroup([], [])
+        lowest, highest = np.array([(item.positions.item(0), item.positions.item(-1)) for item in located]).T
+        for item in interruptible(located):
+            if (segments := self._segments_of_long_devices(item)) is None:
+                result.overlapping.append(item)
+                continue
+            is_free = np.ones(len(segments.numbers), np.bool_)
+            neighbors = np.flatnonzero((lowest <= item.positions.item(-1)) & (highest >= item.positions.item(0)))
+            for other in interruptible(map(located.__getitem__, neighbors.tolist())):
+                if other is not item and (is_overlapped := segments.overlapped_by(other)) is not None:
+                    is_free &= ~is_overlapped
+            if is_free.mean() <= SEPARATED_SHARE_MIN:
+                result.overlapping.append(item)
+            else:
+                result.independent.extend(segments.rows_of(is_free))
+                result.overlapping.extend(segments.rows_of(~is_free))
+        return result
+
+    def _segments_of_long_devices(self, item: LocatedDevices) -> SelectedSegments | None:
+        source, group = item.source, item.source.device_set
+        if source.kept_rows is not None or not isinstance(group, MultiDeviceGroup) or group.summaries is None:
+            return None
+        with reporting_corruption(source.readers):
+            begins, ends = source.row_bounds(item.indexes, self.low, self.high)
+            if (ends - begins).mean() < SEPARATED_ROWS_MIN:
+                return None
+            segments = SelectedSegments.of(item, group.summaries, self.low, self.high)
+        return segments if len(segments.numbers) else None
 
     def restrict_to_pages(
         self, located: Sequence[LocatedDevices], filters: Sequence[ColumnFilter]
@@ -101,7 +143,7 @@ class PageSkipper:
             ):
                 result.append(LocatedDevices(source, item.positions, item.indexes))
                 continue
-            self._count_skipped(device_set, device_set.pages_with(item.indexes) & ~pages)
+            self._count_skipped(device_set, _kept_pages(item, device_set) & ~pages)
             if pages.any():
                 kept_rows = _page_rows(device_set, pages)
                 result += item._replace(source=source.within(*kept_rows)).where(_has_rows(item, *kept_rows))
@@ -205,6 +247,16 @@ def _marked_runs(marks: BoolArray) -> tuple[Int64Array, Int64Array]:
     padded[1:-1] = marks
     (edges,) = (padded[1:] != padded[:-1]).nonzero()
     return edges[::2], edges[1::2]
+
+
+def _kept_pages(located: LocatedDevices, group: MultiDeviceGroup) -> BoolArray:
+    """Return which pages have rows of the located devices that nothing has ruled out yet."""
+    pages = group.pages_with(located.indexes)
+    if located.source.kept_rows is not None:
+        begins, ends = located.source.kept_rows
+        offsets = group.head.page_offsets
+        pages &= begins.searchsorted(offsets[1:]) > ends.searchsorted(offsets[:-1], "right")
+    return pages
 
 
 def _page_rows(group: MultiDeviceGroup, pages: BoolArray) -> tuple[Int64Array, Int64Array]:

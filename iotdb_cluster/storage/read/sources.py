@@ -21,7 +21,18 @@ from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.read.rare_values import RareRows
 from iotdb_cluster.storage.read.value_bounds import ColumnFilter
 from iotdb_cluster.storage.rows import grouping
-from iotdb_cluster.storage.rows.device_set import DeviceSetRows, RowIndex, row_count, row_ranges
+from iotdb_cluster.storage.rows.device_set import (
+    LONG_RANGE_ROWS,
+    DeviceSetRows,
+    RowIndex,
+    RowRanges,
+    RowSelection,
+    as_index,
+    group_starts,
+    row_count,
+    row_ranges,
+    select_ranges,
+)
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, live_rows
 from iotdb_cluster.storage.shards.shard import applied_position
@@ -129,9 +140,34 @@ class _SelectedRows:
     positions: Int64Array
     indexes: Int64Array
     counts: Int64Array
-    index: RowIndex
+    index: RowSelection
     times: Int64Array | None = None
     columns: dict[SeriesKey, Column | None] = field(default_factory=dict)
+
+    def _recount(self, bounds: Int64Array) -> None:
+        """Update the devices, given the number of kept rows before each and in total."""
+        counts = bounds[1:] - bounds[:-1]
+        (present,) = counts.nonzero()
+        self.positions, self.indexes, self.counts = self.positions[present], self.indexes[present], counts[present]
+
+    def keep_long_runs(self, mask: BoolArray, *, with_times: bool) -> bool:
+        """Keep the marked rows if they form long ranges. Otherwise return False. No column may be decoded yet."""
+        index = self.index
+        runs_max = len(mask) // LONG_RANGE_ROWS
+        if isinstance(index, np.ndarray) or len(self.counts) > runs_max:
+            return False
+        cuts = group_starts(mask)
+        if len(cuts) > 2 * runs_max or not mask.any():
+            return False
+        ranges = index if isinstance(index, RowRanges) else RowRanges(np.array([index.start]), np.array([len(mask)]))
+        starts = offsets_of(self.counts)
+        cuts = np.array(sorted({*cuts.tolist(), *starts.tolist(), *ranges.counts.cumsum().tolist()}))
+        is_kept = mask[cuts[:-1]]
+        lengths = (cuts[1:] - cuts[:-1]) * is_kept
+        self.index = select_ranges(ranges.rows_at(cuts[:-1][is_kept]), lengths[is_kept])
+        self._recount(offsets_of(lengths)[cuts.searchsorted(starts)])
+        self.times = self.times[mask] if with_times and self.times is not None else None
+        return True
 
     def keep(self, mask: BoolArray | None) -> bool:
         """Keep the marked rows (None: all); return whether there are any."""
@@ -140,11 +176,10 @@ class _SelectedRows:
         (kept,) = mask.nonzero()
         if len(kept) in (0, len(mask)):
             return len(kept) > 0
-        bounds = kept.searchsorted(offsets_of(self.counts))
-        counts = bounds[1:] - bounds[:-1]
-        (present,) = counts.nonzero()
-        self.positions, self.indexes, self.counts = self.positions[present], self.indexes[present], counts[present]
-        if not isinstance(self.index, slice):
+        self._recount(kept.searchsorted(offsets_of(self.counts)))
+        if isinstance(self.index, RowRanges):
+            self.index = self.index.rows_at(kept)
+        elif not isinstance(self.index, slice):
             self.index = self.index[kept]
         elif kept.item(-1) - kept.item(0) < len(kept):
             self.index = slice(self.index.start + kept.item(0), self.index.start + kept.item(-1) + 1)
@@ -218,6 +253,9 @@ class ScanSource:
             if is_cut or self.spans is not None or self.limit is not None:
                 rows.times = device_set.times(rows.index) if rows.times is None else rows.times
                 visible = self.visible(rows.times, device_set.sequences(rows.index), low, high)
+                needs_times = with_times or bool(self.deletions)
+                if visible is not None and rows.keep_long_runs(visible, with_times=needs_times):
+                    visible = None
                 if visible is not None and not self.filters and np.count_nonzero(visible) >= DENSE_SHARE * len(visible):
                     masks.append(visible)
                 elif not rows.keep(visible):
@@ -240,7 +278,7 @@ class ScanSource:
         )
         self.apply_deletions(piece, indexes, wanted)
         if self.live is not None:
-            masks.append(self.live.of_rows(rows.index))
+            masks.append(self.live.of_rows(as_index(rows.index)))
         if masks:
             if (kept := piece.where_runs(reduce(np.logical_and, masks), with_times=with_times)) is None:
                 return None
@@ -270,17 +308,18 @@ class ScanSource:
             positions, indexes, begins, ends, first, parts = (
                 numbers[present] for numbers in (positions, indexes, begins, ends, first, parts)
             )
-        ranges = row_ranges(first, parts)
         if rare is not None:
+            ranges = row_ranges(first, parts)
             columns: dict[SeriesKey, Column | None] = {rare.condition.key: rare.column[ranges]}
             return _SelectedRows(positions, indexes, parts, rare.rows[ranges], rare.times[ranges], columns)
         if self.kept_rows is None:
-            return _SelectedRows(positions, indexes, parts, ranges)
+            return _SelectedRows(positions, indexes, parts, select_ranges(first, parts))
         lows, highs = self.kept_rows
+        ranges = row_ranges(first, parts)
         begins = np.maximum(begins.repeat(parts), lows[ranges])
         counts = np.minimum(ends.repeat(parts), highs[ranges]) - begins
         return _SelectedRows(
-            positions, indexes, np.add.reduceat(counts, parts.cumsum() - parts), row_ranges(begins, counts)
+            positions, indexes, np.add.reduceat(counts, parts.cumsum() - parts), select_ranges(begins, counts)
         )
 
     def _rows_around(self, indexes: Int64Array, low: int, high: int) -> tuple[Int64Array, Int64Array]:
@@ -368,7 +407,9 @@ def zero_times(count: int) -> Int64Array:
     return _ZERO_TIMES[:count] if count <= len(_ZERO_TIMES) else np.zeros(count, np.int64)
 
 
-def _presence(device_set: DeviceSetRows, key: SeriesKey, rows: RowIndex, count: int, is_wide: bool) -> Column | None:
+def _presence(
+    device_set: DeviceSetRows, key: SeriesKey, rows: RowSelection, count: int, is_wide: bool
+) -> Column | None:
     """Return a cheap placeholder for a column, with its null mask but without its values."""
     if key not in device_set.keys:
         return None

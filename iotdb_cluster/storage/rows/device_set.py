@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Sequence
+from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, offsets_of
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.grouping import SeriesKey
@@ -15,6 +17,31 @@ from iotdb_cluster.storage.rows.time_index import TimeIndex
 
 RowIndex: TypeAlias = slice | Int64Array  # a slice has a start and a stop; an array is not empty and has no row twice
 SORTED_RUNS_MAX = tunable(64, tiny_pages=2)  # up to this many, merging sorted runs is faster than sorting afresh
+# Ranges of this average length are read faster one by one than through the numbers of their rows.
+LONG_RANGE_ROWS = tunable(1_024, tiny_pages=2, statistics=3)
+
+
+@dataclass
+class RowRanges:
+    """Selects `counts[i]` rows, at least one, from each of the ascending `begins[i]`."""
+
+    begins: Int64Array
+    counts: Int64Array
+
+    def __len__(self) -> int:
+        return int(self.counts.sum())
+
+    @cached_property
+    def index(self) -> RowIndex:
+        return row_ranges(self.begins, self.counts)
+
+    def rows_at(self, offsets: Int64Array) -> Int64Array:
+        """Return the rows at ascending offsets among the selected ones."""
+        starts = offsets_of(self.counts)
+        return offsets + (self.begins - starts[:-1]).repeat(np.diff(offsets.searchsorted(starts)))
+
+
+RowSelection: TypeAlias = RowIndex | RowRanges
 
 
 class ValuedRows(NamedTuple):
@@ -81,13 +108,13 @@ class DeviceSetRows(Protocol):
         """Estimate the cells that the wanted columns take before each of these rows, if sparse ones stay sparse."""
         ...
 
-    def times(self, rows: RowIndex) -> Int64Array: ...
+    def times(self, rows: RowSelection) -> Int64Array: ...
 
-    def column(self, key: SeriesKey, rows: RowIndex) -> Column | None:
+    def column(self, key: SeriesKey, rows: RowSelection) -> Column | None:
         """Return the given rows of a column in native byte order, or None if there is no such column."""
         ...
 
-    def columns(self, keys: Sequence[SeriesKey], rows: RowIndex) -> list[Column | None]:
+    def columns(self, keys: Sequence[SeriesKey], rows: RowSelection) -> list[Column | None]:
         """Return the given rows of several columns, with None for each column that does not exist."""
         ...
 
@@ -95,7 +122,7 @@ class DeviceSetRows(Protocol):
         """Return a lower and an upper bound for the times of each of the devices `devices[indexes]`."""
         ...
 
-    def presence(self, key: SeriesKey, rows: RowIndex) -> BoolArray | None:
+    def presence(self, key: SeriesKey, rows: RowSelection) -> BoolArray | None:
         """Return a mask of the given rows in which a column is not null, or None if it has no nulls."""
         ...
 
@@ -107,7 +134,7 @@ class DeviceSetRows(Protocol):
         """Return those of the given rows that have a value in a column, which should be mostly null."""
         ...
 
-    def sequences(self, rows: RowIndex) -> Int64Array | None:
+    def sequences(self, rows: RowSelection) -> Int64Array | None:
         """Return the sequence numbers of unflushed rows, which order rows of equal time; None for a file."""
         ...
 
@@ -140,7 +167,7 @@ def device_shape(device_set: DeviceSetRows, rows: slice) -> tuple[list[SeriesKey
     return [key for key in cells if cells[key]], count, sum(cells.values())
 
 
-def row_count(rows: RowIndex) -> int:
+def row_count(rows: RowSelection) -> int:
     return int(rows.stop - rows.start) if isinstance(rows, slice) else len(rows)
 
 
@@ -157,7 +184,21 @@ def row_ranges(begins: Int64Array, counts: Int64Array) -> RowIndex:
     return rows
 
 
-def group_starts(owners: Int64Array) -> Int64Array:
+def select_ranges(begins: Int64Array, counts: Int64Array) -> RowSelection:
+    """Select the same rows as `row_ranges`, but without listing those of long, ascending ranges."""
+    if len(begins) > 1 and counts.sum() >= LONG_RANGE_ROWS * len(begins):
+        gaps = begins[1:] - (begins + counts)[:-1]
+        if gaps.min() >= 0 and gaps.any():
+            firsts = np.append(0, gaps.nonzero()[0] + 1)
+            return RowRanges(begins[firsts], np.add.reduceat(counts, firsts))
+    return row_ranges(begins, counts)
+
+
+def as_index(rows: RowSelection) -> RowIndex:
+    return rows.index if isinstance(rows, RowRanges) else rows
+
+
+def group_starts(owners: Array) -> Int64Array:
     """Return the start of each run of equal numbers in a non-empty array, followed by the array's length."""
     edges = np.empty(len(owners) + 1, np.bool_)
     edges[0] = edges[-1] = True
