@@ -25,7 +25,7 @@ from iotdb_cluster.storage.rows.packed_names import BlockedNames
 
 NAMES_PER_BLOCK = tunable(1_024, tiny_pages=2, tests=(5,))
 BLOCKS_PER_STEP = tunable(16, tests=(1, 2))  # that are matched together; more do not fit in the CPU cache
-SEARCHES_PER_BLOCK_MAX = tunable(4, tests=(0, 1_000))  # with more wanted names, whole blocks are matched
+SEARCHES_PER_BLOCK_MAX = tunable(16, tests=(0, 1_000))  # with more wanted names, whole blocks are matched
 INLINE_DEVICES_MAX = tunable(20_000, tiny_pages=3)  # more names are not indexed or converted on the event loop
 STRING_BYTES = 64  # memory of a string in a list, besides its characters
 
@@ -162,7 +162,8 @@ class FileNames(DeviceNames):
         first_block, last_block = map(self.names.block_of, devices.bounds())
         blocks = range(first_block, last_block + 1)
         if len(devices) <= SEARCHES_PER_BLOCK_MAX * len(blocks):
-            return np.fromiter(map(self.find, interruptible(devices)), np.int64, len(devices))
+            found = {name: self.find(name) for name in interruptible(sorted(devices))}  # decodes each block once
+            return np.fromiter(map(found.__getitem__, devices), np.int64, len(devices))
         numbers = np.full(len(devices) + 1, -1)  # the last one receives the names that are not wanted
         for step in interruptible(range(0, len(blocks), BLOCKS_PER_STEP)):
             batch = blocks[step : step + BLOCKS_PER_STEP]

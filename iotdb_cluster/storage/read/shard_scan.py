@@ -65,15 +65,15 @@ def summarize_shards(read: ShardRead, windows: WindowRequest) -> Iterator[Summar
 
 def scan_cost(read: ShardRead, limit: int) -> int:
     """Return the most rows that a scan of any columns can visit, without reading pages. Stop above `limit`."""
-    devices = read.devices
+    selection = ScanSelection(read.devices)
     low, high = read.low, read.high
     cost = 0
     for batch in interruptible(shard_batches(read.readers)):
         if cost > limit:
             break
         uses = file_uses(batch, low, high)
-        sources = scan_sources(batch, uses, devices, None, low, high)
-        for source, _, indexes in ScanSelection(devices).locate(sources):
+        sources = scan_sources(batch, uses, selection.devices, None, low, high)
+        for source, _, indexes in selection.locate(sources):
             begins, ends = source.row_bounds(indexes, low, high)
             cost += int((ends - begins).sum())
     return cost

@@ -159,10 +159,12 @@ class DeviceNames:
 
     def indexes_in(self, devices: Sequence[str], numbers: Int64Array) -> Int64Array:
         """Return for each device number the index of its name in a non-empty list of distinct names, or -1."""
-        listed = self.find_all(devices)
+        positions, listed, _ = self.matches(NameList.of(devices))
+        if not len(listed):
+            return np.full(len(numbers), -1)
         order = np.argsort(listed)
         indexes = order.take(listed[order].searchsorted(numbers), mode="clip")
-        return np.where(listed[indexes] == numbers, indexes, -1)
+        return np.where(listed[indexes] == numbers, positions[indexes], -1)
 
     def covered(self, tombstone: Tombstone, numbers: Int64Array, measurements: Sequence[str]) -> list[Int64Array]:
         """Return for each measurement the indexes in `numbers` of the devices whose series a tombstone covers."""
