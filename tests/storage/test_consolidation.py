@@ -149,6 +149,21 @@ def test_open_partition_is_consolidated_after_an_idle_hour() -> None:
     assert len(replica.sizes(CURRENT_PARTITION)) == 1
 
 
+def test_small_shards_are_consolidated_only_when_their_partition_is_finished() -> None:
+    replica = Replica()
+    replica.store.shared_shards_min = 2
+    for _ in range(2):
+        for partition in (CURRENT_PARTITION, CURRENT_PARTITION + 1):
+            replica.write(partition, 20)
+        flush(replica.store)
+    replica.wait(24 * HOUR_MS)
+    assert not replica.jobs
+    replica.store.current_partition += 2
+    replica.wait(MINUTE_MS)
+    assert len(replica.versions()) == len(replica.jobs) == 1
+    replica.check_values()
+
+
 def test_trickle_of_late_rows_rarely_rewrites_a_large_file() -> None:
     replica = Replica()
     replica.add_files(1, 2, 100_000)

@@ -164,7 +164,8 @@ def _consolidation_runs(shard: Shard, conditions: Conditions) -> list[list[Shard
     bytes_max = min(conditions.options.compaction_bytes_max, conditions.room_bytes)
     if conditions.room_bytes < total_bytes(shard.files):
         shard.activity.due_ms = min(shard.activity.due_ms, conditions.now_ms + IDLE_MS)
-    if conditions.writes_latest_version:
+    # Thousands of small tables that are idle between their writes would each cost a job for every flush.
+    if conditions.writes_latest_version and (_is_finished(shard, conditions) or not is_small(shard)):
         return [run for run in bounded_runs(shard.files, bytes_max) if len(run) > 1]
     return list(filter(None, [overlapping_run(shard.files, bytes_max)]))
 
@@ -212,7 +213,8 @@ def _choose_when_idle(shard: Shard, oldest: ShardFile, conditions: Conditions) -
         chosen = CompactionInput(list(shard.files), sparse=True)
         wait_ms = IDLE_MS
     else:
-        shard.is_compacted = shard.activity.due_ms == math.inf
+        awaits_end = conditions.writes_latest_version and len(shard.files) > 1 and not _is_finished(shard, conditions)
+        shard.is_compacted = shard.activity.due_ms == math.inf and not awaits_end
         return None
     return chosen if shard.activity.is_idle_for(wait_ms, conditions.now_ms) else None
 
