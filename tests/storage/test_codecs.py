@@ -16,7 +16,7 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage import round_values
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
-from iotdb_cluster.storage.codecs.numbers import PageRanges, decode_ranges
+from iotdb_cluster.storage.codecs.numbers import decode_slice
 from iotdb_cluster.storage.codecs.pages import (
     decode_bits,
     decode_marks,
@@ -149,13 +149,10 @@ def test_decoding_ranges_of_a_page_matches_the_whole_page(form: str, count: int)
     kind = DataType.DOUBLE if values.dtype.kind == "f" else DataType.INT64
     codec, data = encode_values(kind, values, 8)
     for _ in range(20):
-        length = int(generator.choice([64, 70, 256]))
-        blocks = -(-count // length)
-        starts = np.sort(generator.choice(blocks, generator.integers(1, blocks + 1), replace=False)) * length
-        parts = PageRanges(starts, length, count)
-        decoded = np.empty(parts.cells, kind.dtype)
-        decode_ranges(kind.dtype, codec, CODEC_VERSION, data, count, parts, decoded)
-        assert decoded.tobytes() == np.concatenate([values[part] for part in parts.slices()]).tobytes()
+        rows = slice(*sorted(generator.choice(count + 1, 2, replace=False).tolist()))
+        decoded = np.empty(rows.stop - rows.start, kind.dtype)
+        decode_slice(codec, CODEC_VERSION, data, count, rows, decoded)
+        assert decoded.tobytes() == values[rows].tobytes()
 
 
 def test_summing_columns_together_matches_summing_each_one() -> None:

@@ -17,6 +17,7 @@ from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.directory_check import check_directory
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.page_filters import WORD_BYTES, filter_admits, probes_of
+from iotdb_cluster.storage.chunk.pages import page_record
 from iotdb_cluster.storage.chunk.reader import ChunkFile, text_presence
 from iotdb_cluster.storage.chunk.row_groups import RowGroup
 from iotdb_cluster.storage.chunk.summaries import Summaries
@@ -224,7 +225,7 @@ def _check_multi_device_group(group: MultiDeviceGroup) -> None:
                 if not np.array_equal([*bounds.values()], [values.min(), values.max()], equal_nan=True):
                     raise _mismatch(group, f"bounds of page {page} of {key[0] if key else 'the times'}")
             if key is not None and column is not None:
-                bits = group.pages.page_filter(group.head.values[group.head.columns[key]].item(page))
+                bits = group.pages.page_filter(page_record(group.head.values[group.head.columns[key]], page))
                 if not _is_covered(column, bits):
                     raise _mismatch(group, f"bits of the filter of page {page} of {key[0]}")
     if group.summaries is not None:
@@ -288,7 +289,9 @@ def _check_column(group: RowGroup, number: int, key: SeriesKey) -> None:
         expected = np.zeros(len(stored), BLOCK)
         column = group.page_cells(key[1], head.numbers[key], page, end - begin)
         if column is not None:
-            if not _is_covered(column, group.pages.page_filter(group.head.values[head.numbers[key]].item(page))):
+            if not _is_covered(
+                column, group.pages.page_filter(page_record(group.head.values[head.numbers[key]], page))
+            ):
                 raise CorruptData(f"{group.pages.path}: the filter of page {page} of {key[0]} {mismatch}")
             present = np.flatnonzero(column.mask())
             begins = np.searchsorted(present, np.arange(0, end - begin, head.block_rows))

@@ -23,7 +23,7 @@ from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.directory import DeviceDirectory, GroupDevices
 from iotdb_cluster.storage.chunk.multi_device_statistics import MultiDeviceStatistics
-from iotdb_cluster.storage.chunk.pages import NO_BITMAP, FieldReader, PageReader, PageRecord
+from iotdb_cluster.storage.chunk.pages import NO_BITMAP, FieldReader, PageReader, PageRecord, page_record
 from iotdb_cluster.storage.chunk.summaries import ArraySummaries, Summaries, device_totals
 from iotdb_cluster.storage.rows.device_set import (
     RowIndex,
@@ -190,7 +190,7 @@ class MultiDeviceGroup(GroupDevices):
             interruption_point()
             begin, end = end, end + count
             is_kept = self._cached or (count < size and self._last_pages is not None)
-            if not is_kept and isinstance(part, slice) and (record := self._records(number, page)[0])[3] == size:
+            if not is_kept and isinstance(part, slice) and (record := self._records(number, page)[0]).cells == size:
                 self._count_pages(number)
                 self.pages.numbers_into(record, part, values[begin:end])
                 continue
@@ -227,8 +227,8 @@ class MultiDeviceGroup(GroupDevices):
 
     def _records(self, number: int, page: int) -> tuple[PageRecord, PageRecord]:
         if number == _TIMES:
-            return self.head.times.item(page), NO_BITMAP
-        return self.head.values[number].item(page), self.head.bitmaps[number].item(page)
+            return page_record(self.head.times, page), NO_BITMAP
+        return page_record(self.head.values[number], page), page_record(self.head.bitmaps[number], page)
 
     def _count_pages(self, number: int, count: int = 1) -> None:
         if self.counters is None:

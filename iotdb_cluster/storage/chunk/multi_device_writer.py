@@ -18,7 +18,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
 from iotdb_cluster.storage.chunk.page_filters import TextPages
-from iotdb_cluster.storage.chunk.pages import PageRecord
+from iotdb_cluster.storage.chunk.pages import PageRecord, page_record
 from iotdb_cluster.storage.chunk.stored_devices import StoredDevices
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
 from iotdb_cluster.storage.codecs.numbers import EncodingHints, encode_lines
@@ -39,7 +39,7 @@ SPARSE_PAGE_VALUES = tunable(1_024, sparse=3)
 SPARSE_PAGE_ROWS_MAX = 1 << 17
 SPARSE_PAGE_BYTES_MAX = tunable(32 << 20, sparse=600)
 SMALL_BITMAP_SHARE = 0.1  # a bitmap below this share of its values' size is not worth a slower codec
-NO_PAGE: PageRecord = (0, 0, 0, 0, 0, CODEC_VERSION, 0)
+NO_PAGE = PageRecord(0, 0, 0, 0, 0, CODEC_VERSION, 0)
 
 DeviceSlice = tuple[Int64Array, Int64Array, RowSet] | StoredDevices  # devices, their row counts, and the rows
 
@@ -91,7 +91,7 @@ class MultiDeviceWriter:
         self._pending: list[RowSet] = []
         self._pending_rows = self._pending_bytes = 0
         self._times: list[PageRecord] = []
-        self._values: list[list[PageRecord]] = [[] for _ in keys]
+        self._values: list[list[tuple[int, ...]]] = [[] for _ in keys]
         self._bitmaps: list[list[PageRecord]] = [[] for _ in keys]
         self._text_bytes: list[list[int]] = [[] for _ in keys]
 
@@ -150,12 +150,12 @@ class MultiDeviceWriter:
         def copy(record: PageRecord) -> PageRecord:
             return copies.get(record) or copies.setdefault(record, stored.copy_page(record, self._write))
 
-        self._times.append(copy(head.times.item(page)))
+        self._times.append(copy(page_record(head.times, page)))
         for number, key in enumerate(self._keys):
             column = head.columns.get(key)
             sizes = head.text_bytes.get(key)
-            self._bitmaps[number].append(NO_PAGE if column is None else copy(head.bitmaps[column].item(page)))
-            self._values[number].append(NO_PAGE if column is None else copy(head.values[column].item(page)))
+            self._bitmaps[number].append(NO_PAGE if column is None else copy(page_record(head.bitmaps[column], page)))
+            self._values[number].append(NO_PAGE if column is None else copy(page_record(head.values[column], page)))
             self._text_bytes[number].append(0 if sizes is None else sizes.item(page + 1) - sizes.item(page))
 
     def continues(self, device: int) -> bool:
@@ -253,7 +253,7 @@ class MultiDeviceWriter:
 
     def _write_encoded(self, count: int, codec: Codec, data: bytes) -> PageRecord:
         self._page_bytes += len(data)
-        return self._write(data), len(data), crc32c(data), count, int(codec), CODEC_VERSION, 0
+        return PageRecord(self._write(data), len(data), crc32c(data), count, int(codec), CODEC_VERSION, 0)
 
     def finish(self, version: int) -> tuple[layout.MultiDeviceRecord, Int64Array, Int64Array]:
         """Write the remaining pages and the head; return the group's record, its devices and their row counts."""

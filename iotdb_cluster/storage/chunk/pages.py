@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import threading
 from contextlib import closing
-from typing import Any
+from typing import Any, NamedTuple
 
 import lz4.block
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, spread
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, spread
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.sparse_columns import SparseColumn, is_sparse
 from iotdb_cluster.common.tunables import tunable
@@ -19,7 +19,7 @@ from iotdb_cluster.runtime.world import File, FileSystem
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.page_filters import WORD_BYTES
 from iotdb_cluster.storage.codecs.ids import Codec, take_nested
-from iotdb_cluster.storage.codecs.numbers import PageRanges, decode_ranges, decode_slice
+from iotdb_cluster.storage.codecs.numbers import decode_slice
 from iotdb_cluster.storage.codecs.pages import decode_bits, decode_marks, decode_values
 from iotdb_cluster.storage.disk.durable import read_fault
 
@@ -28,12 +28,29 @@ CHEAP_FACTOR = 64  # STRIDE and RUNS pages that compress this much are cheaper t
 OPEN_FILES_MAX = tunable(1_024, tests=(1,))  # per store; further chunk files are opened for each read
 SEALED_CRC = crc32c(bytes(4))  # the CRC32C of any bytes that end with their own
 
-PageRecord = tuple[int, ...]  # offset, length, CRC32C, cells, codec, version, words of the filter
-NO_BITMAP: PageRecord = (0,) * 7
+
+class PageRecord(NamedTuple):
+    """The location and encoding of a page, with the fields of `layout.PAGE`."""
+
+    offset: int
+    length: int  # 0 for a page without values, and for a bitmap that is not needed
+    crc: int
+    cells: int  # that have a value
+    codec: int
+    version: int  # of the codec
+    filter_words: int  # the size of the filter that follows a page of strings
+
+
+NO_BITMAP = PageRecord(0, 0, 0, 0, 0, 0, 0)
+
+
+def page_record(records: Array, page: int) -> PageRecord:
+    """Return an item of an array of PAGE records."""
+    return tuple.__new__(PageRecord, records.item(page))
 
 
 def _is_cheap(record: PageRecord, decoded_bytes: int) -> bool:
-    return record[4] in (Codec.STRIDE, Codec.RUNS) and decoded_bytes > CHEAP_FACTOR * record[1]
+    return record.codec in (Codec.STRIDE, Codec.RUNS) and decoded_bytes > CHEAP_FACTOR * record.length
 
 
 class FieldReader:
@@ -126,15 +143,15 @@ class PageReader:
         self, kind: DataType, record: PageRecord, bitmap: PageRecord, rows: int, *, cached: bool = True
     ) -> Column | None:
         """Return the cells of a page, which must not be modified; None if the page has no value."""
-        if not record[1]:
+        if not record.length:
             return None
         if not cached:
             return self._decode(kind, record, bitmap, rows)
-        key, pages = (self.path, record[0]), self.cache.pages
+        key, pages = (self.path, record.offset), self.cache.pages
         column = pages.get(key)
         if column is None:
             column = self._decode(kind, record, bitmap, rows)
-            if record[3] < rows or not _is_cheap(record, column.nbytes):
+            if record.cells < rows or not _is_cheap(record, column.nbytes):
                 pages.offer(key, column)
         return column
 
@@ -154,24 +171,24 @@ class PageReader:
 
     def valued_rows(self, record: PageRecord, bitmap: PageRecord, rows: int) -> Array:
         """Return the rows of a page that have a value. They are cached, because sparse columns can share a bitmap."""
-        if not bitmap[1]:
+        if not bitmap.length:
             return np.arange(rows if self.presence(record, bitmap, rows) is None else 0)
-        key = self.path, bitmap[0], record[3]
+        key = self.path, bitmap.offset, record.cells
         if (numbers := self.cache.pages.get(key)) is None:
             offset, length, crc, _, codec, version, _ = bitmap
             numbers = Column(
                 DataType.INT64, decode_marks(codec, version, self.read(offset, length, crc, "a bitmap"), rows)
             )
-            if len(numbers) != record[3]:
-                raise CorruptData(f"{self.path}: a page of {record[3]} cells has a bitmap of {len(numbers)}")
+            if len(numbers) != record.cells:
+                raise CorruptData(f"{self.path}: a page of {record.cells} cells has a bitmap of {len(numbers)}")
             self.cache.pages.offer(key, numbers)
         return np.asarray(numbers.values)
 
     def page_filter(self, record: PageRecord) -> bytes:
         """Return the bits of the filter that follows a page of strings; none if it has no filter."""
-        if not record[6]:
+        if not record.filter_words:
             return b""
-        offset, length = record[0] + record[1], WORD_BYTES * record[6]
+        offset, length = record.offset + record.length, WORD_BYTES * record.filter_words
         return self.read(offset, length, SEALED_CRC, "a page's filter")[:-WORD_BYTES]
 
     def numbers_into(self, record: PageRecord, rows: slice, out: Array) -> None:
@@ -183,36 +200,10 @@ class PageReader:
         except CorruptData as error:
             raise CorruptData(f"{self.path}: the page at {offset}: {error}") from error
 
-    def times(self, record: PageRecord, rows: int) -> Int64Array:
-        column = self.cells(DataType.INT64, record, NO_BITMAP, rows)
-        if column is None or column.valid is not None or isinstance(column.values, TextColumn):
-            raise CorruptData(f"{self.path}: a page of {rows} rows has no timestamps")
-        return column.values
-
-    def ranges_into(self, kind: DataType, record: PageRecord, ranges: PageRanges, out: Array) -> None:
-        """Decode selected row ranges of a numeric page without nulls into `out`."""
-        offset, length, crc, count, codec, version, _ = record
-        if count != ranges.rows:
-            raise CorruptData(f"{self.path}: the page at {offset} has {count} cells of {ranges.rows} rows")
-        key, pages = (self.path, offset), self.cache.pages
-        page = None
-        if not _is_cheap(record, out.itemsize * count):
-            page = pages.get(key)
-            if page is None and pages.record_use(key):
-                page = self.cells(kind, record, NO_BITMAP, ranges.rows)
-        if page is not None and not isinstance(page.values, TextColumn):
-            ranges.pick(page.values, out)
-            return
-        data = self.read(offset, length, crc, "a page")
-        try:
-            decode_ranges(kind.dtype, codec, version, data, count, ranges, out)
-        except CorruptData as error:
-            raise CorruptData(f"{self.path}: the page at {offset}: {error}") from error
-
     def presence(self, record: PageRecord, bitmap: PageRecord, rows: int) -> BoolArray | None:
         """Return which rows of a page have a value; None if all do."""
         offset, length, crc, _, codec, version, _ = bitmap
-        cells = record[3]
+        cells = record.cells
         if not length:
             if cells not in (0, rows):
                 raise CorruptData(f"{self.path}: a page of {rows} rows has {cells} cells and no bitmap")

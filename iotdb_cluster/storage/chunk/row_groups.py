@@ -19,7 +19,7 @@ from iotdb_cluster.storage.chunk.directory import GroupDevices, GroupEntries
 from iotdb_cluster.storage.chunk.index import FileIndex
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup, MultiDeviceHead
 from iotdb_cluster.storage.chunk.multi_device_statistics import MultiDeviceStatistics
-from iotdb_cluster.storage.chunk.pages import FieldReader, PageReader
+from iotdb_cluster.storage.chunk.pages import FieldReader, PageReader, page_record
 from iotdb_cluster.storage.chunk.summaries import BlockSummaries, Segments, Summaries
 from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.grouping import SeriesKey
@@ -124,7 +124,9 @@ class ColumnDescriptions(NamedTuple):
             offsets = self.head.page_offsets
             page = int(values["length"].argmax())
             rows = offsets.item(page + 1) - offsets.item(page)
-            cells = self.pages.cells(DataType.TEXT, values.item(page), bitmaps.item(page), rows, cached=False)
+            cells = self.pages.cells(
+                DataType.TEXT, page_record(values, page), page_record(bitmaps, page), rows, cached=False
+            )
             return np.arange(len(offsets)) * (0 if cells is None else cells.nbytes), offsets.nbytes + ENTRY_BYTES
 
         return self.pages.cache.get(self._cache_key(number, "text bytes"), load)

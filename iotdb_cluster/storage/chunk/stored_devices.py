@@ -38,4 +38,4 @@ class StoredDevices(NamedTuple):
         data = self.group.pages.read(offset, length, crc, "a page")
         if filter_words:
             data += self.group.pages.read(offset + length, WORD_BYTES * filter_words, SEALED_CRC, "a page's filter")
-        return write(data), *record[1:]
+        return record._replace(offset=write(data))

@@ -16,7 +16,7 @@ from iotdb_cluster.common.columns import Array, Int64Array, offsets_of, spread
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk.caches import PAGE_OVERHEAD_BYTES
-from iotdb_cluster.storage.chunk.pages import NO_BITMAP, FieldReader, PageReader
+from iotdb_cluster.storage.chunk.pages import NO_BITMAP, FieldReader, PageReader, page_record
 from iotdb_cluster.storage.rows.device_set import RowIndex
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.statistics.blocks import BLOCK, block_states, has_exact_sums, unpack_blocks
@@ -92,7 +92,7 @@ class ArraySummaries:
         return int(self._records["count"][SegmentField.ROWS])
 
     def _decode(self, number: int, kind: DataType, count: int) -> Array:
-        column = self._pages.cells(kind, self._records.item(number), NO_BITMAP, count, cached=False)
+        column = self._pages.cells(kind, page_record(self._records, number), NO_BITMAP, count, cached=False)
         return np.zeros(count, kind.dtype) if column is None else np.asarray(column.values)
 
     def _array(self, number: int, kind: DataType, count: int) -> Array | None:

@@ -17,10 +17,9 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
-import numpy.typing as npt
 from pcodec import ChunkConfig, DeltaSpec, ModeSpec, standalone
 
 from iotdb_cluster.common.cache import cached
@@ -455,60 +454,6 @@ def runs_of_page(dtype: np.dtype[Any], data: bytes, count: int) -> tuple[Array, 
 
 
 # --- decoding ---------------------------------------------------------------------------------------------------------
-
-
-class PageRanges(NamedTuple):
-    """Equally long row ranges selected from a page of `rows` rows.
-
-    Each range has `length` rows, except at the end of the page. `starts` are ascending multiples of `length`.
-    """
-
-    starts: npt.NDArray[np.int64]
-    length: int
-    rows: int
-
-    @property
-    def stop(self) -> int:
-        """The exclusive end of the last range."""
-        return min(int(self.starts[-1]) + self.length, self.rows)
-
-    @property
-    def cells(self) -> int:
-        """The total number of rows in the ranges."""
-        return (len(self.starts) - 1) * self.length + self.stop - int(self.starts[-1])
-
-    def slices(self) -> list[slice]:
-        return [slice(start, min(start + self.length, self.rows)) for start in self.starts.tolist()]
-
-    def pick(self, values: Array, out: Array) -> None:
-        """Copy the selected ranges of `values` into `out`. `values` only has to extend to `stop`."""
-        if self.stop < int(self.starts[-1]) + self.length:
-            np.concatenate([values[part] for part in self.slices()], out=out)
-            return
-        aligned_length = len(values) - len(values) % self.length
-        rows = values[:aligned_length].reshape(-1, self.length)
-        np.take(rows, self.starts // self.length, axis=0, out=out.reshape(-1, self.length), mode="clip")
-
-
-def decode_ranges(
-    dtype: np.dtype[Any], codec: int, version: int, data: bytes, count: int, ranges: PageRanges, out: Array
-) -> None:
-    """Decode selected row ranges of a numeric page into `out`, skipping as much of the rest as the codec allows."""
-    if version == CODEC_VERSION and codec == Codec.STRIDE and dtype == np.int64 and len(data) == _STRIDE.size:
-        first, step = _STRIDE.unpack(data)
-        begins, steps = ranges.starts * step + first, np.arange(ranges.length) * step
-        if len(out) == len(begins) * ranges.length:
-            np.add.outer(begins, steps, out=out.reshape(-1, ranges.length))
-        else:
-            out[:] = np.add.outer(begins, steps).reshape(-1)[: len(out)]
-        return
-    if not (scaled := _first_scaled(dtype, codec, version, data, count, ranges.stop)):
-        ranges.pick(_decode_first(dtype, codec, version, data, count, ranges.stop), out)
-        return
-    integers, power = scaled
-    picked = out.view(integers.dtype) if dtype.itemsize == integers.itemsize else np.empty(len(out), integers.dtype)
-    ranges.pick(integers, picked)
-    np.divide(picked, power, out=out)
 
 
 def decode_slice(codec: int, version: int, data: bytes, count: int, rows: slice, out: Array) -> None:

@@ -272,12 +272,6 @@ class Memtable:
                 with self._sorting:
                     buffer.replace_runs(inputs, merged)
 
-    def device_rows_max(self) -> int:
-        """Estimate the most rows that one device can have, without sorting."""
-        with self._append_lock:
-            buffers = {*self._by_shape.values(), *self._device_buffers.values()}
-            return sum([buffer.unsorted + sum([run.device_rows_max for run in buffer.runs]) for buffer in buffers])
-
     def _sort_buffer(self, buffer: WriteBuffer) -> list[SortedRun]:
         with self._sorting:
             runs = buffer.sort(self.names, self._append_lock)

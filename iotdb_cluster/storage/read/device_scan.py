@@ -35,7 +35,7 @@ from iotdb_cluster.storage.read.sources import (
     scan_sources,
     zero_times,
 )
-from iotdb_cluster.storage.rows.device_set import DeviceSetRows, group_starts, row_ranges
+from iotdb_cluster.storage.rows.device_set import group_starts, row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import concat_row_sets, merge_rows, output_column
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
@@ -263,7 +263,7 @@ def scan_pieces(scan: MultiDeviceScan) -> Iterator[ScanPiece]:
     columns_read = [key for key in scan.wanted if key not in complete]
 
     def read(source: ScanSource, positions: Int64Array, indexes: Int64Array) -> ScanPiece | None:
-        with _bypassing_cache_if_large(scan, source.device_set, indexes):
+        with _bypassing_cache_if_large(scan, source, indexes):
             return source.read(
                 positions, indexes, columns_read, scan.low, scan.high, scan.presence_only, empty_rows=bool(complete)
             )
@@ -331,11 +331,12 @@ def _keeping_pages(scan: MultiDeviceScan) -> Iterator[tuple[list[LocatedDevices]
 
 
 def _bypassing_cache_if_large(
-    scan: MultiDeviceScan, device_set: DeviceSetRows, indexes: Int64Array
+    scan: MultiDeviceScan, source: ScanSource, indexes: Int64Array
 ) -> AbstractContextManager[None]:
     """Let a read of many pages decode them directly into its slice, without evicting the pages of small queries."""
+    device_set = source.device_set
     has_all_times = scan.low <= device_set.first_time and device_set.last_time <= scan.high
-    if has_all_times and len(indexes) > 1 and isinstance(device_set, MultiDeviceGroup):
+    if has_all_times and source.kept_rows is None and len(indexes) > 1 and isinstance(device_set, MultiDeviceGroup):
         begins, ends = device_set.row_bounds(indexes)
         if (ends - begins).sum() >= UNCACHED_ROWS_MIN:
             return device_set.sequential(cached=False, single_read=True)

@@ -13,6 +13,8 @@ from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.counters import ReadPath
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
+from iotdb_cluster.storage.chunk.pages import page_record
+from iotdb_cluster.storage.codecs.ids import Codec
 from iotdb_cluster.storage.read.deletion_masks import with_deletion_mask
 from iotdb_cluster.storage.read.device_scan import (
     DeviceRows,
@@ -93,6 +95,12 @@ def _edge_cells(scan: MultiDeviceScan) -> int:
     return rows * (1 + len(scan.wanted) - len(scan.presence_only))
 
 
+def _has_regular_times(scan: MultiDeviceScan) -> bool:
+    """Guess from one page whether the times of a scan are so cheap to decode that the page cache leaves them out."""
+    group = scan.located[0].source.device_set if scan.located else None
+    return isinstance(group, MultiDeviceGroup) and page_record(group.head.times, 0).codec == Codec.STRIDE
+
+
 def _scans_per_query(scan: MultiDeviceScan) -> float:
     """Estimate how many scans like this one a query consists of."""
     selected = sum(len(item.indexes) for item in scan.located)
@@ -134,6 +142,8 @@ class _ShardScan:
             scan = scan._replace(located=[item for group in unread for items in group for item in items])
             # A scan that exceeds the page cache would only evict the pages of other queries.
             query_cells = (_total_cells(scan) + _edge_cells(scan)) * len(batches) * _scans_per_query(scan)
+            if not self._with_times or _has_regular_times(scan):
+                query_cells *= len(scan.wanted) / (1 + len(scan.wanted))
             for overlap_group in unread:
                 yield from self._read_overlap_group(scan, overlap_group, 8 * query_cells <= grown(PAGE_CACHE_BYTES))
         yield from self._flush()

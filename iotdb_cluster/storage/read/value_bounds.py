@@ -17,6 +17,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.page_filters import filter_admits, probes_of
+from iotdb_cluster.storage.chunk.pages import page_record
 from iotdb_cluster.storage.read.text_matching import may_match
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 
@@ -105,7 +106,7 @@ def admitted_pages(group: MultiDeviceGroup, condition: ColumnFilter, pages: Bool
     admitted: BoolArray = pages & (records["count"] > 0)
     if isinstance(condition, TextFilter) and condition.is_lookup:
         for page in interruptible(np.flatnonzero(admitted & (records["filter_words"] > 0)).tolist()):
-            admitted[page] = condition.admits(group.pages.page_filter(records.item(page)))
+            admitted[page] = condition.admits(group.pages.page_filter(page_record(records, page)))
     elif isinstance(condition, RangeFilter) and head.statistics is not None:
         admitted &= condition.admits(*head.statistics.value_bounds[condition.key])
     return admitted
