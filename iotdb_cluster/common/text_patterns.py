@@ -14,6 +14,7 @@ import msgspec
 VALUES_MAX = 1_024  # whole strings among the alternatives
 SEARCHES_MAX = 8  # other alternatives, each of which takes a pass over the bytes
 PATTERN_BYTES_MAX = 65_536  # of all alternatives
+COMPARED_BYTES_MAX = 32  # of a piece; storage ignores the rest
 
 _NON_ASCII = re.compile(rb"[\x80-\xff]+")
 _REGEX_STRUCTURE = re.compile(r"[\\()\[\]{}]|^\*")  # PostgreSQL's options begin with stars
@@ -102,6 +103,25 @@ def regex_patterns(regex: str, ignores_case: bool = False) -> TextPatterns:
         return ANY_TEXT
     branches = (_encoded("", *filter(None, _REGEX_GAP.split(branch)), "") for branch in regex.split("|"))
     return _patterns(branches, ignores_case=ignores_case)
+
+
+def exact_pieces(pattern: str, escape: str, changes_case: bool, ignores_case: bool) -> tuple[bytes, ...]:
+    """Return the pieces of a LIKE pattern that is short plain text with % at most at its ends, and otherwise none.
+
+    If the condition `changes_case`, the text must be ASCII.
+    """
+    text = pattern.strip("%")
+    if "%" in text or "_" in text or (escape and escape in pattern) or (changes_case and not text.isascii()):
+        return ()
+    piece = (text.lower() if ignores_case else text).encode(errors="replace")
+    if not 0 < len(piece) <= COMPARED_BYTES_MAX:
+        return ()
+    return (b"",) * pattern.startswith("%") + (piece,) + (b"",) * pattern.endswith("%")
+
+
+def in_any_case(patterns: TextPatterns) -> TextPatterns:
+    """Return what a string must match for its lower or upper case to match some patterns."""
+    return _patterns(patterns.alternatives, ignores_case=True)
 
 
 def either(*branches: TextPatterns) -> TextPatterns:

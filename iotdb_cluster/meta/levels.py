@@ -40,6 +40,7 @@ class Features(NamedTuple):
     column_bindings: bool  # a center records the columns of each site, and counts their renames
     cluster_id: bool  # the meta group stores a random identity of the cluster
     whole_database_reads: bool  # an aggregation can read all devices of a database without naming them
+    fragment_tallies: bool  # a grouped fragment can have a second query, over classes of similar rows
     shard_spills: bool  # the changes to a corrupt shard can leave the log, and replicas salvage it together
     batch_receipts: bool  # a receipt records the progress of its batch, from which a resend continues
     file_summaries: bool  # chunk files have version 5, with summaries and a device directory in blocks
@@ -57,6 +58,7 @@ FEATURE_LEVELS: Final = {
     "column_bindings": 9,
     "cluster_id": 9,
     "whole_database_reads": 9,
+    "fragment_tallies": 9,
     "shard_spills": 9,
     "batch_receipts": 9,
     "file_summaries": 9,

@@ -64,13 +64,13 @@ POSTGRES_QUERIES = {
 CLUSTER_QUERIES = {name: TABLE_QUERIES[name] for name in ("filter", "top", "aggregates", "plain filter", "counter")}
 
 
-def query_in_memory(name: str) -> str:
+def query_in_memory(name: str, **options: Any) -> str:
     """Run one of the queries without a cluster, and return its rows as text."""
     tables = memory_tables.MemoryTables()
     tables.create("m", "k STRING TAG, n INT64, x DOUBLE, s STRING", ROWS)
     if name in TABLE_QUERIES:
-        return repr(tables.query(TABLE_QUERIES[name])[1])
-    return repr(tables.postgres_query(POSTGRES_QUERIES[name])[1])
+        return repr(tables.query(TABLE_QUERIES[name], **options)[1])
+    return repr(tables.postgres_query(POSTGRES_QUERIES[name], **options)[1])
 
 
 @contextmanager

@@ -15,6 +15,7 @@ from iotdb_cluster.backup.repository.stores import RetryPolicy
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.query import codec
+from iotdb_cluster.table_sql.optimize.rules import RULES_WITHOUT_TALLIES
 from iotdb_cluster.tables.scans.fragments import Fragment, FragmentResponse, deserialize_table
 from tests.released import pinned_formats
 from tests.released.pinned_formats import CLUSTER_QUERIES, POSTGRES_QUERIES, TABLE_QUERIES
@@ -33,7 +34,7 @@ PINNED = {
 def test_fragments_have_the_released_sql_and_the_released_sql_gives_the_same_rows(name: str) -> None:
     released = PINNED[f"fragment/{name}"]
     with pinned_formats.intercept_fragments(msgspec.msgpack.decode(released, type=Fragment)) as sent:
-        assert pinned_formats.query_in_memory(name) == PINNED[f"rows/{name}"]
+        assert pinned_formats.query_in_memory(name, rules=RULES_WITHOUT_TALLIES) == PINNED[f"rows/{name}"]
     assert msgspec.msgpack.decode(sent[0]) == msgspec.msgpack.decode(released)
 
 

@@ -32,13 +32,14 @@ from iotdb_cluster.table_sql.execute.string_bytes import built_string_bytes
 from iotdb_cluster.table_sql.optimize.rules import RULES
 from iotdb_cluster.table_sql.postgres.dialect import POSTGRES_DIALECT
 from iotdb_cluster.table_sql.views.saved_queries import plan_view
-from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE
+from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, from_arrow
 from iotdb_cluster.tables.catalog import Category, SavedQuery, Table, TableColumn
 from iotdb_cluster.tables.changes import DefineView
 from iotdb_cluster.tables.errors import unknown_table
 from iotdb_cluster.tables.saved_queries import expand_view
 from iotdb_cluster.tables.scans.fragments import FragmentDeclinedError
 from iotdb_cluster.tables.scans.interface import AggregateScan, DeviceList, FragmentScan, LatestScan
+from iotdb_cluster.tables.scans.tallies import tally_rows
 from iotdb_cluster.tables.scans.value_tests import filter_batch
 from tests.support.plan_checks import with_checks
 
@@ -245,7 +246,10 @@ class MemoryTables:
 
 
 def fragment_results(scan):
-    """Run a fragment on two interleaved halves of the rows, without those that bounds and patterns exclude."""
+    """Run a fragment on two interleaved halves of the rows, without those that bounds and patterns exclude.
+
+    The first half is tallied, if the fragment and the rows allow it.
+    """
     if scan.conditions.cost_max is not None:  # all tables here are small, but early stops must be tested too
         raise FragmentDeclinedError
     fragment = scan.fragment
@@ -269,13 +273,23 @@ def fragment_results(scan):
         return
     for half in filter(None, (rows[::2], rows[1::2]) if fragment.is_grouped else (rows,)):
         table = pa.Table.from_pylist(half, schema)
+        sql = fragment.sql
+        if fragment.tally and half[0] is rows[0] and (classes := classes_of(fragment, table)) is not None:
+            table = pa.table(classes)
+            sql = fragment.tally.sql
         strings = Reservation("the strings that it computes", built_string_bytes(fragment, *table.to_batches()))
         with strings, closing(shared_engine("fragments").connect()) as connection:
-            result = connection.table(fragment.sql, {"scanned": EngineInput(schema, table.to_batches)})
+            result = connection.table(sql, {"scanned": EngineInput(table.schema, table.to_batches)})
         if fragment.row_filter:  # the data groups then apply this filter instead
             kept = pa.table(filter_batch(fragment.row_filter, *table.to_batches(), table.column_names))
             assert repr(kept.select(result.column_names).to_pylist()) == repr(result.to_pylist())
         yield from result.rename_columns(fragment.schema.names).to_pylist()
+
+
+def classes_of(fragment, table):
+    columns = {name: from_arrow(table[name], column.type) for name, column in fragment.stored_inputs.items()}
+    (devices,) = table.drop_columns(list(columns)).to_batches()
+    return tally_rows(fragment.tally, devices, np.ones(len(table), np.int64), columns)
 
 
 def neighbor_results(scan, rows, schema):

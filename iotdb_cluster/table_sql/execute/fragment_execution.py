@@ -38,6 +38,7 @@ RUN_ROWS_FIRST = tunable(1 << 22, tests=(32,))  # a larger input makes way for n
 RUN_ROWS_MAX = 1 << 23  # starting a run costs as much as 200,000 rows
 PAGED_GROUPS_FIRST = tunable(1 << 15, tests=(16,))  # rows of a run that may return a group for each of them
 SAMPLE_ROWS = tunable(1 << 17, tests=(16,))  # rows of the first run of a fragment that must reduce its input
+TALLIED_ROWS_MIN = tunable(4_096, tests=(1,))  # a run that starts with a smaller slice gains nothing from a tally
 ROWS_PER_GROUP_MIN = 2  # with fewer, grouping twice costs more than sending the rows
 GROWTH = 16
 RESPONSE_BYTES_MIN = 256 * KIB
@@ -193,8 +194,9 @@ class _Runs:
         is_small = not has_strings and width <= WIDE_COLUMNS and fragment.is_grouped
         profile = QueryProfile(min(batch_rows, VECTOR_ROWS) if has_strings else batch_rows, width, types, is_small)
         connection.zone_rules = fragment.zone_rules or {}
-        with Reservation("its columns and expressions", plan_bytes(fragment.sql, width, VECTOR_ROWS)):
-            connection.start(fragment.sql, {INPUT: self._source(connection)}, profile)
+        sql, source = self._tallied_query() or (fragment.sql, self._source(connection))
+        with Reservation("its columns and expressions", plan_bytes(sql, width, VECTOR_ROWS)):
+            connection.start(sql, {INPUT: source}, profile)
             for batch in iter(connection.next, None):
                 self._held.add(batch.get_total_buffer_size())
                 self._results.append(batch.rename_columns(self._schema.names).cast(self._schema))
@@ -221,6 +223,31 @@ class _Runs:
         # A filter streams its result, so `_batches` ends its input in time.
         return self._fragment.is_grouped and self._run_rows > 1 and self._held.size > 2 * self._bytes_max
 
+    @property
+    def _may_tally(self) -> bool:
+        """Whether runs may use a tally. They then end only between slices."""
+        return bool(self._fragment.tally) and not (self._is_paged or self._is_sampling)
+
+    def _tallied_query(self) -> tuple[str, EngineInput] | None:
+        """Return the query and the input of a run over classes of rows, if the next slice suits that."""
+        tally = self._fragment.tally
+        piece = self._slice
+        if not (tally and self._may_tally) or piece is None or self._offset:
+            return None
+        if len(piece.rows) < TALLIED_ROWS_MIN or piece.classes is None:
+            return None
+        return tally.sql, EngineInput(piece.classes.schema, self._class_batches, is_large=True)
+
+    def _class_batches(self) -> Iterator[pa.RecordBatch]:
+        """Yield the classes of the next slices. The run ends early at a slice that does not suit the tally."""
+        missing = self._run_rows
+        while missing > 0 and (piece := self._slice) is not None and piece.classes is not None:
+            self._built.resize(max(self._built.size, built_string_bytes(self._fragment, piece.classes)))
+            missing -= len(piece.rows)
+            self._last_row = piece, len(piece.rows) - 1
+            yield piece.classes
+            self._slice = next(self._slices, None)
+
     def _source(self, connection: EngineConnection) -> EngineInput:
         if self._neighbors is None:
             return EngineInput(self._input.schema, lambda: (runs.rows for runs in self._batches()), is_large=True)
@@ -229,8 +256,9 @@ class _Runs:
 
     def _batches(self) -> Iterator[DeviceRuns]:
         missing = self._run_rows
-        while missing and not self.is_finished and (piece := self._slice) is not None:
-            count = min(missing, len(piece.rows) - self._offset)
+        while missing > 0 and not self.is_finished and (piece := self._slice) is not None:
+            count = len(piece.rows) - self._offset
+            count = count if self._may_tally else min(count, missing)
             if self._is_paged:
                 count = min(count, max(1, len(piece.rows) * self._bytes_max // piece.batch.get_total_buffer_size()))
             runs = DeviceRuns(piece.batch, piece.indexes, np.diff(piece.rows.starts)).slice(self._offset, count)

@@ -12,6 +12,7 @@ from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.neighbor_rows import NeighborForm, NeighborRows
+from iotdb_cluster.table_sql.expressions.nodes import CaseChange
 from iotdb_cluster.table_sql.expressions.picks import Ranking, RowPick
 from iotdb_cluster.table_sql.expressions.result_sizes import SizeEstimate, chosen_size, copied_size
 from iotdb_cluster.table_sql.expressions.times import Calendar
@@ -292,9 +293,12 @@ class SqlScalarFunction(TableSqlFunction):
     expands_columns: bool = False
     # What the first argument matches, given the second, if the result is true or positive.
     implies: Callable[[str], TextPatterns] | None = None
+    case: Literal["lower", "upper"] | None = None  # to which it converts its argument
 
     def translate(self, call: SqlCall) -> SqlValue:
         value = super().translate(call)
+        if self.case and call.values[0].is_column:
+            return replace(value, sql=CaseChange(value.sql, self.case))
         if self.implies is None:
             return value
         facts = pattern_facts(call.values[0], self.implies, call.values[1])

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 
 from iotdb_cluster.table_sql.expressions.preimages import Step
 from iotdb_cluster.table_sql.expressions.tree import EMPTY, HOLE, Sql
+from iotdb_cluster.table_sql.expressions.variables import Late
 
 PATH_NODES_MAX = 12  # between a `Monotonic` and its operand
 
@@ -109,6 +110,28 @@ class Cast(_Unary):
         self._set(f"(CAST({HOLE} AS {sql_type}))", (value,))
         self.sql_type = sql_type
         self.steps = steps
+
+
+class CaseChange(_Unary):
+    """A dialect's conversion of a string to "lower" or "upper" `case`."""
+
+    __slots__ = ("case",)
+
+    def __init__(self, conversion: Sql, case: str) -> None:
+        self._set(conversion.template, conversion.operands)
+        self.case = case
+
+
+class Like(_Unary):
+    """The SQL of LIKE or ILIKE with a constant `pattern`. `escape` is one character, or empty."""
+
+    __slots__ = ("escape", "ignores_case", "pattern")
+
+    def __init__(self, test: Sql, pattern: Late[str], escape: str, *, ignores_case: bool) -> None:
+        self._set(test.template, test.operands)
+        self.pattern = pattern
+        self.escape = escape
+        self.ignores_case = ignores_case
 
 
 class Monotonic(Sql):

@@ -10,10 +10,10 @@ from dataclasses import replace
 from typing import Any, Protocol, TypeVar
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.text_patterns import TextPatterns, either, like_patterns, regex_patterns, stricter
+from iotdb_cluster.common.text_patterns import TextPatterns, either, like_patterns, one_of, regex_patterns, stricter
 from iotdb_cluster.table_sql.expressions.casts import coerce_to_time
 from iotdb_cluster.table_sql.expressions.monotonic import is_exact_or_double
-from iotdb_cluster.table_sql.expressions.nodes import And, Compare, Not, Or, traced_column
+from iotdb_cluster.table_sql.expressions.nodes import And, CaseChange, Compare, Like, Not, Or, traced_column
 from iotdb_cluster.table_sql.expressions.range_tests import AnyBranch, RangeTest, RangeTests
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import EMPTY, Literal, Sql, joined
@@ -216,12 +216,21 @@ def comparison_facts(symbol: str, sides: Sequence[SqlValue], converted: Sequence
         return ConditionFacts(comparisons=comparisons, range_tests=tests)
     if sides[0].facts_if_positive is not NO_FACTS and assume(_excludes_zero, symbol, other.known):
         return sides[0].facts_if_positive
+    if isinstance(column.sql, CaseChange) and symbol == "=":
+        return _case_facts(column, [other])
     bound = other.known
     if column.is_column and column.type in STRING_TYPES and symbol == "=":
         return ConditionFacts(choices={column.name: derive(_string_set, bound)}, exact=True, range_tests=tests)
     if column.is_column and column.type in (TIMESTAMP, INT64) and symbol != "<>":
         return ConditionFacts({column.name: derive(_integer_range, symbol, bound)}, exact=True, range_tests=tests)
     return ConditionFacts(range_tests=tests) if tests else NO_FACTS
+
+
+def _case_facts(value: SqlValue, candidates: Sequence[SqlValue]) -> ConditionFacts:
+    """Return what follows for a column if its lower or upper case equals one of some candidates."""
+    if not all(each.is_constant and each.type in STRING_TYPES for each in candidates):
+        return NO_FACTS
+    return pattern_facts(value, lambda *texts: one_of(texts), candidates[0], *(each.known for each in candidates[1:]))
 
 
 def _range_tests(symbol: str, value: SqlValue, candidates: Sequence[SqlValue]) -> RangeTests:
@@ -266,7 +275,7 @@ def is_in(value: SqlValue, candidates: Sequence[SqlValue], rules: ComparisonRule
 
     # DuckDB copies the value for each candidate, unless it can look the value up among many constants.
     is_lookup = len(candidates) >= LOOKUP_CANDIDATES_MIN and all(each.is_constant for each in candidates)
-    facts = NO_FACTS
+    facts = _case_facts(value, candidates) if isinstance(value.sql, CaseChange) and candidates else NO_FACTS
     if value.is_repeatable or is_lookup or traced_column(value.sql)[0]:
         tests = lists(value, *candidates)
         test = tests[0] if len(tests) == 1 else any_of(tests)
@@ -364,10 +373,15 @@ def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None, *, ignores
     text = widen(value, STRING).sql
     escape_text = escape.constant if escape else ""
     facts = pattern_facts(value, like_patterns, pattern, escape_text, ignores_case)
+    sql = _like_sql(text, pattern, escape_text, ignores_case)
+    if pattern.is_constant and sql.operands[0] is text:
+        sql = Like(sql, pattern.known, escape_text, ignores_case=ignores_case)
+    return SqlValue(sql, BOOLEAN, facts=facts)
+
+
+def _like_sql(text: Sql, pattern: SqlValue, escape_text: str, ignores_case: bool) -> Sql:
     if pattern.is_constant and not ignores_case and (function := assume(_like_function, pattern.known, escape_text)):
-        return computed_value(
-            Sql("{}({}, {})", function, text, Literal(derive(str.strip, pattern.known, "%"))), BOOLEAN, facts
-        )
+        return Sql("({}({}, {}))", function, text, Literal(derive(str.strip, pattern.known, "%")))
     # DuckDB's LIKE backtracks and cannot be interrupted; its regular expressions run in linear time.
     if pattern.is_constant:
         expression: Sql = Literal(derive(_like_expression, pattern.known, escape_text))
@@ -375,7 +389,7 @@ def like(value: SqlValue, pattern: SqlValue, escape: SqlValue | None, *, ignores
         expression = _like_expression_sql(widen(pattern, STRING).sql, escape_text)
     if ignores_case:
         text, expression = Sql("lower({})", text), Sql("lower({})", expression)
-    return computed_value(Sql("regexp_full_match({}, {})", text, expression), BOOLEAN, facts)
+    return Sql("(regexp_full_match({}, {}))", text, expression)
 
 
 def _like_function(pattern: str, escape: str) -> str:

@@ -15,10 +15,10 @@ from operator import attrgetter
 from typing import Any, NamedTuple, TypeVar
 
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.common.text_patterns import TextPatterns, one_of
+from iotdb_cluster.common.text_patterns import TextPatterns, in_any_case, one_of
 from iotdb_cluster.table_sql.errors import too_complex
 from iotdb_cluster.table_sql.expressions.decimals import sortable_text
-from iotdb_cluster.table_sql.expressions.nodes import Cast
+from iotdb_cluster.table_sql.expressions.nodes import CaseChange, Cast
 from iotdb_cluster.table_sql.expressions.preimages import DoubleRounding, Step
 from iotdb_cluster.table_sql.expressions.range_tests import RangeTests
 from iotdb_cluster.table_sql.expressions.tree import (
@@ -204,10 +204,15 @@ def column_value(name: str, kind: Type) -> SqlValue:
 def pattern_facts(
     value: SqlValue, build: Callable[..., TextPatterns], text: SqlValue, *options: object
 ) -> ConditionFacts:
-    """Return the fact that a value matches `build(text, *options)`, if it is a column and the text is constant."""
-    if value.is_column and value.type in STRING_TYPES and text.is_constant and text.type in STRING_TYPES:
-        return ConditionFacts(patterns={value.name: derive(build, text.known, *options)})
-    return NO_FACTS
+    """Return the fact that a value matches `build(text, *options)`, if the text is constant.
+
+    The value must be a column, or its lower or upper case.
+    """
+    if value.type not in STRING_TYPES or not text.is_constant or text.type not in STRING_TYPES:
+        return NO_FACTS
+    if isinstance(value.sql, CaseChange) and (name := value.sql.operand.name):
+        return ConditionFacts(patterns={name: derive(in_any_case, derive(build, text.known, *options))})
+    return ConditionFacts(patterns={value.name: derive(build, text.known, *options)}) if value.is_column else NO_FACTS
 
 
 class ColumnNames:

@@ -257,8 +257,10 @@ _STRINGS = (
     SqlScalarFunction("length", (Parameter("s", (*STRING_TYPES, BLOB)),), INT32, _length,
         "Number of characters, or bytes of a BLOB. Also `char_length`.", "length(s) -> 4, 3, null",
         aliases=("char_length", "character_length"), result_size=no_size),
-    SqlScalarFunction("upper", (S,), STRING, "upper", "Converts to upper case.", "upper(s) -> 'PUMP', 'FAN', null"),
-    SqlScalarFunction("lower", (S,), STRING, "lower", "Converts to lower case.", "lower(s) -> 'pump', 'fan', null"),
+    SqlScalarFunction("upper", (S,), STRING, "upper", "Converts to upper case.", "upper(s) -> 'PUMP', 'FAN', null",
+        case="upper"),
+    SqlScalarFunction("lower", (S,), STRING, "lower", "Converts to lower case.", "lower(s) -> 'pump', 'fan', null",
+        case="lower"),
     SqlScalarFunction("trim", (S, _CHARACTERS), STRING, "trim",
         "Removes spaces, or these characters, from both ends. Also "
         "`trim([BOTH, LEADING or TRAILING] characters FROM s)`.", "trim(s, 'pn') -> 'um', 'Fa', null",

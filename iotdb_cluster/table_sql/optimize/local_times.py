@@ -54,6 +54,7 @@ def unroll_calendar_windows(plan: QueryPlan) -> None:
                 if label in parts and bins.source.size <= SOURCE_CHARS_MAX and bins.source.is_portable:
                     times = assume(_rounded, bins, scan.late("low"), scan.late("high"), plan.now)
                     faster[label] = Sql("({})", bins.unrolled_sql(*times, scan.is_time(bins.source.name)))
+                    plan.time_keys.steps[faster[label]] = bins
             node.key_sql = {name: sql.replaced(faster) for name, sql in node.key_sql.items()}
 
 
@@ -67,7 +68,7 @@ def unroll_zone_offsets(plan: QueryPlan) -> None:
             parts = set(expressions.walk())
             if not (times := {general: time for general, time in _conversions(scan, calendar) if general in parts}):
                 continue
-            first, end = assume(_searched_micros, calendar, scan.late("low"), scan.late("high"), plan.now)
+            first, end = assume(searched_micros, calendar, scan.late("low"), scan.late("high"), plan.now)
             if first < end:
                 faster = {general: _local_time(calendar, time, first, end, general) for general, time in times.items()}
                 if expressions.replaced(faster).size <= FRAGMENT_CHARS_MAX:
@@ -83,7 +84,7 @@ def _conversions(scan: ScanPlan, calendar: Calendar) -> Iterator[tuple[Sql, Sql]
         yield calendar.in_micros.local(micros_of(time, calendar).sql), time.sql
 
 
-def _searched_micros(calendar: Calendar, low: int, high: int, now: int) -> tuple[int, int]:
+def searched_micros(calendar: Calendar, low: int, high: int, now: int) -> tuple[int, int]:
     """Return the start and the exclusive end of the last years of a time range that lie between 1970 and now."""
     end = calendar.micros_of(min(high, now)) // STEP_US + 1
     return max(0, calendar.micros_of(low) // STEP_US, end - STEPS_MAX) * STEP_US, end * STEP_US

@@ -81,6 +81,7 @@ def _split_key(plan: QueryPlan, rows: TableRows, splitter: _Splitter, key: SqlVa
         return splitter.key(key)
     # Naming a period costs more than aggregating a row, so it is done after the fragment.
     splitter.key(SqlValue(period.number, INT64))
+    plan.time_keys.steps[period.number] = period.bins
     return written.with_columns({time: splitter.aggregate(Sql("min({})", ColumnRef(time)), TIMESTAMP)})
 
 

@@ -29,6 +29,7 @@ from iotdb_cluster.table_sql.optimize.reductions import aggregate_before_joins, 
 from iotdb_cluster.table_sql.optimize.small_sides import probe_small_sides
 from iotdb_cluster.table_sql.optimize.stages import run_by_devices
 from iotdb_cluster.table_sql.optimize.states import aggregate_from_states
+from iotdb_cluster.table_sql.optimize.tallies import tally_similar_rows
 from iotdb_cluster.table_sql.optimize.time_bounds import resolve_time_bounds
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 
@@ -59,8 +60,10 @@ RULES: tuple[Rule, ...] = (
     # How the plan runs. Probes keep parts of the tree, which no later rule may replace.
     probe_small_sides,
     push_neighbors,  # removes windows, which have kept conditions and probes from the scan
+    tally_similar_rows,  # copies a fragment's conditions, so no later rule may add one
     unroll_zone_offsets,
     run_by_devices,
     filter_without_engine,
     bypass_engine,
 )
+RULES_WITHOUT_TALLIES = tuple(rule for rule in RULES if rule is not tally_similar_rows)  # below cluster level 9

@@ -23,6 +23,8 @@ from iotdb_cluster.table_sql.expressions.variables import Late, LateField, deriv
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.scans.fragments import Fragment, NeighborColumn
+from iotdb_cluster.tables.scans.tally_keys import TimeGrid
+from iotdb_cluster.tables.scans.terms import Term
 from iotdb_cluster.tables.scans.value_tests import RowFilter
 
 FRAGMENT_CHARS_MAX = 65_536  # limits conditions and aggregates separately; DuckDB parses them for each run
@@ -171,6 +173,19 @@ class RowsWithNeighbors:
 
 
 @dataclass(slots=True)
+class TallyPlan:
+    """The condition, keys and aggregates of a reduction over classes of rows, and the columns of their `Tally`."""
+
+    test: Sql = EMPTY
+    group_keys: dict[str, Sql] = field(default_factory=dict)
+    aggregates: dict[str, Sql] = field(default_factory=dict)
+    keys: dict[str, Late[Term]] = field(default_factory=dict)
+    grid: TimeGrid | None = None
+    measures: dict[str, Late[Term]] = field(default_factory=dict)
+    functions: dict[str, list[str]] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
 class Reduction:
     """The results of a GROUP BY that a fragment applies per group of devices. `keys` and `aggregates` map SQL to names.
 
@@ -182,6 +197,7 @@ class Reduction:
     aggregates: dict[Sql | RowPick, str] = field(default_factory=dict)
     types: dict[str, ClientType] = field(default_factory=dict)
     sent_as_text: dict[str, str] = field(default_factory=dict)  # the DuckDB types of columns that cannot be stored
+    tally: TallyPlan | None = None
 
 
 @dataclass(slots=True)

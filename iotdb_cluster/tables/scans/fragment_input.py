@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
 from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
 from msgspec import structs
 
-from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
@@ -19,10 +21,11 @@ from iotdb_cluster.query.shard_reads.rows import groups_of, part_read, part_rows
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds, scan_cost, scan_devices, scan_shards
 from iotdb_cluster.storage.rows.name_lists import name_range
-from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, integer_array, labels_at, to_int64
+from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, integer_array, labels_at, to_arrow, to_int64
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.scans.fragments import DEVICE, FragmentRequest, Spans, deserialize_table
-from iotdb_cluster.tables.scans.row_scans import column_array, key_of, source_keys
+from iotdb_cluster.tables.scans.row_scans import key_of, source_keys, stored_column
+from iotdb_cluster.tables.scans.tallies import tally_rows
 
 # More devices are read shard by shard, so that each page is decoded once, ...
 SPANNING_DEVICES_MAX = tunable(16, tests=(1,))
@@ -39,16 +42,27 @@ class InputRegion(NamedTuple):
     high: int
 
 
-class InputSlice(NamedTuple):
-    """A batch of rows from one input region, both in storage's form and as an Arrow batch for DuckDB.
+@dataclass(frozen=True)
+class InputSlice:
+    """A batch of rows from one input region, which is converted for DuckDB when that is first needed.
 
-    `indexes` are the positions of its devices in the request.
+    `indexes` are the positions of its devices in the request. `columns` are the time and the fields among the inputs.
     """
 
     region: int
     rows: DeviceRows
     indexes: Int64Array
-    batch: pa.RecordBatch
+    columns: dict[str, Column]
+    source: FragmentInput
+
+    @cached_property
+    def batch(self) -> pa.RecordBatch:
+        return self.source.batch_of(self)
+
+    @cached_property
+    def classes(self) -> pa.RecordBatch | None:
+        """The input of the fragment's tally, or None if it has none or the rows do not suit it."""
+        return self.source.classes_of(self)
 
     def regions_after(self, regions: Sequence[InputRegion], row: int) -> list[InputRegion]:
         """Return the regions that remain unread if an ordered scan stops after this row of the slice."""
@@ -100,6 +114,7 @@ class FragmentInput:
         self._shards, self._parts, self._counters = shards, parts, counters
         fragment = self._fragment = request.fragment
         (devices,) = deserialize_table(request.devices).to_batches()
+        self._devices = devices
         numbers = [np.divmod(groups_of(part), devices.num_rows) for part in parts]
         self._spans = [request.spans[span[0]] for span, _ in numbers]
         self._indexes = [indexes for _, indexes in numbers]
@@ -170,7 +185,10 @@ class FragmentInput:
         for number, region in interruptible(enumerate(regions)):
             for rows in self._scan(region, ordered):
                 indexes = self._indexes[region.part][rows.devices + region.devices.start]
-                yield InputSlice(number, rows, indexes, self._batch(region, rows, indexes))
+                series = dict(zip(map(key_of, self._parts[region.part].measurements), rows.columns, strict=True))
+                inputs = self._fragment.stored_inputs
+                columns = {name: stored_column(column, rows.times, series) for name, column in inputs.items()}
+                yield InputSlice(number, rows, indexes, columns, self)
 
     def _scan(self, region: InputRegion, ordered: bool) -> Iterator[DeviceRows]:
         part = self._parts[region.part]
@@ -194,14 +212,19 @@ class FragmentInput:
         read.bounds = bounds
         return part_rows(read, part, scan_devices if ordered else scan_shards)
 
-    def _batch(self, region: InputRegion, rows: DeviceRows, indexes: Int64Array) -> pa.RecordBatch:
-        counts = np.diff(rows.starts)
-        columns = dict(zip(map(key_of, self._parts[region.part].measurements), rows.columns, strict=True))
-        arrays = [self._groups.of_runs(indexes, counts)]
+    def batch_of(self, piece: InputSlice) -> pa.RecordBatch:
+        counts = np.diff(piece.rows.starts)
+        arrays = [self._groups.of_runs(piece.indexes, counts)]
         arrays += [
-            labels_at(self._labels[name], indexes, counts)
+            labels_at(self._labels[name], piece.indexes, counts)
             if name in self._labels
-            else column_array(column, rows.times, columns)
+            else to_arrow(piece.columns[name], column.type)
             for name, column in self._fragment.inputs.items()
         ]
         return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
+
+    def classes_of(self, piece: InputSlice) -> pa.RecordBatch | None:
+        if not (tally := self._fragment.tally):
+            return None
+        devices = self._devices.take(integer_array(piece.indexes))
+        return tally_rows(tally, devices, np.diff(piece.rows.starts), piece.columns)

@@ -14,6 +14,7 @@ from iotdb_cluster.common.text_patterns import TextPatterns
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.arrays import ARROW_TYPES
 from iotdb_cluster.tables.catalog import Category, TableColumn
+from iotdb_cluster.tables.scans.tallies import Tally
 from iotdb_cluster.tables.scans.value_tests import RowFilter
 
 INPUT, DEVICE, TIME = "scanned", "device", "time"  # names in a fragment's SQL
@@ -89,6 +90,7 @@ class Fragment(msgspec.Struct, frozen=True, dict=True, rename={"input_fields": "
     neighbors: Neighbors | UnsetType = UNSET
     zone_rules: dict[str, bytes] | UnsetType = UNSET  # the coordinator's, for the regions in which it converts times
     patterns: dict[str, TextPatterns] | UnsetType = UNSET
+    tally: Tally | UnsetType = UNSET  # a faster way to the same result, for the rows that suit it
 
     @cached_property
     def inputs(self) -> dict[str, TableColumn]:

@@ -217,17 +217,17 @@ class RowCursor:
 
 
 def _values(column: TableColumn, pieces: list[ScannedRows]) -> pa.Array:
-    arrays = [column_array(column, piece.times, piece.columns) for piece in pieces]
+    arrays = [to_arrow(stored_column(column, piece.times, piece.columns), column.type) for piece in pieces]
     return arrays[0] if len(arrays) == 1 else pa.concat_arrays(arrays)
 
 
-def column_array(column: TableColumn, times: Int64Array, series: Mapping[FieldKey, Column]) -> pa.Array:
+def stored_column(column: TableColumn, times: Int64Array, series: Mapping[FieldKey, Column]) -> Column:
     """Return the time or a field of some rows in the column's type, or nulls if they have none of its series."""
     if column.category is Category.TIME:
-        return to_arrow(Column(column.type.stored_type, times), column.type)
+        return Column(column.type.stored_type, times)
     if not (stored := [series[key] for key in source_keys(column) if key in series]):
-        return pa.nulls(len(times), ARROW_TYPES[column.type])
-    return to_arrow(merge_series(stored, column.type.stored_type), column.type)
+        return Column.nulls(column.type.stored_type, len(times))
+    return merge_series(stored, column.type.stored_type)
 
 
 def merge_series(stored: Sequence[Column], kind: DataType) -> Column:

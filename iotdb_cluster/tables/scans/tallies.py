@@ -1,0 +1,161 @@
+"""Tallies: one row for each class of scanned rows that a fragment's keys and conditions cannot tell apart.
+
+DuckDB then computes a function of a status once for each class, instead of once for each row.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from iotdb_cluster.common.columns import Array, Column, Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.tunables import tunable
+from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.tables.arrays import integer_array, to_arrow, to_int64
+from iotdb_cluster.tables.scans.tally_keys import FEW_ROWS, CodedKey, TimeGrid, code_type, coded_times, coded_values
+from iotdb_cluster.tables.scans.terms import Term, UnsuitableRowsError, evaluate_term
+
+ROWS = "class_rows"  # the column with the number of rows of each class
+ROWS_PER_CLASS_MIN = 4  # with fewer, DuckDB is as fast on the rows themselves
+RUN_ROWS_MIN = tunable(12, tests=(1, 1_000))  # the average length from which runs of one class are added up first
+COMPARED_CLASSES_MAX = tunable(12, tests=(0,))  # this many are counted faster by a comparison for each
+
+
+class Tally(msgspec.Struct, frozen=True):
+    """A query with the result of a grouped fragment, over one row for each class of its input.
+
+    The rows of a class agree in their group of devices, their labels, the `keys` and their window of the `grid`. Its
+    row has those columns, with any time of the window, and `ROWS`. For a measure `m`, it also has `m_count` and a
+    column such as `m_sum` for each listed function, which is "sum", "min" or "max".
+    """
+
+    sql: str
+    keys: dict[str, Term]
+    grid: TimeGrid | None
+    measures: dict[str, Term]
+    functions: dict[str, list[str]]
+
+
+def tally_rows(
+    tally: Tally, devices: pa.RecordBatch, counts: Int64Array, columns: Mapping[str, Column]
+) -> pa.RecordBatch | None:
+    """Return the classes of some rows, or None if DuckDB should get the rows themselves.
+
+    `devices` has the group and then the labels of each device, to which the next `counts[i]` rows belong.
+    """
+    try:
+        with np.errstate(all="ignore"):
+            return _tally(tally, devices, counts, columns)
+    except UnsuitableRowsError:
+        return None
+
+
+def _tally(tally: Tally, devices: pa.RecordBatch, counts: Int64Array, columns: Mapping[str, Column]) -> pa.RecordBatch:
+    keys = {name: coded_values(evaluate_term(term, columns)) for name, term in interruptible(tally.keys.items())}
+    if tally.grid is not None:
+        keys[tally.grid.column] = coded_times(np.asarray(columns[tally.grid.column].values), tally.grid)
+    groups = to_int64(devices.column(0)) if devices.num_columns == 1 else np.arange(len(devices))
+    _, leaders, device_codes = np.unique(groups, return_index=True, return_inverse=True)
+    classes = _Classes(device_codes, counts, list(keys.values()))
+    device_of_class, *codes = classes.codes
+    arrays = dict(zip(devices.schema.names, devices.take(integer_array(leaders[device_of_class])).columns, strict=True))
+    arrays |= {name: _array(key.values[own]) for (name, key), own in zip(keys.items(), codes, strict=True)}
+    arrays[ROWS] = integer_array(classes.sizes)
+    for name, term in interruptible(tally.measures.items()):
+        for function, results in _measure(classes, evaluate_term(term, columns), tally.functions[name]):
+            arrays[f"{name}_{function}"] = _array(results)
+    return pa.RecordBatch.from_arrays(list(arrays.values()), names=list(arrays))
+
+
+def _array(column: Column) -> pa.Array:
+    return to_arrow(column, ClientType[column.type.name])
+
+
+class _Classes:
+    """The combinations of codes that occur in some rows: their `codes`, first the device's, and their `sizes`."""
+
+    def __init__(self, device_codes: Int64Array, counts: Int64Array, keys: Sequence[CodedKey]) -> None:
+        shape = int(device_codes.max()) + 1, *(len(key.values) for key in keys)
+        self._slot_count = math.prod(shape)
+        if self._slot_count > INT64_MAX:
+            raise UnsuitableRowsError
+        slots = device_codes.astype(code_type(self._slot_count)).repeat(counts)
+        for key in keys:
+            slots *= len(key.values)
+            slots += key.codes.astype(slots.dtype, copy=False)
+        rows = len(slots)
+        classes_max = max(FEW_ROWS, rows // ROWS_PER_CLASS_MIN)
+        self._run_starts = _long_run_starts(slots)
+        self._slots = slots if self._run_starts is None else slots[self._run_starts]
+        combinations = None
+        if self._slot_count > max(FEW_ROWS, rows):  # too many for an array of all, so those that occur are sorted
+            if len(self._slots) > classes_max:
+                raise UnsuitableRowsError
+            combinations, self._slots = np.unique(self._slots, return_inverse=True)
+            self._slot_count = len(combinations)
+        sizes = self._slot_sizes(rows)
+        self._used = np.flatnonzero(sizes)
+        if len(self._used) > classes_max:
+            raise UnsuitableRowsError
+        self.sizes = sizes[self._used]
+        self.codes = np.unravel_index(self._used if combinations is None else combinations, shape)
+
+    def _slot_sizes(self, rows: int) -> Int64Array:
+        if self._run_starts is not None:
+            return self._by_slot(np.add, np.diff(self._run_starts, append=rows), 0)
+        if self._slot_count <= COMPARED_CLASSES_MAX:
+            return np.array([np.count_nonzero(self._slots == slot) for slot in range(self._slot_count)])
+        self._slots = self._slots.astype(np.intp, copy=False)
+        return np.bincount(self._slots)
+
+    def _by_slot(self, function: np.ufunc, values: Array, neutral: float) -> Array:
+        self._slots = self._slots.astype(np.intp, copy=False)
+        results = np.full(self._slot_count, neutral, values.dtype)
+        function.at(results, self._slots, values)
+        return results
+
+    def reduce(self, function: np.ufunc, values: Array, neutral: float) -> Array:
+        """Combine the values of each class with a function, for which the `neutral` value changes no result."""
+        values = values if self._run_starts is None else function.reduceat(values, self._run_starts)
+        return self._by_slot(function, values, neutral)[self._used]
+
+
+def _long_run_starts(slots: Array) -> Int64Array | None:
+    """Return where each run of equal numbers starts, or None if the runs are short."""
+    is_start = np.ones(len(slots), np.bool_)
+    np.not_equal(slots[1:], slots[:-1], out=is_start[1:])
+    return np.flatnonzero(is_start) if RUN_ROWS_MIN * np.count_nonzero(is_start) <= len(slots) else None
+
+
+# Each function with its neutral value. NaN is greater than all numbers, as in DuckDB.
+_FUNCTIONS: dict[DataType, dict[str, tuple[Any, float]]] = {
+    DataType.INT64: {"sum": (np.add, 0), "min": (np.minimum, INT64_MAX), "max": (np.maximum, INT64_MIN)},
+    DataType.DOUBLE: {"sum": (np.add, 0.0), "min": (np.fmin, math.nan), "max": (np.maximum, -math.inf)},
+}
+
+
+def _measure(classes: _Classes, column: Column, functions: Sequence[str]) -> Iterator[tuple[str, Column]]:
+    """Yield the count of a column's values in each class, and then the result of each function."""
+    counts = classes.sizes if column.valid is None else classes.reduce(np.add, column.valid.astype(np.int64), 0)
+    yield "count", Column(DataType.INT64, counts)
+    kind = DataType.DOUBLE if column.type in (DataType.FLOAT, DataType.DOUBLE) else DataType.INT64
+    for name in functions:
+        function, neutral = _FUNCTIONS[kind][name]
+        values = np.asarray(column.values, kind.dtype)
+        values = values if column.valid is None else np.where(column.valid, values, neutral)
+        if name == "sum" and kind is DataType.INT64 and _may_overflow(values):
+            raise UnsuitableRowsError
+        if name == "min" and kind is DataType.DOUBLE:
+            values = values * 1.0  # `fmin` need not skip a signaling NaN, which this makes quiet
+        yield name, Column(kind, classes.reduce(function, values, neutral), counts > 0)
+
+
+def _may_overflow(integers: Int64Array) -> bool:
+    return max(-int(integers.min()), int(integers.max())) * len(integers) > INT64_MAX
