@@ -28,6 +28,8 @@ T = TypeVar("T")
 
 _PADDED_GATHER_BYTES_MIN = 32_768
 LONG_STRING_BYTES = 64  # bytes; longer strings are copied one by one, as an index per byte takes 8 times their memory
+SIZED_CODES_MAX = 1 << 14  # the size of more short strings from a dictionary is estimated, ...
+SIZE_SAMPLE_STEP = 61  # ... from cells at this distance
 _LOW_BYTES = np.array([(1 << 8 * size) - 1 for size in range(9)], np.uint64)  # masks, by the bytes that they keep
 
 
@@ -71,7 +73,7 @@ class TextColumn:
 
     @property
     def nbytes(self) -> int:
-        return int(self.offsets[-1] - self.offsets[0]) + self.offsets.nbytes
+        return self.offsets.item(-1) - self.offsets.item(0) + self.offsets.nbytes
 
     @overload
     def __getitem__(self, index: int) -> bytes: ...
@@ -189,9 +191,11 @@ class DictionaryText(TextColumn):
 
     @property
     def nbytes(self) -> int:
-        """The memory of the expanded column."""
+        """The memory of the expanded column. For many short strings it is estimated: counting costs as much as decoding."""
         if self._size is None:
-            self._size = int(self.lengths.sum()) + 8 * (len(self) + 1)
+            lengths = self.dictionary.lengths
+            step = SIZE_SAMPLE_STEP if len(self) > SIZED_CODES_MAX and lengths.max() <= LONG_STRING_BYTES else 1
+            self._size = step * int(lengths.take(self.codes[::step]).sum()) + 8 * (len(self) + 1)
         return self._size
 
     @overload
@@ -230,18 +234,20 @@ def coded_text(dictionary: TextColumn, codes: Array) -> TextColumn:
 
 def _concat_text(parts: Sequence[TextColumn]) -> TextColumn:
     """Concatenate strings, as codes if nearly all have a dictionary. Any other part serves as its own dictionary."""
-    dictionaries = [part.dictionary if isinstance(part, DictionaryText) else part for part in parts]
+    own = [part.dictionary if isinstance(part, DictionaryText) else part for part in parts]
+    is_coded = DictionaryText in map(type, parts)
+    dictionaries = list(dict.fromkeys(own)) if is_coded else own  # pages with the same strings share one object
     joined = TextColumn(
         offsets_of(np.concatenate([part.lengths for part in dictionaries])),
         b"".join(part.packed() for part in dictionaries),
     )
-    if DictionaryText not in map(type, parts):
+    if not is_coded:
         return joined
-    firsts = accumulate(map(len, dictionaries), initial=0)
-    codes = [
-        (part.codes if isinstance(part, DictionaryText) else np.arange(len(part), dtype=np.int32)) + first
-        for part, first in zip(parts, firsts, strict=False)
-    ]
+    firsts = dict(zip(dictionaries, accumulate(map(len, dictionaries), initial=0), strict=False))
+    codes = []
+    for part, dictionary in zip(parts, own, strict=True):
+        numbers = part.codes if isinstance(part, DictionaryText) else np.arange(len(part), dtype=np.int32)
+        codes.append(numbers + firsts[dictionary] if firsts[dictionary] else numbers)
     return coded_text(joined, np.concatenate(codes))
 
 

@@ -11,6 +11,7 @@ import struct
 
 import numpy as np
 
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.columns import Int64Array, TextColumn, coded_text, offsets_of
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.tunables import tunable
@@ -24,6 +25,8 @@ TEXT_BYTES_MAX = 1 << 31  # decoded size of one page
 DICTIONARY_CELLS_MIN = tunable(64, tiny_pages=2)
 DICTIONARY_BYTES_MAX = 8 << 20  # larger pages get no dictionary: building one takes 40 times their size
 DICTIONARY_SAMPLE = 256  # evenly spaced cells; no dictionary is built if more than half are distinct
+SHARED_DICTIONARY_BYTES_MAX = 1_024  # pages with the same dictionary of at most this size share its decoded form
+SHARED_DICTIONARIES_MAX = 256
 HASH_FACTOR = np.uint64(0x9E3779B97F4A7C15)
 
 
@@ -88,11 +91,13 @@ def _column(lengths: Int64Array, data: bytes, start: int) -> TextColumn:
     return TextColumn(offsets, memoryview(data)[start:])
 
 
-def _decode_plain(codec: int, version: int, data: bytes, count: int) -> TextColumn:
-    plain = decode_bytes(codec, version, data, TEXT_BYTES_MAX)
+def _plain_column(plain: bytes, count: int) -> TextColumn:
     if len(plain) < 4 * count:
         raise CorruptData(f"a page of {count} strings holds {len(plain)} bytes")
     return _column(np.frombuffer(plain, "<u4", count).astype(np.int64), plain, 4 * count)
+
+
+_shared_dictionary = cached("page_dictionaries", SHARED_DICTIONARIES_MAX)(_plain_column)
 
 
 def _decode_packed(data: bytes, count: int) -> TextColumn:
@@ -110,7 +115,9 @@ def take_dictionary(data: bytes) -> tuple[TextColumn, int]:
     if len(data) < 4:
         raise CorruptData(f"a dictionary of {len(data)} bytes")
     codec, version, inner, offset = take_nested(data, 4)
-    return _decode_plain(codec, version, inner, int.from_bytes(data[:4], "little")), offset
+    plain = decode_bytes(codec, version, inner, TEXT_BYTES_MAX)
+    decode = _shared_dictionary if len(plain) <= SHARED_DICTIONARY_BYTES_MAX else _plain_column
+    return decode(plain, int.from_bytes(data[:4], "little")), offset
 
 
 def _decode_dictionary(data: bytes, count: int) -> TextColumn:
@@ -118,7 +125,7 @@ def _decode_dictionary(data: bytes, count: int) -> TextColumn:
     size = len(dictionary)
     codec, version, inner, end = take_nested(data, offset)
     numbers = decode_numbers(INT32, codec, version, inner, count)
-    if end != len(data) or not size or int(numbers.min()) < 0 or int(numbers.max()) >= size:
+    if end != len(data) or int(numbers.view(np.uint32).max()) >= size:  # a negative index is large without its sign
         raise CorruptData(f"a page of {count} strings has a dictionary of {size} that does not fit")
     if count * dictionary.nbytes > TEXT_BYTES_MAX and int(dictionary.lengths[numbers].sum()) > TEXT_BYTES_MAX:
         raise CorruptData(f"a page of {count} strings declares more than {TEXT_BYTES_MAX} bytes")
@@ -128,7 +135,7 @@ def _decode_dictionary(data: bytes, count: int) -> TextColumn:
 def decode_strings(codec: int, version: int, data: bytes, count: int) -> TextColumn:
     """Decode a page of exactly `count` strings. Raises CorruptData if it is malformed."""
     if codec not in (Codec.TEXTS, Codec.DICTIONARY):
-        return _decode_plain(codec, version, data, count)
+        return _plain_column(decode_bytes(codec, version, data, TEXT_BYTES_MAX), count)
     if version != CODEC_VERSION:
         raise CorruptData(f"a page has unsupported codec version {version} (supported: {CODEC_VERSION})")
     return _decode_packed(data, count) if codec == Codec.TEXTS else _decode_dictionary(data, count)

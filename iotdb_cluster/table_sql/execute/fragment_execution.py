@@ -224,18 +224,23 @@ class _Runs:
         return self._fragment.is_grouped and self._run_rows > 1 and self._held.size > 2 * self._bytes_max
 
     @property
-    def _may_tally(self) -> bool:
-        """Whether runs may use a tally. They then end only between slices."""
+    def _keeps_slices_whole(self) -> bool:
+        """Whether a run must end between slices, so that the next one may use the tally."""
         return bool(self._fragment.tally) and not (self._is_paged or self._is_sampling)
 
     def _tallied_query(self) -> tuple[str, EngineInput] | None:
         """Return the query and the input of a run over classes of rows, if the next slice suits that."""
         tally = self._fragment.tally
         piece = self._slice
-        if not (tally and self._may_tally) or piece is None or self._offset:
+        if not tally or self._is_paged or piece is None or self._offset:
             return None
         if len(piece.rows) < TALLIED_ROWS_MIN or piece.classes is None:
             return None
+        if self._is_sampling:
+            if ROWS_PER_GROUP_MIN * len(piece.classes) > len(piece.rows):
+                return None
+            self._is_sampling = False  # no class is divided among groups, so the slice has served as the sample
+            self._run_rows = RUN_ROWS_FIRST
         return tally.sql, EngineInput(piece.classes.schema, self._class_batches, is_large=True)
 
     def _class_batches(self) -> Iterator[pa.RecordBatch]:
@@ -258,7 +263,7 @@ class _Runs:
         missing = self._run_rows
         while missing > 0 and not self.is_finished and (piece := self._slice) is not None:
             count = len(piece.rows) - self._offset
-            count = count if self._may_tally else min(count, missing)
+            count = count if self._keeps_slices_whole else min(count, missing)
             if self._is_paged:
                 count = min(count, max(1, len(piece.rows) * self._bytes_max // piece.batch.get_total_buffer_size()))
             runs = DeviceRuns(piece.batch, piece.indexes, np.diff(piece.rows.starts)).slice(self._offset, count)
