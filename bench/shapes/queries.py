@@ -85,6 +85,8 @@ def _events(sql: Dialect, run: int) -> dict[str, str]:
     return {
         "by_serial": f"{rows} WHERE serial = 'SN10{run}7919'",
         "search": f"count(*) FROM $ WHERE message LIKE '%step {run} timed out%'",
+        "search_any_case": f"count(*) FROM $ WHERE lower(message) LIKE '%gap of step {run} timed out%'",
+        "by_level": f"level, count(*) FROM $ WHERE {recent} GROUP BY 1",
         "top_codes": f"code, count(*) AS n {warnings} GROUP BY 1 ORDER BY n DESC, code LIMIT 10",
         "parts_daily": f"{sql.window(DAY)} AS d, count(DISTINCT serial) FROM $ WHERE {recent} GROUP BY 1",
         "newest_warnings": f"{rows} WHERE level = 'warning' ORDER BY {time} DESC LIMIT 10{run}",

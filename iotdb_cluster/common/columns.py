@@ -17,6 +17,7 @@ from typing import Any, TypeAlias, TypeVar, overload
 import numpy as np
 import numpy.typing as npt
 
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.value_types import ClientType, DataType
 
 Array: TypeAlias = npt.NDArray[Any]
@@ -28,8 +29,10 @@ T = TypeVar("T")
 
 _PADDED_GATHER_BYTES_MIN = 32_768
 LONG_STRING_BYTES = 64  # bytes; longer strings are copied one by one, as an index per byte takes 8 times their memory
-SIZED_CODES_MAX = 1 << 14  # the size of more short strings from a dictionary is estimated, ...
+SIZED_CODES_MAX = 4_096  # the size of more short strings from a dictionary is estimated, ...
 SIZE_SAMPLE_STEP = 61  # ... from cells at this distance
+SHARED_DICTIONARY_BYTES_MAX = 1_024  # pages with the same dictionary of at most this size share one object
+SHARED_DICTIONARIES_MAX = 256
 _LOW_BYTES = np.array([(1 << 8 * size) - 1 for size in range(9)], np.uint64)  # masks, by the bytes that they keep
 
 
@@ -191,7 +194,9 @@ class DictionaryText(TextColumn):
 
     @property
     def nbytes(self) -> int:
-        """The memory of the expanded column. For many short strings it is estimated: counting costs as much as decoding."""
+        """The memory of the expanded column. It is estimated for many short strings, which are slow to count."""
+        if self._expanded is not None:
+            return self._expanded.nbytes
         if self._size is None:
             lengths = self.dictionary.lengths
             step = SIZE_SAMPLE_STEP if len(self) > SIZED_CODES_MAX and lengths.max() <= LONG_STRING_BYTES else 1
@@ -232,6 +237,14 @@ def coded_text(dictionary: TextColumn, codes: Array) -> TextColumn:
     return DictionaryText(dictionary, codes) if dictionary.nbytes <= 4 * len(codes) else dictionary[codes]
 
 
+def _with_empty(dictionary: TextColumn) -> TextColumn:
+    """Return a dictionary with an empty string at its end, for the cells that are null."""
+    return TextColumn(np.append(dictionary.offsets, dictionary.offsets[-1]), dictionary.data)
+
+
+_shared_with_empty = cached(None, SHARED_DICTIONARIES_MAX)(_with_empty)
+
+
 def _concat_text(parts: Sequence[TextColumn]) -> TextColumn:
     """Concatenate strings, as codes if nearly all have a dictionary. Any other part serves as its own dictionary."""
     own = [part.dictionary if isinstance(part, DictionaryText) else part for part in parts]
@@ -239,14 +252,16 @@ def _concat_text(parts: Sequence[TextColumn]) -> TextColumn:
     dictionaries = list(dict.fromkeys(own)) if is_coded else own  # pages with the same strings share one object
     joined = TextColumn(
         offsets_of(np.concatenate([part.lengths for part in dictionaries])),
-        b"".join(part.packed() for part in dictionaries),
+        b"".join(memoryview(part.data)[part.offsets.item(0) : part.offsets.item(-1)] for part in dictionaries),
     )
     if not is_coded:
         return joined
     firsts = dict(zip(dictionaries, accumulate(map(len, dictionaries), initial=0), strict=False))
+    code_type = np.min_scalar_type(len(joined))
     codes = []
     for part, dictionary in zip(parts, own, strict=True):
-        numbers = part.codes if isinstance(part, DictionaryText) else np.arange(len(part), dtype=np.int32)
+        numbers = part.codes if isinstance(part, DictionaryText) else np.arange(len(part))
+        numbers = numbers.astype(code_type, copy=False)
         codes.append(numbers + firsts[dictionary] if firsts[dictionary] else numbers)
     return coded_text(joined, np.concatenate(codes))
 
@@ -303,10 +318,11 @@ def spread(values: Values, indexes: Array, count: int) -> Values: ...
 def spread(values: Values, indexes: Array, count: int) -> Values:
     """Return `count` cells with `values` at the ascending `indexes`. The other cells are arbitrary."""
     if isinstance(values, DictionaryText):
-        codes = np.full(count, len(values.dictionary), np.int32)  # an empty string, which is added
+        size = len(values.dictionary)
+        codes = np.full(count, size, np.promote_types(values.codes.dtype, np.min_scalar_type(size)))
         codes[indexes] = values.codes
-        offsets = values.dictionary.offsets
-        return coded_text(TextColumn(np.append(offsets, offsets[-1]), values.dictionary.data), codes)
+        is_shared = max(size, len(values.dictionary.data)) <= SHARED_DICTIONARY_BYTES_MAX
+        return coded_text((_shared_with_empty if is_shared else _with_empty)(values.dictionary), codes)
     if isinstance(values, TextColumn):
         lengths = np.zeros(count, np.int64)
         lengths[indexes] = values.lengths

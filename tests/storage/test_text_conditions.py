@@ -27,8 +27,10 @@ from iotdb_cluster.storage import (
     scan_shards,
 )
 from iotdb_cluster.storage.chunk import index, layout, page_filters
-from iotdb_cluster.storage.codecs.ids import Codec
+from iotdb_cluster.storage.codecs.compression import encode_bytes
+from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, pack_nested, take_nested
 from iotdb_cluster.storage.codecs.string_hashes import string_hashes
+from iotdb_cluster.storage.codecs.strings import decode_strings, encode_strings, take_dictionary
 from iotdb_cluster.storage.disk.verification import verify_chunk_file
 from iotdb_cluster.storage.read import rare_values, text_matching
 from iotdb_cluster.storage.read.text_matching import may_match
@@ -100,6 +102,33 @@ def test_dictionary_text_keeps_its_codes_and_equals_the_expanded_strings() -> No
     assert type(coded[:2]) is TextColumn
 
 
+def status_page(distinct: int, *, byte_codes: bool) -> tuple[list[bytes], bytes]:
+    cells = [b"status %d" % (row // 9 % distinct if row < 9 * distinct else 0) for row in range(8_192)]
+    codec, data = encode_strings(TextColumn.of(cells), 3, byte_codes=byte_codes)
+    assert codec == Codec.DICTIONARY
+    return cells, data
+
+
+@pytest.mark.parametrize("byte_codes", [False, True])
+@pytest.mark.parametrize("distinct", [1, 3, 255, 256, 257])
+def test_codes_keep_their_strings_when_nulls_and_other_pages_widen_them(distinct: int, byte_codes: bool) -> None:
+    cells, data = status_page(distinct, byte_codes=byte_codes)
+    has_bytes = take_nested(data, take_dictionary(data)[1])[0] in (Codec.LZ4, Codec.ZSTD)
+    assert has_bytes == (byte_codes and distinct <= 256)
+    page = decode_strings(Codec.DICTIONARY, CODEC_VERSION, data, len(cells))
+    with_null = spread(page, np.arange(1, len(cells) + 1), len(cells) + 1)
+    joined = concat_values([page, TextColumn.of([b"x"]), with_null, page])
+    assert joined.tolist() == [*cells, b"x", b"", *cells, *cells]
+
+
+@pytest.mark.parametrize("codes", [bytes(8_191), bytes(8_193), bytes(8_191) + b"\3"], ids=["few", "many", "large"])
+def test_byte_codes_that_do_not_fit_their_page_are_corrupt(codes: bytes) -> None:
+    cells, data = status_page(3, byte_codes=True)
+    changed = data[: take_dictionary(data)[1]] + pack_nested(encode_bytes(codes, 3))
+    with pytest.raises(CorruptData):
+        decode_strings(Codec.DICTIONARY, CODEC_VERSION, changed, len(cells))
+
+
 class TextHistory(History):
     """A store whose rows have a serial number."""
 
@@ -169,6 +198,17 @@ def test_an_index_of_rare_strings_serves_only_its_own_patterns(serials: TextHist
     serials.flush()
     for time in (*range(500, 510), 500):
         assert list(serials.search(one_of([f"SN-1-{time}"]))[0]) == [(1, time)]
+
+
+@pytest.mark.parametrize("version", [4, 5])
+def test_only_files_of_version_5_have_byte_codes(version: int) -> None:
+    history = TextHistory()
+    history.store.file_version = version
+    history.write_text([(n, t, f"status {n}", 1.0) for t in range(500) for n in range(3)])
+    with patch("iotdb_cluster.storage.codecs.pages.encode_strings", wraps=encode_strings) as encoded:
+        history.flush()
+    assert {call.kwargs["byte_codes"] for call in encoded.call_args_list} == {version == 5}
+    assert len(history.search(one_of(["status 1"]))[0]) == 500
 
 
 def test_a_lookup_decodes_few_pages_and_finds_every_string(serials: TextHistory) -> None:

@@ -289,7 +289,7 @@ def fragment_results(scan):
 def classes_of(fragment, table):
     columns = {name: from_arrow(table[name], column.type) for name, column in fragment.stored_inputs.items()}
     (devices,) = table.drop_columns(list(columns)).to_batches()
-    return tally_rows(fragment.tally, devices, np.ones(len(table), np.int64), columns)
+    return tally_rows(fragment.tally, devices, np.arange(len(table)), np.ones(len(table), np.int64), columns)
 
 
 def neighbor_results(scan, rows, schema):

@@ -33,6 +33,12 @@ s = 'ok' OR s LIKE '%ß%'
 strpos(s, 'of') > 0
 1 <= position('ö' IN s)
 strpos(s, 'b') <> 0
+upper(s) LIKE 'O%'
+lower(s) LIKE '%k'
+lower(s) = 'ok'
+upper(s) IN ('OK', 'GRÖSSE')
+lower(s) ~ 'grö'
+strpos(upper(s), 'OF') > 0
 """.strip().splitlines()
 NOT_PUSHED = r"""
 s NOT LIKE '50%'
@@ -46,7 +52,11 @@ strpos(s, 'k') < 2
 strpos(s, '') > 0
 NOT starts_with(s, 'a')
 starts_with('okay', s)
-upper(s) LIKE 'O%'
+upper(s) NOT LIKE 'O%'
+lower(s) <> 'ok'
+lower(s) IN ('ok', s)
+lower(s || 'k') LIKE '%kk'
+lower(s) LIKE 'ö%'
 coalesce(s, 'ok') = 'ok'
 """.strip().splitlines()
 

@@ -67,6 +67,7 @@ class MultiDeviceWriter:
         density: float,
         text_pages: TextPages,
         long_pages: LongPages,
+        byte_codes: bool,
     ) -> None:
         """Start an empty group. Without `statistics`, it is written in the format of file version 3."""
         self._statistics = statistics
@@ -84,7 +85,9 @@ class MultiDeviceWriter:
         self._keys = keys
         self._level = level
         self._time_encoder = PageEncoder(DataType.INT64, level)
-        self._encoders = [PageEncoder(kind, level, hints, name, fast=True) for name, kind in keys]
+        self._encoders = [
+            PageEncoder(kind, level, hints, name, fast=True, byte_codes=byte_codes) for name, kind in keys
+        ]
         self._devices: list[Int64Array] = []
         self._counts: list[Int64Array] = []
         self._bounds: list[int] = []

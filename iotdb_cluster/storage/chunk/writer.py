@@ -122,6 +122,7 @@ class ChunkWriter:
                     density,
                     self.text_pages,
                     self._long_pages,
+                    byte_codes=self.version >= layout.SUMMARIES_VERSION,
                 )
             if isinstance(piece, StoredDevices):
                 yield from group.copy(piece)

@@ -90,16 +90,24 @@ class PageEncoder:
     """Encodes the pages of one column at a pcodec level, reusing the choice of codec between pages."""
 
     def __init__(
-        self, kind: DataType, level: int, hints: EncodingHints | None = None, name: str = "", *, fast: bool = False
+        self,
+        kind: DataType,
+        level: int,
+        hints: EncodingHints | None = None,
+        name: str = "",
+        *,
+        fast: bool = False,
+        byte_codes: bool = False,
     ) -> None:
         self._kind = kind
+        self._byte_codes = byte_codes
         self._level = level
         self._numbers = (FastNumberEncoder if fast else NumberEncoder)(level, hints, name)
 
     def encode(self, values: Values) -> Encoded:
         """Encode one page. `values` must be non-empty, contiguous and in native byte order."""
         if isinstance(values, TextColumn):
-            return encode_strings(values, self._level)
+            return encode_strings(values, self._level, byte_codes=self._byte_codes)
         if self._kind is DataType.BOOLEAN:
             return encode_bits(values, self._level)
         return self._numbers.encode(values)

@@ -12,7 +12,15 @@ import struct
 import numpy as np
 
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import Int64Array, TextColumn, coded_text, offsets_of
+from iotdb_cluster.common.columns import (
+    SHARED_DICTIONARIES_MAX,
+    SHARED_DICTIONARY_BYTES_MAX,
+    Array,
+    Int64Array,
+    TextColumn,
+    coded_text,
+    offsets_of,
+)
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL, decode_bytes, encode_bytes
@@ -25,16 +33,19 @@ TEXT_BYTES_MAX = 1 << 31  # decoded size of one page
 DICTIONARY_CELLS_MIN = tunable(64, tiny_pages=2)
 DICTIONARY_BYTES_MAX = 8 << 20  # larger pages get no dictionary: building one takes 40 times their size
 DICTIONARY_SAMPLE = 256  # evenly spaced cells; no dictionary is built if more than half are distinct
-SHARED_DICTIONARY_BYTES_MAX = 1_024  # pages with the same dictionary of at most this size share its decoded form
-SHARED_DICTIONARIES_MAX = 256
+BYTE_CODES_MAX = 256  # the indexes into a dictionary of this size can be compressed bytes, which decode faster, ...
+BYTE_CODES_SHARE_MAX = 1 / 3  # ... if they shrink to this share
 HASH_FACTOR = np.uint64(0x9E3779B97F4A7C15)
 
 
-def encode_strings(strings: TextColumn, level: int) -> Encoded:
-    """Encode a non-empty page of strings. `level` is the pcodec compression level."""
+def encode_strings(strings: TextColumn, level: int, *, byte_codes: bool = False) -> Encoded:
+    """Encode a non-empty page of strings. `level` is the pcodec compression level.
+
+    `byte_codes` allows a form of dictionary pages that only files of version 5 may have.
+    """
     data = strings.packed()
     lengths = strings.lengths
-    best: Encoded | None = _encode_dictionary(strings, data, level)
+    best: Encoded | None = _encode_dictionary(strings, data, level, byte_codes)
     if best is not None and level < THOROUGH_LEVEL:
         return best
     if 4 * len(strings) + len(data) < PACKED_BYTES_MIN:
@@ -47,7 +58,7 @@ def encode_strings(strings: TextColumn, level: int) -> Encoded:
     return plain if best is None or len(plain[1]) <= len(best[1]) else best
 
 
-def _encode_dictionary(strings: TextColumn, data: bytes, level: int) -> Encoded | None:
+def _encode_dictionary(strings: TextColumn, data: bytes, level: int, byte_codes: bool) -> Encoded | None:
     """Dictionary-encode a page of strings. Return None if too few strings repeat."""
     count = len(strings)
     if count < DICTIONARY_CELLS_MIN or len(data) > DICTIONARY_BYTES_MAX:
@@ -64,10 +75,25 @@ def _encode_dictionary(strings: TextColumn, data: bytes, level: int) -> Encoded 
     decoded = dictionary[numbers]
     if decoded.packed() != data or not np.array_equal(decoded.lengths, strings.lengths):
         return None
-    coded = NumberEncoder(level).encode(numbers)
+    coded = _encode_codes(numbers, level, byte_codes and len(dictionary) <= BYTE_CODES_MAX)
     inner = encode_bytes(dictionary.lengths.astype("<u4").tobytes() + dictionary.packed(), level)
     packed = struct.pack("<I", len(dictionary)) + pack_nested(inner) + pack_nested(coded)
     return (Codec.DICTIONARY, packed) if len(packed) < 4 * count + len(data) else None
+
+
+def _encode_codes(codes: Array, level: int, may_be_bytes: bool) -> Encoded:
+    if may_be_bytes:
+        codec, data = encode_bytes(codes.astype(np.uint8).tobytes(), level)
+        if len(data) <= BYTE_CODES_SHARE_MAX * len(codes):
+            return codec, data
+    return NumberEncoder(level).encode(codes)
+
+
+def _decode_codes(codec: int, version: int, data: bytes, count: int) -> Array:
+    """Decode the indexes of a dictionary page as unsigned numbers, so that a negative one is out of range."""
+    if codec in (Codec.LZ4, Codec.ZSTD):
+        return np.frombuffer(decode_bytes(codec, version, data, count), np.uint8)
+    return decode_numbers(INT32, codec, version, data, count).view(np.uint32)
 
 
 def _hashes(strings: TextColumn, data: bytes) -> Int64Array:
@@ -124,8 +150,8 @@ def _decode_dictionary(data: bytes, count: int) -> TextColumn:
     dictionary, offset = take_dictionary(data)
     size = len(dictionary)
     codec, version, inner, end = take_nested(data, offset)
-    numbers = decode_numbers(INT32, codec, version, inner, count)
-    if end != len(data) or int(numbers.view(np.uint32).max()) >= size:  # a negative index is large without its sign
+    numbers = _decode_codes(codec, version, inner, count)
+    if end != len(data) or len(numbers) != count or not count or int(numbers.max()) >= size:
         raise CorruptData(f"a page of {count} strings has a dictionary of {size} that does not fit")
     if count * dictionary.nbytes > TEXT_BYTES_MAX and int(dictionary.lengths[numbers].sum()) > TEXT_BYTES_MAX:
         raise CorruptData(f"a page of {count} strings declares more than {TEXT_BYTES_MAX} bytes")

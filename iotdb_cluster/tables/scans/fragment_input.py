@@ -30,6 +30,7 @@ from iotdb_cluster.tables.scans.tallies import tally_rows
 # More devices are read shard by shard, so that each page is decoded once, ...
 SPANNING_DEVICES_MAX = tunable(16, tests=(1,))
 SPANNED_BYTES_MAX = MIB  # ... unless the shards share their pages, or their files are this small together
+TALLIED_TEXT_SLICES = 3  # read at once: slices are sized by their strings, of which a tally mostly holds only codes
 MEMTABLE_COMPRESSION = 16  # the usual size of a memtable, relative to its file
 
 
@@ -210,6 +211,9 @@ class FragmentInput:
         read.with_times = any(column.category is Category.TIME for column in self._fragment.inputs.values())
         read.presence_only = [number for number, item in enumerate(part.measurements) if key_of(item) not in decoded]
         read.bounds = bounds
+        has_strings = any(not column.type.stored_type.width for column in self._fragment.stored_inputs.values())
+        if self._fragment.tally and has_strings and not ordered:
+            read.slice_cells *= TALLIED_TEXT_SLICES
         return part_rows(read, part, scan_devices if ordered else scan_shards)
 
     def batch_of(self, piece: InputSlice) -> pa.RecordBatch:
@@ -226,5 +230,4 @@ class FragmentInput:
     def classes_of(self, piece: InputSlice) -> pa.RecordBatch | None:
         if not (tally := self._fragment.tally):
             return None
-        devices = self._devices.take(integer_array(piece.indexes))
-        return tally_rows(tally, devices, np.diff(piece.rows.starts), piece.columns)
+        return tally_rows(tally, self._devices, piece.indexes, np.diff(piece.rows.starts), piece.columns)

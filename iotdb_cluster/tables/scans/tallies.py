@@ -18,6 +18,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.tables.arrays import integer_array, to_arrow, to_int64
 from iotdb_cluster.tables.scans.tally_keys import FEW_ROWS, CodedKey, TimeGrid, code_type, coded_times, coded_values
 from iotdb_cluster.tables.scans.terms import Term, UnsuitableRowsError, evaluate_term
@@ -44,28 +45,33 @@ class Tally(msgspec.Struct, frozen=True):
 
 
 def tally_rows(
-    tally: Tally, devices: pa.RecordBatch, counts: Int64Array, columns: Mapping[str, Column]
+    tally: Tally, devices: pa.RecordBatch, indexes: Int64Array, counts: Int64Array, columns: Mapping[str, Column]
 ) -> pa.RecordBatch | None:
     """Return the classes of some rows, or None if DuckDB should get the rows themselves.
 
-    `devices` has the group and then the labels of each device, to which the next `counts[i]` rows belong.
+    `devices` has the group and then the labels of each device. The next `counts[i]` rows belong to `indexes[i]`.
     """
     try:
         with np.errstate(all="ignore"):
-            return _tally(tally, devices, counts, columns)
+            return _tally(tally, devices, indexes, counts, columns)
     except UnsuitableRowsError:
         return None
 
 
-def _tally(tally: Tally, devices: pa.RecordBatch, counts: Int64Array, columns: Mapping[str, Column]) -> pa.RecordBatch:
+def _tally(
+    tally: Tally, devices: pa.RecordBatch, indexes: Int64Array, counts: Int64Array, columns: Mapping[str, Column]
+) -> pa.RecordBatch:
     keys = {name: coded_values(evaluate_term(term, columns)) for name, term in interruptible(tally.keys.items())}
     if tally.grid is not None:
         keys[tally.grid.column] = coded_times(np.asarray(columns[tally.grid.column].values), tally.grid)
-    groups = to_int64(devices.column(0)) if devices.num_columns == 1 else np.arange(len(devices))
-    _, leaders, device_codes = np.unique(groups, return_index=True, return_inverse=True)
-    classes = _Classes(device_codes, counts, list(keys.values()))
-    device_of_class, *codes = classes.codes
-    arrays = dict(zip(devices.schema.names, devices.take(integer_array(leaders[device_of_class])).columns, strict=True))
+    has_labels = devices.num_columns > 1
+    owners = indexes if has_labels else to_int64(devices.column(0))[indexes]  # of the rows: devices, or their groups
+    distinct = np.sort(owners)
+    distinct = distinct[run_starts(distinct)]
+    classes = _Classes(distinct.searchsorted(owners), counts, list(keys.values()))
+    owner_codes, *codes = classes.codes
+    owner = integer_array(distinct[owner_codes])
+    arrays = dict(zip(devices.schema.names, devices.take(owner).columns if has_labels else [owner], strict=True))
     arrays |= {name: _array(key.values[own]) for (name, key), own in zip(keys.items(), codes, strict=True)}
     arrays[ROWS] = integer_array(classes.sizes)
     for name, term in interruptible(tally.measures.items()):
@@ -86,7 +92,8 @@ class _Classes:
         self._slot_count = math.prod(shape)
         if self._slot_count > INT64_MAX:
             raise UnsuitableRowsError
-        slots = device_codes.astype(code_type(self._slot_count)).repeat(counts)
+        slot_type = code_type(self._slot_count)
+        slots = device_codes.astype(slot_type).repeat(counts) if shape[0] > 1 else np.zeros(counts.sum(), slot_type)
         for key in keys:
             slots *= len(key.values)
             slots += key.codes.astype(slots.dtype, copy=False)

@@ -14,6 +14,7 @@ from iotdb_cluster.tables.arrays import column_of, to_arrow
 from iotdb_cluster.tables.scans.terms import UnsuitableRowsError
 
 FEW_ROWS = tunable(4_096, tests=(4,))  # so few are tallied even if all differ, which is cheaper than changing the query
+UNMERGED_STRINGS_MAX = tunable(16, tests=(0,))  # repeats in so small a dictionary only add a few classes
 TIME_MAX = 1 << 61  # differences of smaller times and widths cannot overflow
 
 
@@ -29,7 +30,7 @@ class TimeGrid(msgspec.Struct, frozen=True):
 
 
 class CodedKey(NamedTuple):
-    """A column whose row i is `values[codes[i]]`. Some of the values may occur in no row."""
+    """A column whose row i is `values[codes[i]]`. Values may be repeated, or occur in no row."""
 
     codes: Array
     values: Column
@@ -59,9 +60,9 @@ def coded_values(column: Column) -> CodedKey:
 
 def _coded_strings(strings: TextColumn) -> CodedKey:
     if isinstance(strings, DictionaryText):
-        codes, values = _hashed(strings.dictionary)  # the dictionaries of several pages may repeat a string
-        if len(values) == len(codes):
+        if len(strings.dictionary) <= UNMERGED_STRINGS_MAX:
             return CodedKey(strings.codes, Column(DataType.TEXT, strings.dictionary))
+        codes, values = _hashed(strings.dictionary)  # the dictionaries of several pages may repeat a string
         return CodedKey(codes.astype(code_type(len(values))).take(strings.codes), values)
     if len(strings) > FEW_ROWS and 2 * len(_hashed(strings[:FEW_ROWS]).values) > FEW_ROWS:
         raise UnsuitableRowsError
