@@ -16,7 +16,7 @@ LETTERS = "aAzZiIkKsS@`[{ \0\u0130\u0131\u017f\u212a\u212b\u0307ßẞäÄ\ufb01"
 
 @pytest.mark.parametrize("case", CHANGED_TO_ASCII)
 def test_no_other_character_changes_to_ascii(case: str) -> None:
-    characters = "SELECT chr(n::INTEGER) AS c FROM range(128, 1114112) t(n) WHERE n NOT BETWEEN 55296 AND 57343"
+    characters = "SELECT chr(n::INTEGER) AS c FROM (FROM range(128, 55296) UNION ALL FROM range(57344, 1114112)) t(n)"
     with duckdb.connect() as engine:
         changed = f"SELECT c, {case}(c) AS other FROM ({characters}) WHERE ascii(other) < 128 OR length(other) <> 1"
         assert dict(engine.sql(changed).fetchall()) == CHANGED_TO_ASCII[case]

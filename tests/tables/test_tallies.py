@@ -62,7 +62,8 @@ def outcome(query, text, **options):
     try:
         rows = query(text, **options)[1]
     except CallerError as error:
-        assert "division by zero" in error.message, text
+        if "division by zero" not in error.message:
+            raise
         return error.message
     return Counter(repr([cell + 0 if isinstance(cell, float) else cell for cell in row]) for row in rows)
 
@@ -112,6 +113,14 @@ def test_each_kind_of_key_condition_and_aggregate_is_tallied(dialect, tallied):
     assert not untallied
 
 
+@pytest.mark.parametrize("product", ["x * 1e308 * 4", "x * 1e-300 * 1e-300", "x / y"])
+def test_arithmetic_of_postgres_fails_only_in_rows_that_are_kept(product):
+    query = MemoryTables().create("m", "s STRING, x DOUBLE, y DOUBLE", [(1, "ok", 2.0, 0.0)]).postgres_query
+    with pytest.raises(CallerError, match=r"out of range|division by zero"):
+        query(f"SELECT sum({product}) FROM m")
+    assert query(f"SELECT sum({product}) FROM m WHERE s <> 'ok'")[1] == [(None,)]
+
+
 def test_a_cached_plan_tallies_with_the_constants_of_each_execution():
     query = random_table(random.Random(1), has_extremes=False).query
     for first, second, pattern in ((1, 1, "%k"), (0, 1, "i%"), (1, 0, "%ö%"), (2, 2, "%d_e"), (0, 3, "%D%")):
@@ -133,7 +142,8 @@ def stored():
     with Trial(1, nodes=1, replication=1) as trial:
         sql = SqlSession(trial)
         sql("CREATE DATABASE plant")
-        sql.insert("m", [("k", ClientType.STRING, TAG), *fields], rows)
+        for first in range(0, len(rows), 2_500):
+            sql.insert("m", [("k", ClientType.STRING, TAG), *fields], rows[first : first + 2_500])
         sql("FLUSH")
         yield sql, rows
 
@@ -158,4 +168,4 @@ def test_each_row_counts_once_if_only_some_slices_suit_the_tally(stored, tallied
         expected[len(note)] += x
     assert dict(sql("SELECT length(note), sum(x) FROM m GROUP BY 1")) == expected
     suited = [classes is not None for _, classes in tallied]
-    assert suited[0] and suited[-1] and not all(suited)
+    assert (suited[0], all(suited), suited[-1]) == (True, False, True)

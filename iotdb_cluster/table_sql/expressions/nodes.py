@@ -112,6 +112,33 @@ class Cast(_Unary):
         self.steps = steps
 
 
+class CheckedArithmetic(Sql):
+    """An operator on two floats that fails at an overflow, an underflow to zero or a division by zero.
+
+    It has no parentheses of its own, so that it keeps its class inside a `Monotonic`.
+    """
+
+    __slots__ = ("indexes", "symbol")
+
+    def __init__(self, checked: Sql, symbol: str, indexes: Sequence[int]) -> None:
+        self._set(checked.template, checked.operands)
+        self._is_operand = True
+        self.symbol = symbol
+        self.indexes = indexes
+
+    @property
+    def sides(self) -> list[Sql]:
+        return [self.operands[index] for index in self.indexes]
+
+
+def checked_arithmetic(checked: Sql, symbol: str, *sides: Sql) -> Sql:
+    """Return the SQL of an operator with its checks, as a `CheckedArithmetic` if both sides are among its operands."""
+    indexes = {id(operand): index for index, operand in enumerate(checked.operands)}
+    if not all(id(side) in indexes for side in sides):
+        return checked
+    return CheckedArithmetic(checked, symbol, [indexes[id(side)] for side in sides])
+
+
 class CaseChange(_Unary):
     """A dialect's conversion of a string to "lower" or "upper" `case`."""
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from iotdb_cluster.common.text_patterns import exact_pieces
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.table_sql.expressions.nodes import CaseChange, Cast, Compare, Like, NullTest
+from iotdb_cluster.table_sql.expressions.nodes import CaseChange, Cast, CheckedArithmetic, Compare, Like, NullTest
 from iotdb_cluster.table_sql.expressions.tree import HOLE, Sql
 from iotdb_cluster.table_sql.expressions.types import DOUBLE, FLOAT, INT32, INT64, STRING_TYPES, TIMESTAMP
 from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive
@@ -15,7 +16,7 @@ from iotdb_cluster.table_sql.plan.scans import ScanPlan
 from iotdb_cluster.tables.scans.terms import ARITHMETIC, AsDouble, Binary, HasText, IsNull, Stored, Term
 from iotdb_cluster.tables.scans.value_tests import COMPARISONS
 
-TERM_SIZE_MAX = 256  # of its SQL, which bounds the arrays that it holds at a time
+TERM_DEPTH_MAX = 6  # each level holds an array while the next is computed
 _SYMBOLS = {f"({HOLE} {symbol} {HOLE})": symbol for symbol in ARITHMETIC}
 
 
@@ -31,40 +32,46 @@ def stored_type(scan: ScanPlan, sql: Sql) -> ClientType | None:
     return scan.columns[sql.name].type if sql.name in scan.columns and not scan.is_label(sql.name) else None
 
 
-def numeric_term(scan: ScanPlan, expression: Sql) -> NumericTerm | None:
+def numeric_term(scan: ScanPlan, expression: Sql, depth: int = 0) -> NumericTerm | None:
     """Return the term of a stored number, or of arithmetic on such numbers in DOUBLE."""
     sql = expression.unwrapped()
-    if sql.size > TERM_SIZE_MAX:
+    if depth > TERM_DEPTH_MAX:
         return None
     if (kind := stored_type(scan, sql)) is not None:
         return NumericTerm(Stored(sql.name), kind) if kind in (INT32, INT64, FLOAT, DOUBLE, TIMESTAMP) else None
-    if isinstance(sql, Cast) and (operand := numeric_term(scan, sql.operand)) is not None:
+    if isinstance(sql, Cast) and (operand := numeric_term(scan, sql.operand, depth + 1)) is not None:
         if sql.sql_type == "DOUBLE":
             return NumericTerm(derive(AsDouble, operand.term), DOUBLE)
         return NumericTerm(operand.term, INT64) if sql.sql_type == "BIGINT" and operand.type is INT32 else None
-    result = _binary(scan, _SYMBOLS[sql.template], *sql.operands) if sql.template in _SYMBOLS else None
+    result = None
+    if isinstance(sql, CheckedArithmetic):
+        result = _binary(scan, sql.symbol, sql.sides, depth, is_checked=True)
+    elif sql.template in _SYMBOLS:
+        result = _binary(scan, _SYMBOLS[sql.template], sql.operands, depth)
     return result if result is not None and result.type is DOUBLE else None
 
 
-def _binary(scan: ScanPlan, symbol: str, *operands: Sql) -> NumericTerm | None:
+def _binary(
+    scan: ScanPlan, symbol: str, operands: Sequence[Sql], depth: int, *, is_checked: bool = False
+) -> NumericTerm | None:
     """Return the term of an operator, with the type that both its operands have."""
     sides = []
     kinds = set()
     for operand in operands:
-        if (number := numeric_term(scan, operand)) is not None:
+        if (number := numeric_term(scan, operand, depth + 1)) is not None:
             kinds.add(number.type)
         elif operand.columns:
             return None
         sides.append(plain_constant(operand) if number is None else number.term)
     if len(kinds) != 1 or any(side is None for side in sides):
         return None
-    return NumericTerm(derive(Binary, symbol, *sides), kinds.pop())
+    return NumericTerm(derive(Binary, symbol, *sides, is_checked), kinds.pop())
 
 
 def condition_term(scan: ScanPlan, sql: Sql) -> Late[Term] | None:
     """Return the term of a comparison of numbers, a test for null, or a LIKE with plain text."""
     if isinstance(sql, Compare) and sql.symbol in COMPARISONS:
-        comparison = _binary(scan, sql.symbol, sql.left, sql.right)
+        comparison = _binary(scan, sql.symbol, (sql.left, sql.right), 0)
         return None if comparison is None else comparison.term
     if isinstance(sql, NullTest) and sql.is_null and stored_type(scan, sql.operand) is not None:
         return IsNull(sql.operand.name)

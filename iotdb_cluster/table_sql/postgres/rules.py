@@ -19,7 +19,7 @@ from iotdb_cluster.table_sql.expressions.arrays import map_elements, reserve_cop
 from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction
 from iotdb_cluster.table_sql.expressions.conventions import Conventions
 from iotdb_cluster.table_sql.expressions.monotonic import follows_arithmetic
-from iotdb_cluster.table_sql.expressions.nodes import Compare
+from iotdb_cluster.table_sql.expressions.nodes import Compare, checked_arithmetic
 from iotdb_cluster.table_sql.expressions.operators import MIRRORED, comparison_facts, value_bounds
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.temporal.arithmetic import TEMPORAL_TYPES, negate_interval, time_arithmetic
@@ -390,4 +390,5 @@ def float_arithmetic(symbol: str, left: SqlValue, right: SqlValue) -> SqlValue:
         is_lost = Sql("(isinf({result}){underflow}) AND isfinite({a}) AND isfinite({b})", result, underflow, a, b)
         return Sql("CASE {cases}WHEN {is_lost} THEN {} ELSE {result} END", cases, is_lost, FLOAT_RANGE_FAILURE, result)
 
-    return computed_value(evaluate_once((left, right), checked), left.type)
+    sql = checked_arithmetic(evaluate_once((left, right), checked), symbol, left.sql, right.sql)
+    return computed_value(sql, left.type)

@@ -10,7 +10,7 @@ from typing import Any, cast
 import msgspec
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, TextColumn
+from iotdb_cluster.common.columns import Array, BoolArray, Column, TextColumn
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.read.text_matching import matches_exactly
 from iotdb_cluster.tables.scans.value_tests import COMPARISONS
@@ -49,11 +49,15 @@ class AsDouble(_Term, frozen=True, tag="as double"):
 
 
 class Binary(_Term, frozen=True, tag="binary"):
-    """Arithmetic on DOUBLE values, or a comparison of numbers. At most one side is a constant."""
+    """Arithmetic on DOUBLE values, or a comparison of numbers. At most one side is a constant.
+
+    Arithmetic that `is_checked` fails where that of PostgreSQL does.
+    """
 
     symbol: str
     left: Term | int | float
     right: Term | int | float
+    is_checked: bool
 
 
 Term = Stored | IsNull | HasText | AsDouble | Binary
@@ -92,8 +96,24 @@ def _binary(term: Binary, columns: Mapping[str, Column]) -> Column:
             masks += [] if column.valid is None else [column.valid]
     valid = reduce(operator.and_, masks) if masks else None
     if term.symbol in ARITHMETIC:
-        return Column(DataType.DOUBLE, ARITHMETIC[term.symbol](*sides), valid)
-    for is_nan in (np.isnan(side) for side in sides if side.ndim and side.dtype.kind == "f"):
-        if (is_nan if valid is None else is_nan & valid).any():  # each dialect compares NaN in its own way
-            raise UnsuitableRowsError
+        result = ARITHMETIC[term.symbol](*sides)
+        if term.is_checked:
+            _refuse_rows(_may_fail(term.symbol, result, *sides), valid)
+        return Column(DataType.DOUBLE, result, valid)
+    for side in sides:
+        if side.ndim and side.dtype.kind == "f":
+            _refuse_rows(np.isnan(side), valid)  # each dialect compares NaN in its own way
     return Column(DataType.BOOLEAN, COMPARISONS[term.symbol](*sides), valid)
+
+
+def _may_fail(symbol: str, result: Array, left: Array, right: Array) -> BoolArray:
+    """Return the rows in which checked arithmetic may overflow, underflow or divide by zero."""
+    is_suspect: BoolArray = ~np.isfinite(result)
+    if symbol in "*/" and (is_zero := result == 0).any():
+        is_suspect |= is_zero & (left != 0) & (right != 0)
+    return is_suspect
+
+
+def _refuse_rows(is_unsuitable: BoolArray, valid: BoolArray | None) -> None:
+    if (is_unsuitable if valid is None else is_unsuitable & valid).any():
+        raise UnsuitableRowsError
