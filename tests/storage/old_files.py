@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from random import Random
@@ -14,7 +14,7 @@ import lz4.block
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.common.columns import Column, TextColumn, native, offsets_of
+from iotdb_cluster.common.columns import Array, Column, Int64Array, TextColumn, native, offsets_of
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
@@ -23,9 +23,18 @@ from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, pack_nested
 from iotdb_cluster.storage.codecs.pages import encode_bits, encode_values
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets
-from iotdb_cluster.storage.statistics.blocks import BLOCK, block_statistics, pack_blocks
+from iotdb_cluster.storage.statistics.blocks import (
+    BLOCK,
+    BLOCKS_PACKED,
+    BLOCKS_PLAIN,
+    DESCRIPTION,
+    block_fields,
+    block_statistics,
+    from_bits,
+)
 
 LEVEL = 4
+PACKED_BLOCKS_MIN = 5
 
 
 @dataclass(frozen=True)
@@ -46,14 +55,38 @@ class OldFormat:
         return cls(random.choice([2, 3, 4, 4]), lambda device: Random(f"{seed} {device}").random() < share)
 
 
-def old_files(form: OldFormat) -> AbstractContextManager[Any]:
-    """Make all stores of this process write their files in an old format."""
-    return patch("iotdb_cluster.storage.maintenance.jobs.ChunkWriter", partial(_OldWriter, form))
+@contextmanager
+def old_files(form: OldFormat) -> Iterator[None]:
+    """Make all stores of this process write their files in an old format, and not try to convert them."""
+    with (
+        patch("iotdb_cluster.storage.maintenance.jobs.ChunkWriter", partial(_OldWriter, form)),
+        patch("iotdb_cluster.storage.chunk.reader.ChunkFile.is_outdated", return_value=False),
+    ):
+        yield
 
 
 def _names(names: Iterable[str]) -> bytes:
     encoded = [name.encode() for name in names]
     return np.array(list(map(len, encoded)), "<u4").tobytes() + b"".join(encoded)
+
+
+def pack_blocks(kind: DataType, blocks: Array, first_times: Int64Array, last_times: Int64Array, level: int) -> bytes:
+    """Serialize statistics blocks. Their times are omitted if they equal `first_times` and `last_times`."""
+    if len(blocks) < PACKED_BLOCKS_MIN:
+        return DESCRIPTION.pack(BLOCKS_PLAIN, 1) + blocks.tobytes()
+    has_own_times = not (
+        np.array_equal(blocks["first_time"], first_times) and np.array_equal(blocks["last_time"], last_times)
+    )
+    parts = [DESCRIPTION.pack(BLOCKS_PACKED, has_own_times)]
+    fields = block_fields(kind) + (
+        [("first_time", DataType.INT64), ("last_time", DataType.INT64)] if has_own_times else []
+    )
+    for name, form in fields:
+        values = blocks[name]
+        if form is kind and name in ("first", "last", "min", "max"):
+            values = from_bits(kind, values)
+        parts.append(pack_nested(encode_values(form, np.ascontiguousarray(values, form.dtype), level)))
+    return b"".join(parts)
 
 
 class _TotalsWriter:

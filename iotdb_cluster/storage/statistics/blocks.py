@@ -10,16 +10,15 @@ import numpy.typing as npt
 
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.storage.codecs.ids import pack_nested, take_nested
-from iotdb_cluster.storage.codecs.pages import decode_values, encode_values
+from iotdb_cluster.storage.codecs.ids import take_nested
+from iotdb_cluster.storage.codecs.pages import decode_values
 from iotdb_cluster.storage.statistics.extremes import segment_bounds
 from iotdb_cluster.storage.statistics.states import Needs, Partials, state_kind
 from iotdb_cluster.storage.statistics.sums import exact_sums, segment_sums
 
 EXACT_INTEGER_MAX = 1 << 53  # a double holds every integer up to this magnitude
-PACKED_BLOCKS_MIN = tunable(24, tiny_pages=5)  # fewer statistics blocks are stored unencoded
+
 
 # The header of a column's statistics: the format of the blocks, and whether they store their own times.
 DESCRIPTION = struct.Struct("<BBxx")
@@ -115,7 +114,7 @@ def block_states(kind: DataType, blocks: Array, needs: Needs) -> Partials:
     return states
 
 
-def _fields(kind: DataType) -> list[tuple[str, DataType]]:
+def block_fields(kind: DataType) -> list[tuple[str, DataType]]:
     """Return the name and encoded type of each BLOCK field that a value type uses, except the times."""
     fields = [("count", DataType.INT32)]
     if kind is not DataType.TEXT:
@@ -123,23 +122,6 @@ def _fields(kind: DataType) -> list[tuple[str, DataType]]:
     if kind.is_numeric:
         fields += [("min", kind), ("max", kind), ("sum_hi", DataType.DOUBLE), ("sum_lo", DataType.DOUBLE)]
     return fields
-
-
-def pack_blocks(kind: DataType, blocks: Array, first_times: Int64Array, last_times: Int64Array, level: int) -> bytes:
-    """Serialize statistics blocks. Their times are omitted if they equal `first_times` and `last_times`."""
-    if len(blocks) < PACKED_BLOCKS_MIN:
-        return DESCRIPTION.pack(BLOCKS_PLAIN, 1) + blocks.tobytes()
-    has_own_times = not (
-        np.array_equal(blocks["first_time"], first_times) and np.array_equal(blocks["last_time"], last_times)
-    )
-    parts = [DESCRIPTION.pack(BLOCKS_PACKED, has_own_times)]
-    fields = _fields(kind) + ([("first_time", DataType.INT64), ("last_time", DataType.INT64)] if has_own_times else [])
-    for name, form in fields:
-        values = blocks[name]
-        if form is kind and name in ("first", "last", "min", "max"):
-            values = from_bits(kind, values)
-        parts.append(pack_nested(encode_values(form, np.ascontiguousarray(values, form.dtype), level)))
-    return b"".join(parts)
 
 
 def unpack_blocks(kind: DataType, data: bytes, first_times: Int64Array, last_times: Int64Array) -> Array:
@@ -156,7 +138,9 @@ def unpack_blocks(kind: DataType, data: bytes, first_times: Int64Array, last_tim
         raise CorruptData(f"a column's description has unsupported format {form}")
     blocks = np.zeros(count, BLOCK)
     blocks["first_time"], blocks["last_time"] = first_times, last_times
-    fields = _fields(kind) + ([("first_time", DataType.INT64), ("last_time", DataType.INT64)] if has_own_times else [])
+    fields = block_fields(kind) + (
+        [("first_time", DataType.INT64), ("last_time", DataType.INT64)] if has_own_times else []
+    )
     for name, packed in fields:
         codec, version, inner, offset = take_nested(data, offset)
         values: Any = decode_values(packed, codec, version, inner, count)
