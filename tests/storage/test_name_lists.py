@@ -7,13 +7,25 @@ import msgspec
 import numpy as np
 import pytest
 
-from iotdb_cluster.storage.memory.runs import SortedRun, _RunInput
+from iotdb_cluster.storage.memory.runs import SortedRun
 from iotdb_cluster.storage.read.selection import ScanSelection
 from iotdb_cluster.storage.rows import name_lists, name_text
 from iotdb_cluster.storage.rows.device_names import DeviceNames, GrowingNames
 from iotdb_cluster.storage.rows.name_lists import NameList, decode_names
 
 FLEET = [f"root.plant.é{number}" for number in range(600)]
+
+
+class DeviceList:
+    """The part of a source that a selection uses."""
+
+    def __init__(self, names, numbers):
+        self.names = names
+        self.devices = np.array(numbers)
+        self.device_count = len(numbers)
+        self.device_bounds = numbers[0], numbers[-1]
+
+    devices_between = SortedRun.devices_between
 
 
 def shared(names: list[str]) -> NameList:
@@ -30,8 +42,8 @@ def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("hash_count", [1, 300, 600])
 def test_names_with_equal_hashes_are_told_apart(hash_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    slots = name_text._slots
-    monkeypatch.setattr(name_text, "_slots", lambda *arguments: slots(*arguments) % hash_count)
+    slots = name_text.hash_slots
+    monkeypatch.setattr(name_text, "hash_slots", lambda *arguments: slots(*arguments) % hash_count)
     for stored in (sorted(FLEET), sorted(FLEET[:300]), sorted(FLEET[280:320])):
         for wanted in (FLEET[::-1], FLEET[200:500], FLEET[300:340]):
             expected = [stored.index(name) if name in stored else -1 for name in wanted]
@@ -68,8 +80,7 @@ def test_selected_devices_are_located_in_every_source(seed: int) -> None:
     for names in (memtable, DeviceNames(sorted(memtable.names))):
         scattered = [sorted(rng.sample(range(400), count)) for count in (1, 20, 300)]
         for numbers in (range(400), range(150), range(150, 390), *scattered):
-            rows = np.arange(len(numbers))
-            source = SimpleNamespace(device_set=SortedRun(names, _RunInput(np.array(numbers), rows, rows, [])))
+            source = SimpleNamespace(device_set=DeviceList(names, numbers))
             indexes = {names.names[number]: index for index, number in enumerate(numbers)}
             located = [pair for item in selection.locate([source]) for pair in zip(*item[1:], strict=True)]
             assert located == [(position, indexes[name]) for position, name in enumerate(wanted) if name in indexes]

@@ -20,8 +20,14 @@ from typing import Any, TypeVar
 
 from iotdb_cluster.cluster.log import CompactRecord, submit_and_wait
 from iotdb_cluster.cluster.multiraft import RaftGroup
-from iotdb_cluster.cluster.replicas import DataMachine, LowWaterMarks, MetaMachine, NodeContext, wait_until_current
-from iotdb_cluster.cluster.replicas.file_format import set_file_format
+from iotdb_cluster.cluster.replicas import (
+    DataMachine,
+    LowWaterMarks,
+    MetaMachine,
+    NodeContext,
+    set_file_format,
+    wait_until_current,
+)
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import FLUSH, FlushRequest

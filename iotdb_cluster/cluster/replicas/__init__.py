@@ -24,6 +24,7 @@ from iotdb_cluster.cluster.replicas.comparison import (
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.damage import NO_COPY_REMEDY
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
+from iotdb_cluster.cluster.replicas.file_format import set_file_format
 from iotdb_cluster.cluster.replicas.forced_recovery import ForcedRecovery
 from iotdb_cluster.cluster.replicas.gossip import Gossip, LowWaterMarks, Vitals
 from iotdb_cluster.cluster.replicas.health import Health
@@ -78,6 +79,7 @@ __all__ = [
     "read_buffer",
     "read_pinned",
     "run_syncs",
+    "set_file_format",
     "wait_until_applied",
     "wait_until_current",
 ]

@@ -64,7 +64,7 @@ def _keys(words: Array, lengths: int | Int64Array) -> Array:
     return keys
 
 
-def _slots(keys: Array, factors: Array, slot_count: int) -> Int64Array:
+def hash_slots(keys: Array, factors: Array, slot_count: int) -> Int64Array:
     """Hash each column of the keys to a slot. The number of slots is a power of two."""
     hashes: Array = np.einsum("i,ij->j", factors, keys)
     hashes ^= hashes >> np.uint64(32)
@@ -89,7 +89,7 @@ class _KeyTables(NamedTuple):
             factors = np.frombuffer(shake_128(b"%d" % len(tables)).digest(8 * len(keys)), "<u8") | np.uint64(1)
             size = max(SLOTS_PER_NAME * len(columns), min(4 * len(columns) ** 2, SMALL_TABLE_SLOTS_MAX))
             table = np.full(1 << (size - 1).bit_length(), -1, np.int32)
-            slots = _slots(keys.take(columns, axis=1), factors, len(table))
+            slots = hash_slots(keys.take(columns, axis=1), factors, len(table))
             table[slots] = columns
             tables.append((factors, table))
             columns = columns[table.take(slots) != columns]
@@ -107,7 +107,7 @@ class _KeyTables(NamedTuple):
 
     def _probe(self, keys: Array, factors: Array, table: Array) -> tuple[Int64Array, Int64Array]:
         """Look keys up in one table. Return their positions or -1, and the keys whose slot has another one."""
-        columns = table[_slots(keys, factors, len(table))].astype(np.int64)
+        columns = table[hash_slots(keys, factors, len(table))].astype(np.int64)
         (missed,) = (self.keys.take(columns, axis=1, mode="clip") != keys).any(axis=0).nonzero()
         positions = self.positions.take(columns, mode="clip")
         positions[missed] = -1
