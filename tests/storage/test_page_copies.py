@@ -140,6 +140,16 @@ def test_deleted_values_leave_the_file_while_other_pages_are_copied(fleet: Fleet
     fleet.check()
 
 
+def test_second_delete_of_the_same_series_applies_to_a_group_that_the_first_missed(fleet: Fleet) -> None:
+    fleet.write(DEVICES[:4], range(ROWS), "a")
+    fleet.write(DEVICES[4:8], range(50, 50 + ROWS), "bcd")
+    fleet.merge()
+    fleet.delete(DEVICES[5], low=0, high=5)
+    fleet.delete(DEVICES[5], low=52, high=55)
+    fleet.merge()
+    fleet.check()
+
+
 def test_pages_of_a_flush_are_compressed_again(fleet: Fleet) -> None:
     fleet.write(DEVICES[:2], range(ROWS))
     fleet.write(DEVICES[2:4], range(ROWS))

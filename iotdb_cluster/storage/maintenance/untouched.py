@@ -57,8 +57,8 @@ def _has_deletions(source: ScanSource, indexes: Int64Array) -> BoolArray:
     group = source.device_set
     measurements = [name for name, _ in group.keys]
     is_covered = np.zeros(len(indexes), np.bool_)
-    for tombstone, _, _ in source.deletions:
-        if tombstone.low <= group.last_time and tombstone.high >= group.first_time:
+    for tombstone, times, _ in source.deletions:
+        if times.overlaps(group.first_time, group.last_time):
             for covered in group.names.covered(tombstone, group.devices[indexes], measurements):
                 is_covered[covered] = True
     return is_covered

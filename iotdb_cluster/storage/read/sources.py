@@ -55,7 +55,7 @@ _ZERO_TIMES = np.frombuffer(bytes(8 << 19), np.int64)  # read-only, so it occupi
 class ScanDeletion(NamedTuple):
     """A tombstone as a scan applies it: it hides matching cells within `times` written before `sequence`."""
 
-    tombstone: Tombstone
+    tombstone: Tombstone  # in a file it stands for all with its pattern, so its own time range does not apply
     times: TimeRangeSet
     sequence: int = INT64_MAX
 
