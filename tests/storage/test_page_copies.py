@@ -22,7 +22,7 @@ from iotdb_cluster.runtime.world import read_file
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import MergeRequest, ShardId, Store, describe_chunk_file
 from iotdb_cluster.storage.chunk import multi_device_writer
-from iotdb_cluster.storage.chunk.multi_device_writer import MultiDeviceWriter
+from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
 from tests.storage import store_model
 from tests.storage.scan_checks import ScanCheck
 from tests.storage.test_model import SHARD, apply, apply_to_model
@@ -74,8 +74,8 @@ class Fleet:
     def merge(self) -> int:
         """Merge all files, and return the number of rows that were encoded."""
         self.store.request_merge(MergeRequest.FULL)
-        encode = MultiDeviceWriter._write_page
-        with patch.object(MultiDeviceWriter, "_write_page", autospec=True, side_effect=encode) as pages:
+        encode = StatisticsWriter.add_time_page
+        with patch.object(StatisticsWriter, "add_time_page", autospec=True, side_effect=encode) as pages:
             while store_model.compact(self.store):
                 pass
         return sum(len(call.args[1]) for call in pages.call_args_list)
