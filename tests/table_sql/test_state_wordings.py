@@ -80,3 +80,9 @@ def test_local_windows_use_states(tables, key):
 )
 def test_only_a_filter_that_keeps_whole_windows_uses_states(tables, query, test):
     assert scan_kinds(tables, query.format(test)) == {AggregateScan if test in WINDOW_TESTS else FragmentScan}
+
+
+def test_a_local_window_may_be_wider_than_the_range_of_nanoseconds():
+    tables = MemoryTables().create("t", "device STRING TAG", [(time * 10**6, "d1") for time in CLOCK_CHANGES])
+    key = "date_bin(INTERVAL '200000 days', time AT TIME ZONE 'UTC', DATE '2025-06-01')"
+    assert tables.query(f"SELECT count(*) FROM t GROUP BY {key}", precision="ns")[1] == [(1,), (1,)]

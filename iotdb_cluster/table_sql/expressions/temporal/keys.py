@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple, TypeVar
 
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins, unit_bins
 from iotdb_cluster.table_sql.expressions.times import Calendar
@@ -88,7 +89,7 @@ class TimeKeys:
         used = {step: bins for step, bins in self.steps.items() if bins.source.name == time and step in parts}
         days = [unit_bins("day", bins.calendar, bins.source) for bins in used.values()]  # for weeks with months
         finest = next((bins for bins in (*used.values(), *days) if all(map(bins.refines, used.values()))), None)
-        if finest is None:
+        if finest is None or finest.longest > INT64_MAX:  # a wall-clock width may not fit in nanoseconds
             return None, sql
         unit = max(1, finest.calendar.micros_of(1))
         if not finest.width and (finest.span_us % unit or finest.origin % unit):
