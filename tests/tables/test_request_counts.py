@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
@@ -171,3 +172,30 @@ def test_a_view_is_filled_from_a_few_aggregations(fleet: Fleet) -> None:
     assert WEEKS <= len(fleet.sent_as(Aggregate)) <= WEEKS + 4  # the first slices are short
     assert set(fleet.sql("SELECT * FROM hourly")) == set(fleet.rows)
     fleet.sql("DROP MATERIALIZED VIEW hourly")
+
+
+def test_reads_without_names_follow_new_partitions_deleted_devices_and_privileges(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("iotdb_cluster.tables.scans.devices.SEARCHED_DEVICES_MIN", 2)
+    query = "SELECT date_bin(1d, time), sum(v) FROM t GROUP BY 1 ORDER BY 1"
+    with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK) as trial:
+        sql = SqlSession(trial)
+        sql("CREATE DATABASE plant")
+        sql.insert("t", COLUMNS, [(0, "s", f"d{number}", number) for number in range(4)])
+        for statement, expected in (
+            ("FLUSH", [(0, 6)]),
+            (f"INSERT INTO t VALUES ({3 * WEEK}, 's', 'd1', 7)", [(0, 6), (3 * WEEK, 7)]),
+            ("DELETE DEVICES FROM t WHERE device = 'd1'", [(0, 5)]),
+            ("INSERT INTO t VALUES (1, 's', 'd1', 10)", [(0, 15)]),
+        ):
+            sql(statement)
+            assert [sql(query) for _ in range(3)] == [expected] * 3  # a repeated result may be cached
+        sql("CREATE USER anna 'secret-1234'")
+        anna = SqlSession(trial, user="anna")
+        sql("GRANT SELECT ON plant.t TO USER anna")
+        assert anna(query) == [(0, 15)]
+        assert ("  Devices selected: all, without listing them",) in anna(f"EXPLAIN ANALYZE {query}")
+        sql("REVOKE SELECT ON plant.t FROM USER anna")
+        with pytest.raises(CallerError, match="SELECT"):
+            anna(query)
