@@ -110,17 +110,16 @@ def _hashes(strings: TextColumn, data: bytes) -> Int64Array:
     return hashes.view(np.int64)
 
 
-def _column(lengths: Int64Array, data: bytes, start: int) -> TextColumn:
-    offsets = offsets_of(lengths)
-    if int(offsets[-1]) != len(data) - start or (len(lengths) and int(lengths.min()) < 0):
-        raise CorruptData(f"a page of {len(lengths)} strings holds {len(data)} bytes")
+def _column(offsets: Int64Array, data: bytes, start: int) -> TextColumn:
+    if offsets.item(-1) != len(data) - start:
+        raise CorruptData(f"a page of {len(offsets) - 1} strings holds {len(data)} bytes")
     return TextColumn(offsets, memoryview(data)[start:])
 
 
 def _plain_column(plain: bytes, count: int) -> TextColumn:
     if len(plain) < 4 * count:
         raise CorruptData(f"a page of {count} strings holds {len(plain)} bytes")
-    return _column(np.frombuffer(plain, "<u4", count).astype(np.int64), plain, 4 * count)
+    return _column(offsets_of(np.frombuffer(plain, "<u4", count).astype(np.int64)), plain, 4 * count)
 
 
 _shared_dictionary = cached("page_dictionaries", SHARED_DICTIONARIES_MAX)(_plain_column)
@@ -128,12 +127,13 @@ _shared_dictionary = cached("page_dictionaries", SHARED_DICTIONARIES_MAX)(_plain
 
 def _decode_packed(data: bytes, count: int) -> TextColumn:
     codec, version, inner, offset = take_nested(data, 0)
-    lengths = decode_numbers(INT32, codec, version, inner, count).astype(np.int64)
-    total = int(lengths.sum())
+    # Without its sign, a negative length exceeds the limit.
+    offsets = offsets_of(decode_numbers(INT32, codec, version, inner, count).view(np.uint32).astype(np.int64))
+    total = offsets.item(-1)
     codec, version, inner, end = take_nested(data, offset)
-    if end != len(data) or not 0 <= total <= TEXT_BYTES_MAX:
+    if end != len(data) or total >= TEXT_BYTES_MAX:
         raise CorruptData(f"a page of {count} strings does not match its declared content")
-    return _column(lengths, decode_bytes(codec, version, inner, total), 0)
+    return _column(offsets, decode_bytes(codec, version, inner, total), 0)
 
 
 def take_dictionary(data: bytes) -> tuple[TextColumn, int]:

@@ -140,11 +140,15 @@ def _contains(strings: TextColumn, piece: bytes, ignores_case: bool) -> BoolArra
             is_candidate &= _equals(data[begin + index : end + index], wanted[index], ignored_bit)
         positions = is_candidate.nonzero()[0] + begin
         positions = positions[_begins_at(data, positions, piece, ignores_case)]
-        cells = offsets[1:].searchsorted(positions, "right")
-        found[cells[positions + len(piece) <= offsets[1:][cells]]] = True
+        if len(positions):
+            low, high = offsets[1:].searchsorted((begin, end), "right").tolist()
+            ends = offsets[low + 1 : high + 2]  # of the strings in this step, which are faster to search than all
+            cells = ends.searchsorted(positions, "right")
+            found[low:][cells[positions + len(piece) <= ends[cells]]] = True
     return found
 
 
 def _equals(data: Array, byte: int, ignored_bit: int) -> BoolArray:
-    is_equal: BoolArray = (data | ignored_bit if ignored_bit else data) == byte
+    is_equal = np.empty(len(data), np.bool_)
+    np.equal(np.bitwise_or(data, ignored_bit, out=is_equal.view(np.uint8)) if ignored_bit else data, byte, out=is_equal)
     return is_equal
