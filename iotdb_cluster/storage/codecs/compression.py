@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import threading
-
 import lz4.block
 import zstandard
 
@@ -15,16 +13,6 @@ LZ4_BYTES_MIN = 64
 ZSTD_BYTES_MIN = 4096  # a flush uses LZ4 for smaller pages
 ZSTD_LEVEL = 1
 ZSTD_LEVELS_THOROUGH = (1, 9)  # strings of random digits compress better at the lower level
-
-
-class _ThreadState(threading.local):
-    """Each thread's zstd context, whose creation costs more than decoding a small page."""
-
-    def __init__(self) -> None:
-        self.decompressor = zstandard.ZstdDecompressor()
-
-
-_zstd = _ThreadState()
 
 
 def encode_bytes(plain: bytes, level: int) -> Encoded:
@@ -52,7 +40,7 @@ def decode_bytes(codec: int, version: int, data: bytes, size: int) -> bytes:
         if codec == Codec.ZSTD:
             if zstandard.frame_content_size(data) > size:  # a declared size overrides `max_output_size`
                 raise CorruptData(f"a zstd page declares more than {size} bytes")
-            return _zstd.decompressor.decompress(data, max_output_size=size)
+            return zstandard.ZstdDecompressor().decompress(data, max_output_size=size)
     except (lz4.block.LZ4BlockError, zstandard.ZstdError) as error:
         raise CorruptData(f"a page of {len(data)} bytes cannot be decoded: {error}") from error
     if codec != Codec.PLAIN:

@@ -12,6 +12,7 @@ from iotdb_cluster.table_sql.expressions.tree import EMPTY, HOLE, Sql
 from iotdb_cluster.table_sql.expressions.variables import Late
 
 PATH_NODES_MAX = 12  # between a `Monotonic` and its operand
+_ARITHMETIC_SYMBOLS = {f"({HOLE} {symbol} {HOLE})": symbol for symbol in "+-*/"}
 
 
 class Integer(Sql):
@@ -210,6 +211,16 @@ class ValueIfFound(Sql):
 
     def __init__(self, key: Sql, value: Sql) -> None:
         self._set(f"CASE WHEN {HOLE} IS NOT NULL THEN {HOLE} END", (key, value))
+
+
+def arithmetic_symbol(sql: Sql) -> str | None:
+    """Return +, -, * or / if an expression only applies that operator of DuckDB to its two operands."""
+    return _ARITHMETIC_SYMBOLS.get(sql.template)
+
+
+def is_choice(sql: Sql) -> bool:
+    """Return whether an expression is a CASE whose operands are one condition and two outcomes."""
+    return sql.template == f"(CASE WHEN {HOLE} THEN {HOLE} ELSE {HOLE} END)"
 
 
 def null_test(condition: Sql) -> tuple[str, bool] | None:

@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlCall
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
-from iotdb_cluster.table_sql.expressions.nodes import Not, NullTest
+from iotdb_cluster.table_sql.expressions.nodes import Not, NullTest, is_choice
 from iotdb_cluster.table_sql.expressions.picks import RowPick
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US
 from iotdb_cluster.table_sql.expressions.temporal.zones import clock_changes, offset_at
-from iotdb_cluster.table_sql.expressions.tree import EMPTY, HOLE, ColumnRef, Sql, joined
+from iotdb_cluster.table_sql.expressions.tree import EMPTY, ColumnRef, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import (
     BOOLEAN,
     FLOATS,
@@ -39,7 +39,6 @@ from iotdb_cluster.tables.scans.terms import Stored, Term
 KEYS_MAX = 12  # each at least doubles the possible classes
 AGGREGATES_MAX = 48  # with more, finding a row's group is a small part of the engine's work
 _KEY_TYPES = *STRING_TYPES, BOOLEAN, INT32, INT64
-_CHOICE = f"(CASE WHEN {HOLE} THEN {HOLE} ELSE {HOLE} END)"
 
 
 class _NoTallyError(Exception):
@@ -154,7 +153,7 @@ class _TallyBuilder:
             return Sql("CAST({} AS {})", column, SQL_TYPES[number.type]) if function in ("min", "max") else column
         if function == "count" and stored_type(self._scan, argument) is not None:
             return self._measure(argument, Stored(argument.name), function)
-        if argument.template == _CHOICE:
+        if is_choice(argument):
             test, *outcomes = argument.operands
             parts = (self._of_class(function, outcome, kind) for outcome in outcomes)
             return Sql("CASE WHEN {} THEN {} ELSE {} END", self._constant(test), *parts)

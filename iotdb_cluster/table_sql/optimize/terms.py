@@ -7,17 +7,24 @@ from typing import NamedTuple
 
 from iotdb_cluster.common.text_patterns import exact_pieces
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.table_sql.expressions.nodes import CaseChange, Cast, CheckedArithmetic, Compare, Like, NullTest
-from iotdb_cluster.table_sql.expressions.tree import HOLE, Sql
+from iotdb_cluster.table_sql.expressions.nodes import (
+    CaseChange,
+    Cast,
+    CheckedArithmetic,
+    Compare,
+    Like,
+    NullTest,
+    arithmetic_symbol,
+)
+from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import DOUBLE, FLOAT, INT32, INT64, STRING_TYPES, TIMESTAMP
 from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive
 from iotdb_cluster.table_sql.optimize.direct_reads import plain_constant
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
-from iotdb_cluster.tables.scans.terms import ARITHMETIC, AsDouble, Binary, HasText, IsNull, Stored, Term
+from iotdb_cluster.tables.scans.terms import AsDouble, Binary, HasText, IsNull, Stored, Term
 from iotdb_cluster.tables.scans.value_tests import COMPARISONS
 
 TERM_DEPTH_MAX = 6  # each level holds an array while the next is computed
-_SYMBOLS = {f"({HOLE} {symbol} {HOLE})": symbol for symbol in ARITHMETIC}
 
 
 class NumericTerm(NamedTuple):
@@ -46,8 +53,8 @@ def numeric_term(scan: ScanPlan, expression: Sql, depth: int = 0) -> NumericTerm
     result = None
     if isinstance(sql, CheckedArithmetic):
         result = _binary(scan, sql.symbol, sql.sides, depth, is_checked=True)
-    elif sql.template in _SYMBOLS:
-        result = _binary(scan, _SYMBOLS[sql.template], sql.operands, depth)
+    elif symbol := arithmetic_symbol(sql):
+        result = _binary(scan, symbol, sql.operands, depth)
     return result if result is not None and result.type is DOUBLE else None
 
 
