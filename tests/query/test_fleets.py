@@ -17,7 +17,7 @@ from iotdb_cluster.query.devices.series_reads import read_states
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.planner import choice, compiler, device_chunks, last_rows, merged_states
 from iotdb_cluster.query.planner.matching import format_devices
-from iotdb_cluster.query.shard_reads import aggregation, pushdown
+from iotdb_cluster.query.shard_reads import pushdown
 from iotdb_cluster.query.shard_reads import rows as part_rows
 from iotdb_cluster.schema.java_columns import java_column
 from iotdb_cluster.schema.javatext import java_text
@@ -249,7 +249,6 @@ def test_path_limits_count_result_columns_and_suggest_align_by_device(
 def test_aggregate_request_batches_devices_and_matches_the_naive_result(
     database: FleetDatabase, needs: requests.Needs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(aggregation, "has_long_history", lambda _, names, *__: np.zeros(len(names), np.bool_))
     series = [info for info in database.select("root.a.**") if info.type.is_numeric]
     starts, ends = np.array([0, 150]), np.array([99, 299])
     arguments = series, [needs] * len(series), starts, ends

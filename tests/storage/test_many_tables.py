@@ -44,7 +44,9 @@ def write(
 def read(store: Store, table: int, counters: ScanCounters | None = None) -> list[tuple[int, int]]:
     """Return the time of each row, and the log index that wrote it."""
     readers = list(map(store.reader, store.shards_up_to(table, 100)))
-    slices = list(scan_devices(ShardRead(readers, ["d"], [("v", DataType.INT64)], 0, 10_000, counters=counters)))
+    slices = list(
+        scan_devices(ShardRead(readers, ["d"], [("v", DataType.INT64)], 0, 10_000, counters=counters or ScanCounters()))
+    )
     for reader in readers:
         reader.close()
     return [row for rows in slices for row in zip(rows.times, rows.columns[0].values - 1_000 * table, strict=True)]
