@@ -247,7 +247,7 @@ def test_path_limits_count_result_columns_and_suggest_align_by_device(
     "needs", [requests.Needs.COUNT, requests.Needs.SUM | requests.Needs.EXTREMES | requests.Needs.ENDS]
 )
 def test_aggregate_request_batches_devices_and_matches_the_naive_result(
-    database: FleetDatabase, needs: requests.Needs, monkeypatch: pytest.MonkeyPatch
+    database: FleetDatabase, needs: requests.Needs
 ) -> None:
     series = [info for info in database.select("root.a.**") if info.type.is_numeric]
     starts, ends = np.array([0, 150]), np.array([99, 299])
