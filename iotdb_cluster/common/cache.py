@@ -26,7 +26,7 @@ V = TypeVar("V")
 
 SHRINK_ENTRIES_MAX = 4_096  # evictions of one `shrink`, which runs on the event loop
 SPARED_SHARE = 0.8  # of the entries that a `scanned` cache would evict
-SPARING_ENTRIES_MIN = 32  # with fewer, sparing the old entries would often evict the new one
+SPARING_ENTRIES_MIN = 32  # a cache with fewer entries evicts strictly in order
 # What a cached function keeps grows with its arguments, such as the columns of a row. Each call has a few items free.
 ARGUMENT_ITEMS_MAX = 1 << 17
 FREE_ITEMS = 8
@@ -187,6 +187,7 @@ class Cache(Generic[K, V]):
                 if self._lottery and not evict_first and len(entries) >= SPARING_ENTRIES_MIN:
                     while self._lottery.random() < SPARED_SHARE:
                         entries.move_to_end(next(iter(entries)))
+                    entries.move_to_end(key)  # a large entry takes several rounds, in which its own turn would come
                 self.bytes -= entries.popitem(last=False)[1][1]
                 self._counters.evictions += 1
 

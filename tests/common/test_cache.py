@@ -109,3 +109,12 @@ def test_cached_function_keeps_a_bounded_number_of_long_arguments() -> None:
     for first in range(5_000):
         width((first, 0, 0))
     assert width.cache_info().currsize >= 5_000
+
+
+@pytest.mark.parametrize("size", [500, 900, 1_000])
+def test_large_entry_of_a_scanned_cache_does_not_evict_itself(size: int) -> None:
+    cache = Cache[int, int]("large_entry", bytes_max=1_000, scanned=True)
+    for key in range(1_000):
+        cache.put(key, key, 1)
+    cache.put(-1, size, size)
+    assert (cache.get(-1), cache.bytes) == (size, 1_000)
