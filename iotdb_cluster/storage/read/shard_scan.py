@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Sequence
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 
 from iotdb_cluster.common.cache import grown
@@ -31,6 +31,7 @@ from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.skipping import PageSkipper, statistics_enabled
 from iotdb_cluster.storage.read.sources import (
     ScanPiece,
+    ScanSource,
     file_uses,
     scan_sources,
     shard_batches,
@@ -109,6 +110,15 @@ def _scans_per_query(scan: MultiDeviceScan) -> float:
     return sum(item.source.device_set.device_count for item in scan.located) / selected
 
 
+def _sequential(source: ScanSource, *, cached: bool, single_read: bool) -> AbstractContextManager[None]:
+    group = source.device_set
+    return (
+        group.sequential(cached=cached, single_read=single_read)
+        if isinstance(group, MultiDeviceGroup)
+        else nullcontext()
+    )
+
+
 class _ShardScan:
     def __init__(self, read: ShardRead, summarizer: Summarizer | None) -> None:
         self._read = read
@@ -132,13 +142,17 @@ class _ShardScan:
         for batch in interruptible(batches):
             scan = MultiDeviceScan.of(batch, selection, self._skipper, self._slice_cells)
             scan = scan._replace(keeps_sparse=self._reads_sparse)
-            groups = [OverlapGroup([], list(scan.located))] if self._merges_all(scan) else overlap_groups(scan.located)
+            if self._is_small(scan):
+                yield from self._read_small(scan, 8 * _edge_cells(scan) * len(batches) <= grown(PAGE_CACHE_BYTES))
+                continue
             unread = []
-            for overlap_group in groups:
+            for overlap_group in overlap_groups(scan.located):
                 independent = yield from self._summarize(overlap_group.independent, ())
                 overlapping = yield from self._summarize(overlap_group.overlapping, overlap_group.overlapping)
                 if independent or overlapping:
                     unread.append(self._skipper.narrow(OverlapGroup(independent, overlapping)))
+            if not unread:
+                continue
             scan = scan._replace(located=[item for group in unread for items in group for item in items])
             # A scan that exceeds the page cache would only evict the pages of other queries.
             query_cells = (_total_cells(scan) + _edge_cells(scan)) * len(batches) * _scans_per_query(scan)
@@ -148,13 +162,31 @@ class _ShardScan:
                 yield from self._read_overlap_group(scan, overlap_group, 8 * query_cells <= grown(PAGE_CACHE_BYTES))
         yield from self._flush()
 
-    def _merges_all(self, scan: MultiDeviceScan) -> bool:
-        """Return whether merging all rows costs less than finding out which of them overlap."""
-        if len(scan.located) < 2 or self._skipper.filters:
+    def _is_small(self, scan: MultiDeviceScan) -> bool:
+        """Return whether reading and merging all rows costs less than planning which of them need that."""
+        if self._skipper.filters:
             return False
         if self._summarizer is not None and any(map(self._summarizer.applies_to, scan.located)):
             return False
-        return _total_cells(scan) < SMALL_PIECE_CELLS
+        cells_max = min(SMALL_PIECE_CELLS, self._slice_cells)
+        return sum(len(item.indexes) for item in scan.located) < cells_max and _total_cells(scan) < cells_max
+
+    def _read_small(self, scan: MultiDeviceScan, cached: bool) -> Iterator[DeviceRows]:
+        distinct = all(item.source.distinct for item in scan.located)
+        needs_merge = len(scan.located) > 1 or not distinct
+        with_times = self._with_times or needs_merge
+        pieces = []
+        located = self._skipper.restrict_to_pages(scan.located, ())
+        for source, positions, indexes in sorted(located, key=lambda item: item.source.device_set.first_time):
+            with nullcontext() if cached else _sequential(source, cached=False, single_read=True):
+                piece = source.read(
+                    positions, indexes, scan.wanted, scan.low, scan.high, scan.presence_only, with_times=with_times
+                )
+            if piece is not None:
+                pieces.append(piece)
+        if pieces:
+            self._read.counters.paths.add(ReadPath.ROWS if distinct and len(pieces) == 1 else ReadPath.MERGED_ROWS)
+            yield from self._emit(merge_pieces(pieces, distinct=distinct))
 
     def _summarize(
         self, located: list[LocatedDevices], overlapping: Sequence[LocatedDevices]
@@ -196,11 +228,7 @@ class _ShardScan:
             order = indexes.argsort()
             positions, indexes = positions[order], indexes[order]
         cells = offsets_of(next(scan.cells([LocatedDevices(source, positions, indexes)])))
-        with (
-            source.device_set.sequential(cached=cached, single_read=cells.item(-1) <= self._slice_cells)
-            if isinstance(source.device_set, MultiDeviceGroup)
-            else nullcontext()
-        ):
+        with _sequential(source, cached=cached, single_read=cells.item(-1) <= self._slice_cells):
             for begin, end in bounded_ranges(cells, self._slice_cells):
                 selected = positions[begin:end], indexes[begin:end]
                 is_long = cells.item(end) - cells.item(begin) > self._slice_cells

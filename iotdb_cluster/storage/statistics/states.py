@@ -29,7 +29,7 @@ from iotdb_cluster.common.sparse_columns import ColumnStack
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.statistics.extremes import segment_bounds, segment_maximums, segment_minimums
-from iotdb_cluster.storage.statistics.sums import exact_sums, merged_sums
+from iotdb_cluster.storage.statistics.sums import add_pairs, binned_sums, exact_sums, merged_sums
 
 
 class Needs(IntFlag):
@@ -81,6 +81,7 @@ class Partials:
 
 
 RARE_REPEAT_STATES = tunable(64, tests=(2,))  # with at most one repeated key in this many states, only those are merged
+BINNED_STATES_MIN = tunable(2_048, statistics=2)  # fewer states are sorted
 _arrays = attrgetter("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")
 
 
@@ -240,8 +241,31 @@ def merge_states(states: States) -> States:
     if len(keys) < 2 or not np.count_nonzero(keys[1:] <= keys[:-1]):
         return states
     if np.count_nonzero(keys[1:] < keys[:-1]):
+        if len(keys) >= BINNED_STATES_MIN and (merged := _merge_in_bins(states)) is not None:
+            return merged
         states = states.take(keys.argsort(kind="stable"))
     return merge_adjacent(states)
+
+
+def _merge_in_bins(states: States) -> States | None:
+    """Merge counts and sums with keys from a short range, without sorting them. Return None for other states."""
+    part = states.partials
+    lowest = int(states.keys.min())
+    size = int(states.keys.max()) - lowest + 1
+    if size > len(states) or part.low is not None or part.first is not None or part.last is not None:
+        return None
+    bins = states.keys - lowest
+    out = empty(part.type, Needs.COUNT, size)
+    if part.sum_hi is not None and part.sum_lo is not None:
+        members = np.bincount(bins)
+        highs, lows = binned_sums(part.sum_hi, bins, members), binned_sums(part.sum_lo, bins, members)
+        if highs is None or lows is None:
+            return None
+        out.sum_hi, out.sum_lo = add_pairs(*highs, *lows)
+    np.add.at(out.count, bins, part.count)
+    np.minimum.at(out.first_time, bins, part.first_time)
+    np.maximum.at(out.last_time, bins, part.last_time)
+    return sparse(np.arange(lowest, lowest + size), out)
 
 
 def merge_adjacent(states: States) -> States:

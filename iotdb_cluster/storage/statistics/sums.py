@@ -235,7 +235,7 @@ def _few_sums(hi: list[float], lo: list[float], starts: list[int]) -> tuple[Floa
     return highs, lows
 
 
-def _add_pairs(
+def add_pairs(
     left_hi: Float64Array, left_lo: Float64Array, right_hi: Float64Array, right_lo: Float64Array
 ) -> tuple[Float64Array, Float64Array]:
     """Add finite double-doubles."""
@@ -255,7 +255,7 @@ def merged_sums(hi: Float64Array, lo: Float64Array, starts: Int64Array) -> tuple
     longest = int(np.diff(starts, append=len(hi)).max())
     constants = splitting_constant(hi, longest), splitting_constant(lo, longest)
     if constants[0] is not None and constants[1] is not None:
-        return _add_pairs(*_split_once(hi, starts, constants[0]), *_split_once(lo, starts, constants[1]))
+        return add_pairs(*_split_once(hi, starts, constants[0]), *_split_once(lo, starts, constants[1]))
     parts = np.stack([hi, lo], axis=1).ravel()
     with np.errstate(invalid="ignore"):
         largest = np.maximum.reduceat(np.abs(parts), starts * 2)
