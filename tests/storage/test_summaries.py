@@ -138,6 +138,11 @@ def test_flushed_late_rows_that_fill_gaps_cost_no_segment() -> None:
     assert plant.write(~is_late).write(is_late).check(windows(DAY)) == 1
 
 
+def test_a_fast_device_among_many_slow_ones_has_summaries() -> None:
+    plant = Plant(devices=200, ticks=17_280)
+    assert plant.write((np.arange(17_280) == 5) | plant.cells(77, *range(17_280))).check(windows(DAY)) == 1
+
+
 def test_deletions_cost_only_their_segments() -> None:
     plant = Plant().write()
     plant.delete(1, DAY + MINUTE, DAY + 5 * MINUTE)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.storage.chunk.layout import SUMMARIES_VERSION
 from iotdb_cluster.storage.chunk.multi_device_writer import DeviceSlice
 from iotdb_cluster.storage.chunk.stored_devices import StoredDevices
@@ -14,6 +15,8 @@ from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.maintenance.untouched import untouched_devices
 from iotdb_cluster.storage.read.inventory import Inventory, InventoryGroup
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
+
+FAST_DEVICE_ROWS_MIN = tunable(2_048, tiny_pages=3)  # in one file
 
 
 def rewrite(
@@ -45,9 +48,20 @@ def rewrite(
 
     may_copy = on_rows is None and writer.version >= SUMMARIES_VERSION
     row_counts = inventory.row_counts()
-    for group in inventory.groups():
-        with_summaries = are_summaries_worthwhile(row_counts[group.positions] * group.density)
+    for group, with_summaries in _divide_by_rate(inventory.groups(), row_counts):
         untouched = untouched_devices(group, writer.level, with_summaries=with_summaries) if may_copy else []
         yield from writer.write_multi_device_groups(
             inventory.names, group.keys, slices(group, untouched), with_summaries=with_summaries, density=group.density
         )
+
+
+def _divide_by_rate(groups: Sequence[InventoryGroup], row_counts: Int64Array) -> Iterator[tuple[InventoryGroup, bool]]:
+    """Yield the groups to write, and whether each gets summaries. A few fast devices among slow ones get their own."""
+    for group in groups:
+        rows = row_counts[group.positions] * group.density
+        is_fast = rows >= FAST_DEVICE_ROWS_MIN
+        if are_summaries_worthwhile(rows) or not are_summaries_worthwhile(rows[is_fast]):
+            yield group, are_summaries_worthwhile(rows)
+        else:
+            yield replace(group, positions=group.positions[is_fast]), True
+            yield replace(group, positions=group.positions[~is_fast]), False

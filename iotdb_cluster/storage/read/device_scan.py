@@ -137,7 +137,8 @@ class MultiDeviceScan(NamedTuple):
         lows, highs = all_before(np.array(kept_rows))
         nearest = kept_rows[1][:-1].searchsorted(rows)
         partial = np.maximum(np.minimum(all_before(rows), highs[nearest]) - lows[nearest], 0)
-        return offsets_of(highs - lows)[nearest] + partial
+        cells: Int64Array = offsets_of(highs - lows)[nearest] + partial
+        return cells
 
     def cells(self, located: Sequence[LocatedDevices]) -> Iterator[Int64Array]:
         """Yield, for each source, the estimated size of each device's kept rows in the time range, in 8-byte cells."""
