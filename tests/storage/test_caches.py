@@ -13,7 +13,7 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store, StoreOptions
-from iotdb_cluster.storage.chunk.caches import PAGE_OVERHEAD_BYTES, FileCache, PageCache
+from iotdb_cluster.storage.chunk.caches import PAGE_OVERHEAD_BYTES, PageCache
 from iotdb_cluster.storage.read import inventory
 from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
@@ -84,17 +84,6 @@ def test_repeated_range_read_is_served_from_the_cache(monkeypatch: pytest.Monkey
     with store.reader(SHARD) as reader:
         assert list(reader.read(*SERIES, low, high)) == []
         assert statistics_of([reader], [SERIES], np.array([low]), np.array([high])).count[0] == 0
-
-
-def test_file_cache_evicts_entries_marked_evict_first_before_others() -> None:
-    cache = FileCache(100)
-    for key in "ab":
-        cache.get(key, lambda: (0, 30))
-    cache.get("passing", lambda: (0, 30), evict_first=True)
-    assert cache.get_many(["a", "passing"]) == [0, 0]
-    for key in "cd":
-        cache.get(f"passing {key}", lambda: (0, 30), evict_first=True)
-    assert cache.get_many(["a", "b"]) == [0, 0]
 
 
 def test_pages_that_decode_faster_than_a_lookup_are_not_cached() -> None:

@@ -75,7 +75,7 @@ def part_rows(
     intervals: Intervals | None = None,
 ) -> Iterator[DeviceRows]:
     """Yield the rows of a scan that pass the part's condition and lie within any intervals, in non-empty slices."""
-    intervals = [(read.low, read.high)] if intervals is None else intervals
+    intervals = ((read.low, read.high),) if intervals is None else intervals
     test, series = None, []
     if part.where is not None:
         where = expression_from_json(part.where)

@@ -14,6 +14,7 @@ T = TypeVar("T")
 SEEN_PAGES_MAX = 8_192  # keys of pages that were decoded once, some 200 bytes each
 PAGE_OVERHEAD_BYTES = 400  # memory of a cache entry besides its values
 NAME_BLOCKS_BYTES_MAX = 16 * MIB  # decoded blocks of device names, about 200,000 names
+SUMMARIES_BYTES_MAX = 16 * MIB  # apart from the indexes, which one large aggregation must not evict
 SECTIONS_CACHE = "file_indexes"
 
 cache.keep_longer(SECTIONS_CACHE, 8)  # a scan needs each index again for every chunk of its devices
@@ -53,16 +54,19 @@ class FileCache:
         self.names = cache.Cache[Hashable, list[str]](
             "file_names", bytes_max=NAME_BLOCKS_BYTES_MAX, grows=True, scanned=True
         )
+        self.summaries = cache.Cache[Hashable, Any](
+            "file_summaries", bytes_max=SUMMARIES_BYTES_MAX, grows=True, scanned=True
+        )
         self.open_files: set[int] = set()  # the id() of each reader that keeps its file open
         self.identity = object()  # stands for this cache in the keys of others, without keeping it alive
         self._size_max = max(1, bytes_max)
 
-    def get(self, key: Hashable, load: Callable[[], tuple[T, int]], *, evict_first: bool = False) -> T:
+    def get(self, key: Hashable, load: Callable[[], tuple[T, int]]) -> T:
         """Return a cached value, calling `load` for (value, size in bytes) on a miss."""
         value: T | None = self._sections.get(key)
         if value is None:
             value, size = load()
-            self.put([(key, value)], size, evict_first=evict_first)
+            self.put([(key, value)], size)
         return value
 
     def find(self, key: Hashable) -> Any:
@@ -76,15 +80,15 @@ class FileCache:
         """Return the cached value of each key, or None."""
         return self._sections.get_many(keys)
 
-    def put(self, values: Iterable[tuple[Hashable, Any]], size: int, *, evict_first: bool = False) -> None:
+    def put(self, values: Iterable[tuple[Hashable, Any]], size: int) -> None:
         """Cache (key, value) pairs of `size` bytes each.
 
         A value larger than the cache evicts all others instead of being rejected, because reloading it is slow.
         """
         for key, value in values:
-            self._sections.put(key, value, min(size, self._size_max), evict_first=evict_first)
+            self._sections.put(key, value, min(size, self._size_max))
 
     @property
     def bytes(self) -> int:
         """The estimated memory used by the cache, including decoded pages."""
-        return self._sections.bytes + self.names.bytes + self.pages.bytes
+        return self._sections.bytes + self.names.bytes + self.summaries.bytes + self.pages.bytes

@@ -74,9 +74,12 @@ class Summaries(Protocol):
 
 
 def _cached(pages: PageReader, offset: int, size: int, load: Callable[[], T]) -> T:
-    """Return what was decoded from an offset of a file. It is evicted before the indexes, which every query needs."""
-    key = pages.path, "summaries", offset
-    return pages.cache.get(key, lambda: (load(), size + PAGE_OVERHEAD_BYTES), evict_first=True)
+    """Return what `load` decodes from an offset of a file, which takes `size` bytes of memory."""
+    decoded: T | None = pages.cache.summaries.get((pages.path, offset))
+    if decoded is None:
+        decoded = load()
+        pages.cache.summaries.put((pages.path, offset), decoded, size + PAGE_OVERHEAD_BYTES)
+    return decoded
 
 
 class ArraySummaries:

@@ -18,7 +18,6 @@ from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.skipping import PageSkipper
 from iotdb_cluster.storage.read.sources import ScanPiece, shard_batches
 from iotdb_cluster.storage.rows.device_set import group_starts, row_ranges, sort_rows
-from iotdb_cluster.storage.rows.name_lists import name_range
 
 STEP_ROWS_MAX = tunable(1 << 15, tiny_pages=6)  # of one device in one step of a walk, before rounding up to pages
 
@@ -171,7 +170,7 @@ def end_rows(read: ShardRead, count: int, *, newest: bool) -> Iterator[DeviceRow
     batches = shard_batches(read.readers)
     step = max(1, read.slice_cells // count)
     for first in range(0, len(read.devices), step) if batches else ():
-        selection = ScanSelection(name_range(read.devices, first, first + step))
+        selection = ScanSelection(read.devices if step >= len(read.devices) else read.devices[first : first + step])
         search = _EndSearch(len(selection), count, newest)
         for batch in reversed(batches) if newest else batches:
             scan = MultiDeviceScan.of(batch, selection, skipper, read.slice_cells)
