@@ -14,7 +14,7 @@ from hypothesis import strategies as some
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation import partials
-from iotdb_cluster.query.aggregation.device_states import StateCollector, segments_of, sort_by_group
+from iotdb_cluster.query.aggregation.device_states import StateCollector, bin_by_group, segments_of
 from iotdb_cluster.query.functions.aggregates import SUM_OR_ZERO
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.requests import Needs
@@ -224,7 +224,7 @@ def test_rows_of_short_windows_are_sorted_by_group_and_window(group_count: int, 
     expected: dict[int, list[int]] = {}
     for row, (device, time) in enumerate(zip(rows.devices.repeat(np.diff(rows.starts)), rows.times, strict=True)):
         expected.setdefault(groups[device] * len(starts) + np.count_nonzero(ends < time), []).append(row)
-    order, bounds, keys = sort_by_group(rows, groups, starts, ends)
+    order, bounds, keys = bin_by_group(rows, groups, starts, ends)
     runs = [run.tolist() for run in np.split(order, bounds[1:-1])]
     assert list(zip(keys.tolist(), runs, strict=True)) == sorted(expected.items())
-    assert sort_by_group(rows, groups, starts, ends - 1) is None  # some rows are between the windows
+    assert bin_by_group(rows, groups, starts, ends - 1) is None  # some rows are between the windows
