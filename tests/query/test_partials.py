@@ -224,7 +224,8 @@ def test_rows_of_short_windows_are_sorted_by_group_and_window(group_count: int, 
     expected: dict[int, list[int]] = {}
     for row, (device, time) in enumerate(zip(rows.devices.repeat(np.diff(rows.starts)), rows.times, strict=True)):
         expected.setdefault(groups[device] * len(starts) + np.count_nonzero(ends < time), []).append(row)
-    order, bounds, keys = bin_by_group(rows, groups, starts, ends)
+    binned = bin_by_group(rows, groups, starts, ends)
+    order, bounds, keys = binned.order, binned.bounds, binned.keys
     runs = [run.tolist() for run in np.split(order, bounds[1:-1])]
     assert list(zip(keys.tolist(), runs, strict=True)) == sorted(expected.items())
     assert bin_by_group(rows, groups, starts, ends - 1) is None  # some rows are between the windows

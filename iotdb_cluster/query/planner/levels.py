@@ -229,7 +229,7 @@ def _key_runs(text: str, levels: Sequence[int]) -> tuple[Sequence[object], list[
         return list(zip(depths[starts].tolist())), np.diff(starts, append=len(depths)).tolist()
     lengths: list[int] | int = 1
     if len(starts) == 1 and levels[-1] + 1 < depths[0]:  # neighbors usually share their ancestors
-        runs = re.findall(rf"(((?:[^.]*+\.){{{levels[-1] + 1}}}).*+\n(?:\2.*+\n)*+)", text)
+        runs = re.findall(rf"(((?:[^.]*+\.){{{levels[-1] + 1}}}).*+\n(?>\2.*+\n)*+)", text)
         lengths = [lines.count("\n") for lines, _ in runs]
         text = "\n".join([ancestor for _, ancestor in runs]) + "\n"
         depths = depths[: len(runs)]

@@ -7,7 +7,7 @@ one, be overwritten, or have some of its columns in another source.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import combinations, pairwise
+from itertools import pairwise
 from typing import NamedTuple
 
 import numpy as np
@@ -18,7 +18,7 @@ from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
 from iotdb_cluster.storage.chunk.summary_writer import are_summaries_worthwhile
-from iotdb_cluster.storage.read.segments import SelectedSegments, may_overlap
+from iotdb_cluster.storage.read.segments import SelectedSegments
 from iotdb_cluster.storage.read.selection import LocatedDevices
 from iotdb_cluster.storage.read.sources import ScanSource, reporting_corruption
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows, group_starts, intersection, row_ranges
@@ -90,13 +90,20 @@ def _split_by_overlap(members: list[LocatedDevices]) -> OverlapGroup:
     return group
 
 
+def possible_overlaps(located: Sequence[LocatedDevices]) -> Iterator[list[int]]:
+    """Yield for each source the numbers of all that overlap it in their ranges of times and of devices."""
+    lows = np.array([(item.source.device_set.first_time, item.positions.item(0)) for item in located])
+    highs = np.array([(item.source.device_set.last_time, item.positions.item(-1)) for item in located])
+    for low, high in interruptible(zip(lows, highs, strict=True)):
+        yield np.flatnonzero(((lows <= high) & (highs >= low)).all(axis=1)).tolist()
+
+
 def _pairs_to_compare(members: Sequence[LocatedDevices], suspects: list[int]) -> list[tuple[int, int]]:
     """Return all pairs of the suspects that may have a row in common, or none if comparing them would not pay."""
     if len(suspects) > COMPARED_SOURCES_MAX or not any(_is_worth_comparing(members[number]) for number in suspects):
         return []
-    pairs = [
-        pair for pair in interruptible(combinations(suspects, 2)) if may_overlap(members[pair[0]], members[pair[1]])
-    ]
+    partners = enumerate(possible_overlaps([members[number] for number in suspects]))
+    pairs = [(suspects[left], suspects[right]) for left, others in partners for right in others if left < right]
     return pairs if len(pairs) <= COMPARED_PAIRS_PER_SOURCE * len(suspects) else []
 
 

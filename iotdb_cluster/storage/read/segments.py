@@ -86,8 +86,6 @@ class SelectedSegments(NamedTuple):
 
     def overlapped_by(self, other: LocatedDevices) -> BoolArray | None:
         """Mark the segments in whose time range another source may have a row of their device; None if it has none."""
-        if not may_overlap(self.located, other):
-            return None
         owners, common = intersection(self.located.positions, other.positions)
         if not len(owners):
             return None
@@ -95,17 +93,6 @@ class SelectedSegments(NamedTuple):
         with reporting_corruption(other.source.readers):
             members, firsts, lasts = _time_ranges(other, int(self.firsts.min()), int(self.lasts.max()))
         return self.overlapped(owners[members], firsts, lasts)
-
-
-def may_overlap(left: LocatedDevices, right: LocatedDevices) -> bool:
-    """Return whether two sources overlap both in their time ranges and in their ranges of devices."""
-    first, second = left.source.device_set, right.source.device_set
-    return bool(
-        first.first_time <= second.last_time
-        and second.first_time <= first.last_time
-        and left.positions.item(0) <= right.positions.item(-1)
-        and right.positions.item(0) <= left.positions.item(-1)
-    )
 
 
 def _time_ranges(located: LocatedDevices, low: int, high: int) -> tuple[Int64Array, Int64Array, Int64Array]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 
@@ -25,7 +25,7 @@ from iotdb_cluster.storage.read.device_scan import (
     scan_devices,
     scan_pieces,
 )
-from iotdb_cluster.storage.read.overlap import OverlapGroup, overlap_groups
+from iotdb_cluster.storage.read.overlap import OverlapGroup, overlap_groups, possible_overlaps
 from iotdb_cluster.storage.read.request import ShardRead
 from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.skipping import PageSkipper, statistics_enabled
@@ -142,34 +142,39 @@ class _ShardScan:
         for batch in interruptible(batches):
             scan = MultiDeviceScan.of(batch, selection, self._skipper, self._slice_cells)
             scan = scan._replace(keeps_sparse=self._reads_sparse)
-            if self._is_small(scan):
-                yield from self._read_small(scan, 8 * _edge_cells(scan) * len(batches) <= grown(PAGE_CACHE_BYTES))
+            if (cells := self._cells_if_small(scan)) is not None:
+                yield from self._read_small(scan, self._fits_cache(scan, cells, len(batches)))
                 continue
             unread = []
             for overlap_group in overlap_groups(scan.located):
-                independent = yield from self._summarize(overlap_group.independent, ())
-                overlapping = yield from self._summarize(overlap_group.overlapping, overlap_group.overlapping)
+                independent = yield from self._summarize(overlap_group.independent, are_independent=True)
+                overlapping = yield from self._summarize(overlap_group.overlapping, are_independent=False)
                 if independent or overlapping:
                     unread.append(self._skipper.narrow(OverlapGroup(independent, overlapping)))
             if not unread:
                 continue
             scan = scan._replace(located=[item for group in unread for items in group for item in items])
-            # A scan that exceeds the page cache would only evict the pages of other queries.
-            query_cells = (_total_cells(scan) + _edge_cells(scan)) * len(batches) * _scans_per_query(scan)
-            if not self._with_times or _has_regular_times(scan):
-                query_cells *= len(scan.wanted) / (1 + len(scan.wanted))
+            cached = self._fits_cache(scan, _total_cells(scan), len(batches))
             for overlap_group in unread:
-                yield from self._read_overlap_group(scan, overlap_group, 8 * query_cells <= grown(PAGE_CACHE_BYTES))
+                yield from self._read_overlap_group(scan, overlap_group, cached)
         yield from self._flush()
 
-    def _is_small(self, scan: MultiDeviceScan) -> bool:
-        """Return whether reading and merging all rows costs less than planning which of them need that."""
-        if self._skipper.filters:
-            return False
-        if self._summarizer is not None and any(map(self._summarizer.applies_to, scan.located)):
-            return False
+    def _fits_cache(self, scan: MultiDeviceScan, cells: int, batches: int) -> bool:
+        """Return whether the page cache holds a query of such batches. A larger one would only evict other pages."""
+        query_cells = (cells + _edge_cells(scan)) * batches * _scans_per_query(scan)
+        if not self._with_times or _has_regular_times(scan):
+            query_cells *= len(scan.wanted) / (1 + len(scan.wanted))
+        return 8 * query_cells <= grown(PAGE_CACHE_BYTES)
+
+    def _cells_if_small(self, scan: MultiDeviceScan) -> int | None:
+        """Return the size of a scan if reading and merging all rows costs less than planning which need that."""
         cells_max = min(SMALL_PIECE_CELLS, self._slice_cells)
-        return sum(len(item.indexes) for item in scan.located) < cells_max and _total_cells(scan) < cells_max
+        if self._skipper.filters or sum(len(item.indexes) for item in scan.located) >= cells_max:
+            return None
+        if self._summarizer is not None and any(map(self._summarizer.applies_to, scan.located)):
+            return None
+        cells = _total_cells(scan)
+        return cells if cells < cells_max else None
 
     def _read_small(self, scan: MultiDeviceScan, cached: bool) -> Iterator[DeviceRows]:
         distinct = all(item.source.distinct for item in scan.located)
@@ -189,13 +194,15 @@ class _ShardScan:
             yield from self._emit(merge_pieces(pieces, distinct=distinct))
 
     def _summarize(
-        self, located: list[LocatedDevices], overlapping: Sequence[LocatedDevices]
+        self, located: list[LocatedDevices], *, are_independent: bool
     ) -> Generator[SummarizedRows, None, list[LocatedDevices]]:
         """Yield the usable summaries of sources, and return their other rows."""
         if self._summarizer is None:
             return located
         unread = []
+        partners = possible_overlaps(located)
         for item in interruptible(located):
+            overlapping = [] if are_independent else [located[number] for number in next(partners)]
             summarized, remaining = self._summarizer.split(item, overlapping)
             unread += remaining
             if summarized is not None:
