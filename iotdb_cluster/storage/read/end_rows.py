@@ -20,6 +20,9 @@ from iotdb_cluster.storage.read.sources import ScanPiece, shard_batches
 from iotdb_cluster.storage.rows.device_set import group_starts, row_ranges, sort_rows
 
 STEP_ROWS_MAX = tunable(1 << 15, tiny_pages=6)  # of one device in one step of a walk, before rounding up to pages
+# This many devices with so few rows on average are read whole, because a second step would decode most pages again.
+WHOLE_DEVICES_MIN = tunable(256, tiny_pages=3)
+WHOLE_ROWS_MAX = 1_024
 
 
 class EndWalk:
@@ -57,6 +60,10 @@ class EndWalk:
     def _next_rows(self, pending: Int64Array, takes_pages: bool) -> Int64Array:
         """Return where the next step of some devices ends. Steps grow, so long stretches without values take few."""
         reached, limits = self._reached[pending], self._limits[pending]
+        remaining = np.abs(limits - reached)
+        are_short = len(pending) >= WHOLE_DEVICES_MIN and remaining.mean() <= WHOLE_ROWS_MAX
+        if takes_pages and are_short and remaining.max() <= STEP_ROWS_MAX:
+            return limits
         walked = np.abs(reached - self._origins[pending])
         rows = np.minimum(np.maximum(self._missing[pending], walked // 4), STEP_ROWS_MAX)
         clip = np.maximum if self._newest else np.minimum
@@ -69,6 +76,8 @@ class EndWalk:
 
     def _between(self, devices: Int64Array, near: Int64Array, far: Int64Array) -> LocatedDevices:
         source, positions, indexes = self._located
+        if np.array_equal(near, self._origins[devices]) and np.array_equal(far, self._limits[devices]):
+            return LocatedDevices(source, positions[devices], indexes[devices])
         begins, ends = (far, near) if self._newest else (near, far)
         return LocatedDevices(source.within(np.sort(begins), np.sort(ends)), positions[devices], indexes[devices])
 
