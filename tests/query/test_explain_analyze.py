@@ -56,7 +56,7 @@ def test_a_query_reports_every_page_that_it_reads_from_a_file(old_share: float) 
     @cache
     def subjects(pages: PageReader) -> dict[int, str]:
         """Return the line that reports each page of a file, by its offset."""
-        facts = (fact for fact in describe_chunk_file(pages._files, pages.path) if fact["what"] == "page")
+        facts = (fact for fact in describe_chunk_file(pages.files, pages.path) if fact["what"] == "page")
         return {
             fact["offset"]: "Timestamps" if fact["of"] == "times" else "Pages"
             for fact in facts

@@ -44,7 +44,7 @@ def test_levels_are_merged_in_larger_chunks(database, monkeypatch):
 
 def test_paths_that_match_the_same_devices_need_no_signatures(database, monkeypatch):
     device = table(database, "SELECT a FROM root.** WHERE a + b IS NOT NULL ALIGN BY DEVICE")[0][1].decode()
-    monkeypatch.delattr(sets._Signatures, "add")
+    monkeypatch.delattr(sets.DeviceSignatures, "add")
     assert point_requests(database, f"SELECT sum(a), count(b) FROM {device} ALIGN BY DEVICE") == [requests.Aggregate]
 
 
@@ -58,6 +58,6 @@ def test_devices_share_a_label_if_their_depth_and_levels_agree(monkeypatch, seed
     devices = sorted(devices) if seed % 3 else devices
     chosen = rng.sample(range(5), rng.randint(1, 2))
     zeros = np.zeros(len(devices), np.int64)
-    labels = levels._level_labels(sets.DeviceSelection(devices, zeros, zeros, [], frozenset()), chosen).tolist()
+    labels = levels.level_labels(sets.DeviceSelection(devices, zeros, zeros, [], frozenset()), chosen).tolist()
     keys = [(len(path), [path[level : level + 1] for level in chosen]) for path in map(split_path, devices)]
     assert list(map(labels.index, labels)) == list(map(keys.index, keys))

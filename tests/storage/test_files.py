@@ -19,6 +19,7 @@ from iotdb_cluster.storage import MergeRequest, ShardId, Store, StoreOptions, ro
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState, manifest_bytes
 from iotdb_cluster.storage.disk.record_file import MARK, RECORD
 from iotdb_cluster.storage.maintenance.compaction_policy import choose_files
+from iotdb_cluster.storage.statistics.states import stored_needs
 from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
 
@@ -208,6 +209,9 @@ def test_flipped_bit_in_a_chunk_file_or_manifest_is_detected(name: str) -> None:
             store = Store.open(disk, "/s")
             try:
                 same = store.digest(SHARD) == digest
+                with store.reader(SHARD) as reader:  # a digest reads no summaries
+                    for series in reader.series():
+                        statistics_of([reader], [series], np.array([MIN]), np.array([MAX]), stored_needs(series[2]))
                 # only in the empty record that closes a manifest may a bit go unnoticed
                 harmless = same and name == "manifest" and offset >= size - 40
                 assert harmless, f"the flipped bit at {offset} was not noticed"

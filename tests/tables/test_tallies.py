@@ -3,7 +3,7 @@
 import math
 import random
 from collections import Counter
-from unittest.mock import patch
+from unittest.mock import PropertyMock, patch
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -150,7 +150,8 @@ def stored():
 
 def test_grouping_by_a_status_builds_no_string_for_each_row(stored, tallied):
     sql, rows = stored
-    with patch.object(DictionaryText, "_expand", side_effect=AssertionError("the codes were expanded")):
+    expansion = PropertyMock(side_effect=AssertionError("the codes were expanded"))
+    with patch.multiple(DictionaryText, offsets=expansion, data=expansion):
         result = sql("SELECT upper(status), count(*) FROM m GROUP BY 1")
     assert dict(result) == Counter(status and status.upper() for _, _, status, _, _ in rows)
     assert tallied == [(len(rows), 4)]

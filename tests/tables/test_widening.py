@@ -245,7 +245,10 @@ def test_only_rows_whose_series_overlap_are_scanned(sql: SqlSession) -> None:
     sql(f"INSERT INTO m (time, k, n) VALUES (1, 'a', 0.5), ({WEEK_MS + 1}, 'a', 4.5)")
     with patch.object(aggregation, "part_rows", wraps=aggregation.part_rows) as scans:
         assert sql("SELECT count(n), sum(n), max(n) FROM m") == [(5, 11, 4.5)]
-    scanned = [(len(shards), shards[0].low, len(part.devices)) for (shards, part, _), _ in scans.call_args_list]
+    scanned = [
+        (len(read.readers), read.readers[0].snapshot.shard.shard_key, len(part.devices))
+        for (read, part, _), _ in scans.call_args_list
+    ]
     assert scanned == [(1, 0, 1)]
 
 

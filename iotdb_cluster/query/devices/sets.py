@@ -167,7 +167,7 @@ def select_sets(tree: SchemaView, groups: Sequence[Sequence[str]], choice: Serie
     if matches and all(not origin and devices == matches[0][0] for origin, devices in interruptible(origins)):
         pairs = [(group, measurement) for _, group, measurements in matches for measurement in measurements]
         return SelectedSets(matches[0][0], [], [], [_set_of(pairs)], matched)
-    signatures = _Signatures()
+    signatures = DeviceSignatures()
     for devices, group, measurements in matches:
         for chunk in _chunks(devices):
             signatures.add(chunk, group, measurements)
@@ -224,7 +224,7 @@ def _measurement(name: str, facts: SeriesDeclaration, decimals: int) -> Measurem
     return MeasurementInfo(name, facts.type, series.declared_type, facts.alias, series.decimals(decimals))
 
 
-class _Signatures:
+class DeviceSignatures:
     """Groups devices by their signature, the list of all matches in them, without a Python loop over devices."""
 
     def __init__(self) -> None:

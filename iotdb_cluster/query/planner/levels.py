@@ -155,7 +155,7 @@ class MergedSeries:
 def plan_by_level(query: Query, context: QueryContext, matched: DeviceMatch) -> QueryPlan:
     """Plan a GROUP BY LEVEL whose aggregations the data groups can compute. Raises CallerError."""
     selection = sort_by_from_prefix(matched.selection)  # the order of columns, and of the series within one
-    labels = _level_labels(selection, query.levels)
+    labels = level_labels(selection, query.levels)
     groups = np.zeros(len(selection), np.int64)
     merged = MergedSeries(query, selection, groups)
     ranked: list[dict[int, tuple[int, str]]] = [{} for _ in matched.paths]  # by path: merged series -> its sort key
@@ -198,7 +198,7 @@ def _merges_measurements(query: Query, context: QueryContext, path: str) -> bool
     return split_path(path)[-1] in ("*", "**")
 
 
-def _level_labels(selection: DeviceSelection, levels: Sequence[int]) -> Int64Array:
+def level_labels(selection: DeviceSelection, levels: Sequence[int]) -> Int64Array:
     """Return numbers that are equal for devices with the same depth and the same nodes at these levels."""
     numbers: dict[object, int] = {}
     labels = [np.zeros(0, np.int64)]

@@ -107,7 +107,7 @@ class PageReader:
     def __init__(self, files: FileSystem, path: str, cache: FileCache) -> None:
         self.path = path
         self.cache = cache
-        self._files = files
+        self.files = files
         self._lock = threading.Lock()
         self._file: File | None = None
 
@@ -121,12 +121,12 @@ class PageReader:
     def _open_and_read(self, offset: int, length: int) -> bytes:
         with self._lock:
             if self._file is None and len(self.cache.open_files) < OPEN_FILES_MAX:
-                self._file = self._files.open(self.path)
+                self._file = self.files.open(self.path)
                 self.cache.open_files.add(id(self))
             kept = self._file
         if kept is not None:
             return kept.read(offset, length)
-        with closing(self._files.open(self.path)) as file:
+        with closing(self.files.open(self.path)) as file:
             return file.read(offset, length)
 
     def read(self, offset: int, length: int, crc: int, description: str) -> bytes:

@@ -61,7 +61,8 @@ def test_fragments_use_the_rules_of_their_coordinator(sql: SqlSession, monkeypat
     insert(sql, [(-400 * DAY + hour * HOUR, "a", hour) for hour in range(24)])
     sent = {BERLIN: rules_of("Asia/Tokyo")}
     monkeypatch.setattr("iotdb_cluster.table_sql.generate.fragments.rules_of", sent.get)
-    assert sql(f"SELECT sum(kw) AS in_tokyo FROM meters WHERE {LOCAL_HOUR} = 12") == [(3,)]
+    # A plain sum would need no fragment, because the coordinator lists its windows.
+    assert sql(f"SELECT sum(kw * kw) AS in_tokyo FROM meters WHERE {LOCAL_HOUR} = 12") == [(9,)]
 
 
 def test_fragments_convert_times(monkeypatch: pytest.MonkeyPatch) -> None:
