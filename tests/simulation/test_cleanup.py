@@ -119,27 +119,27 @@ def test_write_before_any_step_of_a_cleanup_is_kept(retires: bool, monkeypatch: 
     with Trial(2, nodes=2, replication=1, **SHARDED) as trial:
         sql, rows = create_table(trial, CENTURY_MS), [("a", 1), ("b", 1), ("c", 1)]
         writes: list[asyncio.Future[list[int]]] = []
-        kinds: set[type] = set()
 
         async def write_at_step(body: EntryBody) -> None:
-            if next(steps) == chosen:
-                kinds.add(type(body))
+            if type(body) is kind and next(steps) == chosen:
                 writes.append(asyncio.ensure_future(rejected_lines(SqlSession(trial, 2), lines(rows[::2]))))
                 await asyncio.sleep(0.1)
 
-        before_steps(monkeypatch, write_at_step)
         assert send(trial, 2, lines([("stays", PARTITION_MS if retires else 2)])) == []
-        for chosen in count():
-            steps = count(chosen + 1)
-            assert send(trial, 2, lines(rows)) == []
-            steps = count()
-            sql("DELETE FROM m WHERE time = 1")
-            trial.simulation.run_until(1_200)
-            if not writes:
-                break
-            assert writes.pop().result() == []
-            assert sorted(sql("SELECT k, time FROM m WHERE time = 1")) == rows[::2], f"step {chosen}"
-        assert kinds == {BeginCleanup, MarkShards, RemoveDevices, EndCleanup, *[CloseShards] * retires}
+        before_steps(monkeypatch, write_at_step)
+        # Steps are counted by kind, because timing decides how many of each a cleanup has.
+        for kind in (BeginCleanup, MarkShards, RemoveDevices, EndCleanup, *[CloseShards] * retires):
+            for chosen in count():
+                steps = count(chosen + 1)
+                assert send(trial, 2, lines(rows)) == []
+                steps = count()
+                sql("DELETE FROM m WHERE time = 1")
+                trial.simulation.run_until(2_400)
+                if not writes:
+                    break
+                assert writes.pop().result() == []
+                assert sorted(sql("SELECT k, time FROM m WHERE time = 1")) == rows[::2], f"{kind} {chosen}"
+            assert chosen, f"no cleanup had a {kind}"
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ import pytest
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.table_sql.execute import early_stops, event_windows
+from iotdb_cluster.tables.scans.interface import AggregateScan
 from tests.support.memory_tables import MemoryTables
 from tests.table_sql.bounded_queries import BoundedQueries
 from tests.table_sql.random_queries import COLUMNS, random_rows, same_rows
@@ -110,7 +111,11 @@ def test_a_derived_range_keeps_the_rows_that_pass(shift, expression):
         for test, count in zip(tests, expected, strict=True):
             db.requests.clear()
             assert run(f"SELECT count(*) FROM {rows} WHERE {test}")[1] == [(count,)], test
-            assert all((scan.low, scan.high) != (INT64_MIN, INT64_MAX) for scan in db.requests), test
+            assert (INT64_MIN, INT64_MAX) not in map(range_of, db.requests), test
+
+
+def range_of(scan):
+    return (scan.starts[0], scan.ends[-1]) if isinstance(scan, AggregateScan) else (scan.low, scan.high)
 
 
 def count_and_range(run, test, **options):
