@@ -113,6 +113,8 @@ def test_a_correction_leaves_the_other_pages_of_its_device_skippable(machines: M
     matches = {key for key, (value,) in cells_of(scan(read)).items() if value in (20_000, 20_001)}
     assert matches == {(device, n * STEP) for device in range(DEVICE_COUNT) for n in (5, 20_001)}
     assert read.counters.pages_read <= 4 * DEVICE_COUNT + 2
+    # Few rows are combined into one slice, which would hide a missing merge.
+    assert sum(map(len, scan(machines.read()))) == ROWS * DEVICE_COUNT
 
 
 def test_a_long_device_is_merged_in_bounded_slices_that_read_each_page_once(machines: Machines) -> None:
