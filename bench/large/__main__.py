@@ -1,6 +1,6 @@
 """Measures the server CPU time of loading and querying tables of billions of points, and compares with ClickHouse.
 
-Each part starts a node of 1 GiB anew. With --data, the tables are kept, and the parts can run separately.
+Each part restarts a node of 1 GiB. With --data, the tables are kept, and the parts can run separately.
 
 The last line is JSON. Exits with 1 if a request fails, a result is wrong or, at full sizes, a target is missed.
 """
