@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable
 from typing import Any, TypeVar
 
 from iotdb_cluster.common import cache
@@ -75,10 +75,6 @@ class FileCache:
 
     def evict(self, key: Hashable) -> None:
         self._sections.pop(key)
-
-    def get_many(self, keys: Sequence[Hashable]) -> list[Any]:
-        """Return the cached value of each key, or None."""
-        return self._sections.get_many(keys)
 
     def put(self, values: Iterable[tuple[Hashable, Any]], size: int) -> None:
         """Cache (key, value) pairs of `size` bytes each.

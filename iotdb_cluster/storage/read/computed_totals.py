@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import nullcontext
 from itertools import pairwise
 
 import numpy as np
@@ -83,7 +82,7 @@ class ComputedTotals:
 def _compute(source: ScanSource, key: SeriesKey) -> Partials:
     rows = source.device_set
     pieces = []
-    with rows.sequential(cached=False) if isinstance(rows, MultiDeviceGroup) else nullcontext():
+    with source.sequential(cached=False):
         for begin, end in interruptible(pairwise([*range(0, rows.row_count, ROWS_PER_STEP), rows.row_count])):
             indexes = np.arange(rows.starts.searchsorted(begin, "right") - 1, rows.starts.searchsorted(end))
             step = source.within(np.array([begin]), np.array([end]))

@@ -165,7 +165,7 @@ def _presence_scan(scan: MultiDeviceScan, located: LocatedDevices) -> MultiDevic
     rows = located.source.device_set
     keys = [key for key in scan.wanted if key in rows.keys]
     if not located.source.deletions:
-        keys = next(([key] for key in keys if rows.cell_count(key) == rows.starts.item(-1)), keys)
+        keys = next(([key] for key in keys if rows.cell_count(key) == rows.row_count), keys)
     return scan._replace(wanted=keys, presence_only=set(keys), keeps_sparse=False)
 
 

@@ -169,7 +169,7 @@ def _common_times(left: ScanSource, right: ScanSource) -> tuple[BoolArray, int]:
 
 
 def _rows_per_device(rows: DeviceSetRows) -> float:
-    return int(rows.starts[-1]) / len(rows.devices)
+    return rows.row_count / rows.device_count
 
 
 def _row_keys(located: LocatedDevices, low: int, high: int, near: Int64Array | None) -> Int64Array:

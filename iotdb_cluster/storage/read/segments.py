@@ -84,15 +84,20 @@ class SelectedSegments(NamedTuple):
         size = len(self.numbers) + 1
         return (np.bincount(begins, minlength=size) - np.bincount(ends, minlength=size)).cumsum()[:-1] > 0
 
-    def overlapped_by(self, other: LocatedDevices) -> BoolArray | None:
-        """Mark the segments in whose time range another source may have a row of their device; None if it has none."""
-        owners, common = intersection(self.located.positions, other.positions)
-        if not len(owners):
-            return None
-        other = LocatedDevices(other.source, other.positions[common], other.indexes[common])
-        with reporting_corruption(other.source.readers):
-            members, firsts, lasts = _time_ranges(other, int(self.firsts.min()), int(self.lasts.max()))
-        return self.overlapped(owners[members], firsts, lasts)
+    def overlapped_by(self, sources: Sequence[LocatedDevices]) -> BoolArray:
+        """Mark the segments in whose time range any of these sources but their own may have a row of their device."""
+        is_overlapped = np.zeros(len(self.numbers), np.bool_)
+        for other in interruptible(sources):
+            if other is self.located:
+                continue
+            owners, common = intersection(self.located.positions, other.positions)
+            if not len(owners):
+                continue
+            shared = LocatedDevices(other.source, other.positions[common], other.indexes[common])
+            with reporting_corruption(other.source.readers):
+                members, firsts, lasts = _time_ranges(shared, int(self.firsts.min()), int(self.lasts.max()))
+            is_overlapped |= self.overlapped(owners[members], firsts, lasts)
+        return is_overlapped
 
 
 def _time_ranges(located: LocatedDevices, low: int, high: int) -> tuple[Int64Array, Int64Array, Int64Array]:

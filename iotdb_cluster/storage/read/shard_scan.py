@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import nullcontext
 from dataclasses import replace
 
 from iotdb_cluster.common.cache import grown
@@ -31,7 +31,6 @@ from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.skipping import PageSkipper, statistics_enabled
 from iotdb_cluster.storage.read.sources import (
     ScanPiece,
-    ScanSource,
     file_uses,
     scan_sources,
     shard_batches,
@@ -110,15 +109,6 @@ def _scans_per_query(scan: MultiDeviceScan) -> float:
     return sum(item.source.device_set.device_count for item in scan.located) / selected
 
 
-def _sequential(source: ScanSource, *, cached: bool, single_read: bool) -> AbstractContextManager[None]:
-    group = source.device_set
-    return (
-        group.sequential(cached=cached, single_read=single_read)
-        if isinstance(group, MultiDeviceGroup)
-        else nullcontext()
-    )
-
-
 class _ShardScan:
     def __init__(self, read: ShardRead, summarizer: Summarizer | None) -> None:
         self._read = read
@@ -183,7 +173,7 @@ class _ShardScan:
         pieces = []
         located = self._skipper.restrict_to_pages(scan.located, ())
         for source, positions, indexes in sorted(located, key=lambda item: item.source.device_set.first_time):
-            with nullcontext() if cached else _sequential(source, cached=False, single_read=True):
+            with nullcontext() if cached else source.sequential(cached=False, single_read=True):
                 piece = source.read(
                     positions, indexes, scan.wanted, scan.low, scan.high, scan.presence_only, with_times=with_times
                 )
@@ -235,7 +225,7 @@ class _ShardScan:
             order = indexes.argsort()
             positions, indexes = positions[order], indexes[order]
         cells = offsets_of(next(scan.cells([LocatedDevices(source, positions, indexes)])))
-        with _sequential(source, cached=cached, single_read=cells.item(-1) <= self._slice_cells):
+        with source.sequential(cached=cached, single_read=cells.item(-1) <= self._slice_cells):
             for begin, end in bounded_ranges(cells, self._slice_cells):
                 selected = positions[begin:end], indexes[begin:end]
                 is_long = cells.item(end) - cells.item(begin) > self._slice_cells

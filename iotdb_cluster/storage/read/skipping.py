@@ -10,10 +10,9 @@ import numpy as np
 
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.common.tunables import tunable
-from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.counters import ReadPath, ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
-from iotdb_cluster.storage.read.overlap import OverlapGroup
+from iotdb_cluster.storage.read.overlap import OverlapGroup, possible_overlaps
 from iotdb_cluster.storage.read.rare_values import rare_rows
 from iotdb_cluster.storage.read.request import ShardRead
 from iotdb_cluster.storage.read.segments import SelectedSegments
@@ -92,16 +91,11 @@ class PageSkipper:
         if len(located) < 2 or not statistics_enabled():
             return OverlapGroup([], located)
         result = OverlapGroup([], [])
-        lowest, highest = np.array([(item.positions.item(0), item.positions.item(-1)) for item in located]).T
-        for item in interruptible(located):
+        for item, neighbors in zip(located, possible_overlaps(located), strict=True):
             if (segments := self._segments_of_long_devices(item)) is None:
                 result.overlapping.append(item)
                 continue
-            is_free = np.ones(len(segments.numbers), np.bool_)
-            neighbors = np.flatnonzero((lowest <= item.positions.item(-1)) & (highest >= item.positions.item(0)))
-            for other in interruptible(map(located.__getitem__, neighbors.tolist())):
-                if other is not item and (is_overlapped := segments.overlapped_by(other)) is not None:
-                    is_free &= ~is_overlapped
+            is_free = ~segments.overlapped_by([located[number] for number in neighbors])
             if is_free.mean() <= SEPARATED_SHARE_MIN:
                 result.overlapping.append(item)
             else:

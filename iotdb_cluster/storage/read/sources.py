@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import reduce
 from typing import NamedTuple
@@ -17,6 +18,7 @@ from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.counters import ScanCounters
+from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.read.rare_values import RareRows
 from iotdb_cluster.storage.read.value_bounds import ColumnFilter
@@ -220,6 +222,12 @@ class ScanSource:
         ranges = (first - offsets_of(counts)[:-1]).repeat(counts) + np.arange(counts.sum())
         kept_rows = np.maximum(begins.repeat(counts), lows[ranges]), np.minimum(ends.repeat(counts), highs[ranges])
         return replace(self, kept_rows=kept_rows)
+
+    def sequential(self, *, cached: bool, single_read: bool = False) -> AbstractContextManager[None]:
+        """Apply `MultiDeviceGroup.sequential` if the rows are in a file."""
+        if isinstance(self.device_set, MultiDeviceGroup):
+            return self.device_set.sequential(cached=cached, single_read=single_read)
+        return nullcontext()
 
     def row_bounds(self, indexes: Int64Array, low: int, high: int) -> tuple[Int64Array, Int64Array]:
         """Return for each device a range of rows that includes the visible ones of a time range, without decoding."""

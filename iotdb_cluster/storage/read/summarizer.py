@@ -10,7 +10,6 @@ import numpy as np
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.counters import ReadPath, ScanCounters
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
 from iotdb_cluster.storage.chunk.summaries import Summaries
@@ -235,10 +234,7 @@ class Summarizer:
             in_one_part = spans.contains_each(firsts, lasts)
             if not in_one_part.all() and not _is_all_visible(located.source, group):
                 is_valid &= in_one_part
-        for other in interruptible(overlapping):
-            if other is not located and (is_overlapped := selected.overlapped_by(other)) is not None:
-                is_valid &= ~is_overlapped
-        return is_valid
+        return is_valid & ~selected.overlapped_by(overlapping)
 
 
 def _are_short(group: MultiDeviceGroup) -> bool:
