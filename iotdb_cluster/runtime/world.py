@@ -85,6 +85,10 @@ class FileSystem(Protocol):
     def sync_directory(self, path: str) -> None: ...
     def free_bytes(self, path: str) -> int: ...
     def lock(self, path: str) -> File: ...
+    def link(self, source: str, target: str) -> None:
+        """Give a file a second name, which must not exist yet. Raises OSError if hard links are not supported."""
+        ...
+
     def drop_cache(self, path: str) -> None:
         """Evict a file's unmodified pages from the system's cache, if possible, so that reads reach the disk."""
         ...
@@ -341,6 +345,9 @@ class RealFileSystem:
 
     def rename(self, source: str, target: str) -> None:
         os.replace(source, target)
+
+    def link(self, source: str, target: str) -> None:
+        os.link(source, target)
 
     def remove(self, path: str) -> None:
         os.remove(path)

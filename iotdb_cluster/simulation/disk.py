@@ -15,6 +15,7 @@ from __future__ import annotations
 import errno
 import os
 import posixpath
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -27,7 +28,17 @@ from iotdb_cluster.runtime.world import File
 from iotdb_cluster.simulation.pages import PAGE_BYTES, PERSISTED, Inode
 
 DiskOperation = Literal[
-    "read", "write", "sync", "truncate", "open", "rename", "remove", "make_directories", "sync_directory", "lock"
+    "read",
+    "write",
+    "sync",
+    "truncate",
+    "open",
+    "rename",
+    "link",
+    "remove",
+    "make_directories",
+    "sync_directory",
+    "lock",
 ]
 
 
@@ -176,6 +187,20 @@ class SimulatedDisk:
         change = _NameChange(((from_directory, from_name, None), (to_directory, to_name, node)))
         self._mutate("rename", source, lambda: self._apply_name_change(change))
 
+    def link(self, source: str, target: str) -> None:
+        node = self._find(_normalize(source))
+        directory, name = self._parent(_normalize(target))
+        if not isinstance(node, Inode):
+            raise _os_error(errno.ENOENT if node is None else errno.EPERM, source)
+        if name in directory.live:
+            raise _os_error(errno.EEXIST, target)
+
+        def add_name() -> None:
+            node.links += 1
+            self._apply_name_change(_NameChange(((directory, name, node),)))
+
+        self._mutate("link", target, add_name)
+
     def remove(self, path: str) -> None:
         path = _normalize(path)
         directory, name = self._parent(path)
@@ -248,9 +273,11 @@ class SimulatedDisk:
         until = (
             rng.randint(max(0, self._writes - 20), self._writes) if rng.random() < 0.5 else rng.randint(0, self._writes)
         )
-        for inode in self._inodes(self._root):
+        links_by_inode = Counter(self._inodes(self._root))
+        for inode, links in links_by_inode.items():
+            inode.links = links
             inode.apply_power_cut(rng, persisted, until, self._writes)
-        self._used_pages = sum(len(inode.live) for inode in self._inodes(self._root))
+        self._used_pages = sum(len(inode.live) for inode in links_by_inode)
         self._invalidate_handles()
 
     def power_on(self) -> None:
@@ -332,8 +359,9 @@ class SimulatedDisk:
         for directory, name, node in change.changes:
             old = directory.live.get(name)
             if isinstance(old, Inode) and old not in moved:
-                old.linked = False
-                self._used_pages -= len(old.live)
+                old.links -= 1
+                if not old.links:
+                    self._used_pages -= len(old.live)
             if node is None:
                 directory.live.pop(name, None)
             else:
@@ -397,7 +425,7 @@ class SimulatedDisk:
         self._mutate("write", path, lambda: self._write_within_capacity(inode, path, offset, view), torn)
 
     def _write_within_capacity(self, inode: Inode, path: str, offset: int, view: memoryview) -> None:
-        if self.capacity is not None and inode.linked:
+        if self.capacity is not None and inode.links:
             free = self.capacity // PAGE_BYTES - self._used_pages
             number = offset // PAGE_BYTES
             while number * PAGE_BYTES < offset + len(view):
@@ -413,7 +441,7 @@ class SimulatedDisk:
         self._writes += 1
         before = len(inode.live)
         inode.write(self._writes, offset, view)
-        if inode.linked:
+        if inode.links:
             self._used_pages += len(inode.live) - before
 
     def truncate_data(self, inode: Inode, path: str, size: int) -> None:
@@ -423,7 +451,7 @@ class SimulatedDisk:
         self._writes += 1
         before = len(inode.live)
         inode.truncate(self._writes, size)
-        if inode.linked:
+        if inode.links:
             self._used_pages += len(inode.live) - before
 
     def sync_data(self, inode: Inode, path: str) -> None:
@@ -589,6 +617,9 @@ class DiskMount:
 
     def rename(self, source: str, target: str) -> None:
         self._live_disk().rename(source, target)
+
+    def link(self, source: str, target: str) -> None:
+        self._live_disk().link(source, target)
 
     def remove(self, path: str) -> None:
         self._live_disk().remove(path)

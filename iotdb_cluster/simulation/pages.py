@@ -43,7 +43,7 @@ class Inode:
     size: int = 0
     durable_size: int = 0
     sizes: list[tuple[int, int]] = field(default_factory=list)  # (write number, size) since the last sync
-    linked: bool = True
+    links: int = 1  # the number of its names
 
     def read(self, offset: int, length: int) -> bytes:
         end = min(offset + length, self.size)
@@ -138,7 +138,6 @@ class Inode:
         self.live = dict(self.durable)
         self.size = self.durable_size = size
         self._mark_clean()
-        self.linked = True
 
     def flip(self, offset: int, bit: int) -> None:
         number, position = divmod(offset, PAGE_BYTES)

@@ -58,7 +58,8 @@ from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.row_keys import RowKeys
 from iotdb_cluster.storage.shards.backlog import CompactionBacklog
-from iotdb_cluster.storage.shards.copies import PinnedShard, RepairedShard
+from iotdb_cluster.storage.shards.copies import FlushedShard, PinnedShard, RepairedShard
+from iotdb_cluster.storage.shards.fingerprint import ShardFingerprint
 from iotdb_cluster.storage.shards.latest_cache import LatestCache
 from iotdb_cluster.storage.shards.loading import ShardLoader
 from iotdb_cluster.storage.shards.remains import OUTVOTED, StoredShard
@@ -105,6 +106,7 @@ class Store:
         self.corrupt: dict[ShardId, str] = {}
         self.missing: set[ShardId] = set()  # the corrupt shards of which no manifest was found at startup
         self.compaction_paused: set[ShardId] = set()  # shards that are being copied, for which no compaction starts
+        self.kept_for_snapshot: set[ShardId] = set()  # not compacted: a staged snapshot would retain their old files
         self._shards: dict[ShardId, Shard] = {}
         self._spills = SpillDirectory(files, directory)
         self._bytes = 0
@@ -765,6 +767,7 @@ class Store:
         """Replace a shard's sealed memtables, up to and including `upto`, with their files. Called by flush jobs."""
         while upto in shard.sealed:
             sealed = shard.sealed.pop(0)
+            shard.lineage = sealed.memtable.changes.extend_lineage(shard.lineage, shard.flushed)
             shard.flushed = max(shard.flushed, sealed.memtable.high)
             shard.settled = max(shard.settled, sealed.sequence)
             if sealed.file is not None:
@@ -789,16 +792,27 @@ class Store:
         shard = self._intact_shard(shard_id)
         return shard.instance_id, shard.sequence
 
+    def fingerprint(self, shard_id: ShardId) -> ShardFingerprint | None:
+        """Return a shard's fingerprint, including its memtables, or None if it is corrupt or not open."""
+        return self._shards[shard_id].fingerprint() if self.is_readable(shard_id) else None
+
     def _intact_shard(self, shard_id: ShardId) -> Shard:
         shard = self._shard(shard_id)
         if shard_id in self.corrupt:
             raise CorruptData(self.corrupt[shard_id])
         return shard
 
-    def _open_reader(self, shard: Shard, files: Sequence[ShardFile], memtables: Sequence[Memtable]) -> ShardReader:
+    def _open_reader(
+        self,
+        shard: Shard,
+        files: Sequence[ShardFile],
+        memtables: Sequence[Memtable],
+        tombstones: Sequence[Tombstone] | None = None,
+    ) -> ShardReader:
+        deletions = tuple(shard.tombstones if tombstones is None else tombstones)
         filled = tuple(memtable for memtable in memtables if not memtable.is_empty)
         snapshot = ShardSnapshot(
-            shard.id, tuple(files), filled, tuple(shard.tombstones), shard.sequence, shard.settled, shard.instance_id
+            shard.id, tuple(files), filled, deletions, shard.sequence, shard.settled, shard.instance_id
         )
         with self._lock:
             shard.readers += 1
@@ -852,15 +866,20 @@ class Store:
 
         Parts of shared files (`FileInfo.part_of`) are only usable in a copy of the whole store; see `separate`.
         """
+        _, name, state, reader = self.pin_flushed(shard_id)
+        return PinnedShard(name, state.flushed, manifest_bytes(state), tuple(state.files.values()), reader.close)
+
+    def pin_flushed(self, shard_id: ShardId) -> FlushedShard:
+        """Pin a shard as of its last flush, on the event loop. Raises CorruptData if it is corrupt."""
         shard = self._intact_shard(shard_id)
         infos = {parse_chunk_name(file.info.name) or 0: file.info for file in shard.files}
         durable = [tombstone for tombstone in shard.tombstones if tombstone.position <= shard.flushed]
         tombstones = active_tombstones(durable, infos.values())
         next_file = max(infos, default=0) + 1
-        state = ManifestState(shard.opened, shard.flushed, next_file, infos, tombstones, shard.state.before_move)
-        reader = self._open_reader(shard, shard.files, ())
-        name = posixpath.basename(shard.directory)
-        return PinnedShard(name, shard.flushed, manifest_bytes(state), tuple(infos.values()), reader.close)
+        state = ManifestState(
+            shard.opened, shard.flushed, next_file, infos, tombstones, shard.state.before_move, shard.lineage
+        )
+        return FlushedShard(shard_id, shard.name, state, self._open_reader(shard, shard.files, (), tombstones))
 
     @property
     def idle(self) -> bool:
@@ -945,7 +964,8 @@ class Store:
         return None
 
     def _may_compact(self, shard_id: ShardId) -> bool:
-        return not (shard_id in self.corrupt or shard_id in self.compaction_paused or self._shards[shard_id].compacting)
+        is_paused = shard_id in self.compaction_paused or shard_id in self.kept_for_snapshot
+        return not (is_paused or shard_id in self.corrupt or self._shards[shard_id].compacting)
 
     def next_compaction_ms(self, now_ms: float) -> float:
         """Return the next time at which a wait for compaction ends, or infinity."""

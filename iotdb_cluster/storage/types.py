@@ -67,6 +67,11 @@ class FileInfo(NamedTuple):
     last_time: int
     part_of: tuple[int, int] | None = None
 
+    @property
+    def whole_bytes(self) -> int:
+        """The size of the file at `path`, including the parts of other shards."""
+        return self.bytes if self.part_of is None else self.part_of[1]
+
     def check_size(self, actual: int) -> None:
         """Check that the file's actual size matches the manifest, or raise CorruptData."""
         if actual != self.bytes:

@@ -1,20 +1,20 @@
 """Decides what a new snapshot can share with an earlier one.
 
-Replicas have different files for the same points, and compaction replaces them. A shard is therefore compared by the
-log position of its last change. That is valid only within one history: a copied or rolled back cluster can reach the
+Replicas have different files for the same points, and compaction replaces them. A shard is therefore compared by its
+fingerprint. That is valid only within one history: a copied or rolled back cluster can reach the
 same position with other data. Without that guarantee, only objects with the same SHA-256 are shared.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Hashable
+from collections.abc import Collection
 
 from iotdb_cluster.backup.archive import ArchivedFile, ArchivedShard
 from iotdb_cluster.backup.repository.layout import BackupSnapshot, ObjectListing, Repository
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage import FileInfo
-from iotdb_cluster.storage.disk.filenames import GENERATION_SHIFT, directory_number
+from iotdb_cluster.storage.shards.fingerprint import FileFingerprint, ShardFingerprint, file_fingerprint, fingerprint_of
 
 logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.reuse")
 
@@ -31,8 +31,8 @@ class BaseSnapshot:
         self.last_loss = last_loss
         self.root_objects: list[str] = []
         self.archived_count = 0  # objects of the repository in a storage class that cannot be read at once
-        self._shards: dict[Hashable, ArchivedShard] = {}
-        self._files: dict[Hashable, ArchivedFile] = {}
+        self._shards: dict[ShardFingerprint, ArchivedShard] = {}
+        self._files: dict[FileFingerprint, ArchivedFile] = {}
         self._similar: dict[tuple[int, int], ArchivedFile] = {}
         if snapshots:
             base = max(reversed(snapshots), key=lambda old: (old.id in ancestors, old.cluster_id == cluster_id))
@@ -52,16 +52,18 @@ class BaseSnapshot:
             self._similar.update(((file.size, file.crc32c), file) for file in index.files())
             for shard in index.shards if is_same_history else ():
                 if all(map(listing.is_usable, shard.files.values())):
-                    self._shards[_shard_version(shard)] = shard
-                    self._files.update((_file_version(shard, info), shard.files[info.path]) for info in shard.infos())
+                    self._shards[_fingerprint(shard)] = shard
+                    self._files.update(
+                        (file_fingerprint(shard.id, info), shard.files[info.path]) for info in shard.infos()
+                    )
 
     def same_shard(self, shard: ArchivedShard) -> ArchivedShard | None:
         """Return the stored shard with the same points, whatever its files are."""
-        return self._shards.get(_shard_version(shard))
+        return self._shards.get(_fingerprint(shard))
 
     def same_file(self, shard: ArchivedShard, info: FileInfo) -> ArchivedFile | None:
         """Return the stored file that has the same writes of a shard in the same encoding."""
-        return self._files.get(_file_version(shard, info))
+        return self._files.get(file_fingerprint(shard.id, info))
 
     def candidates(self, file: ArchivedFile) -> tuple[str, ...]:
         """Return the objects of a file that is probably equal. Their SHA-256 decides."""
@@ -69,9 +71,5 @@ class BaseSnapshot:
         return () if similar is None else similar.parts
 
 
-def _shard_version(shard: ArchivedShard) -> Hashable:
-    return shard.id, directory_number(shard.directory) >> GENERATION_SHIFT, shard.state().last_change
-
-
-def _file_version(shard: ArchivedShard, info: FileInfo) -> Hashable:
-    return shard.id, info.low, info.high, info.folded, shard.files[info.path].size, info.crc32c
+def _fingerprint(shard: ArchivedShard) -> ShardFingerprint:
+    return fingerprint_of(shard.id, shard.directory, shard.state())

@@ -15,6 +15,7 @@ from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.disk.durable import disk_faults
 from iotdb_cluster.storage.disk.filenames import MANIFEST, chunk_name, shared_path
 from iotdb_cluster.storage.disk.record_file import RecordFile, checkpoint_file_bytes, replay
+from iotdb_cluster.storage.lineage import initial_lineage
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, Position
 
@@ -35,11 +36,17 @@ class ManifestState:
     files: dict[int, FileInfo] = field(default_factory=dict)
     tombstones: list[Tombstone] = field(default_factory=list)
     before_move: Position | None = None
+    recorded_lineage: int | None = None  # releases up to 0.6 ignore it, and omit it from the records that they write
 
     @property
     def last_change(self) -> Position:
         """The position as of which the shard has its flushed content. Unlike `flushed`, it is kept by a slot move."""
         return self.before_move if self.before_move and self.flushed == self.opened else self.flushed
+
+    @property
+    def lineage(self) -> int:
+        """The checksum of the positions of the flushed changes."""
+        return initial_lineage(self.last_change) if self.recorded_lineage is None else self.recorded_lineage
 
     def to_json(self) -> dict[str, Any]:
         return {
@@ -51,6 +58,7 @@ class ManifestState:
             "files": [_file_to_json(number, info) for number, info in self.files.items()],
             "tombstones": [tombstone.to_json() for tombstone in self.tombstones],
             **({} if self.last_change == self.flushed else {"before_move": list(self.last_change)}),
+            **({} if self.recorded_lineage is None else {"lineage": self.recorded_lineage}),
         }
 
     def apply(self, record: dict[str, Any], directory: str) -> None:
@@ -60,6 +68,7 @@ class ManifestState:
         self.opened = (record["opened"][0], record["opened"][1])
         self.flushed = (record["flushed"][0], record["flushed"][1])
         self.before_move = (position[0], position[1]) if (position := record.get("before_move")) else None
+        self.recorded_lineage = record.get("lineage")
         self.next_file = record["next_file"]
         for number in record.get("removed", ()):
             del self.files[number]

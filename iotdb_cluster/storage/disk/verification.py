@@ -20,7 +20,7 @@ def verify_chunk_file(files: FileSystem, info: FileInfo) -> Generator[int, None,
 
     Raises CorruptData if its size or checksum is wrong, and SystemFault if it cannot be read.
     """
-    size = info.bytes if info.part_of is None else info.part_of[1]
+    size = info.whole_bytes
     crc = 0
     with open_file(files, info.path) as file:
         info._replace(bytes=size).check_size(file.size())

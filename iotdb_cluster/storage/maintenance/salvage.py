@@ -17,6 +17,7 @@ from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.disk.filenames import chunk_name
 from iotdb_cluster.storage.disk.manifest import ManifestState
+from iotdb_cluster.storage.lineage import rebuilt_lineage
 from iotdb_cluster.storage.maintenance.jobs import JobStore, run_to_completion, write_file
 from iotdb_cluster.storage.maintenance.rewrite import rewrite
 from iotdb_cluster.storage.read.reader import ShardReader
@@ -114,6 +115,7 @@ def write_salvaged(
                 name, *written[:3], *positions, plan.flushed, written.first_time, written.last_time
             )
         state.next_file += 1
+    state.recorded_lineage = rebuilt_lineage(state.to_json())
     return state
 
 

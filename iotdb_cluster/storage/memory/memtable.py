@@ -24,6 +24,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, PAGE_ROWS, SHARED_
 from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import InlineAwareLock, interruption_point
+from iotdb_cluster.storage.lineage import ChangePositions
 from iotdb_cluster.storage.memory.buffers import READ_COST_ROWS, SMALL_RUN_ROWS, WriteBuffer
 from iotdb_cluster.storage.memory.newest_times import NewestTimes
 from iotdb_cluster.storage.memory.runs import SortedRun, WrittenRows
@@ -62,6 +63,7 @@ class Memtable:
         self._partition = partition
         self.low: Position | None = None
         self.high: Position = (0, 0)
+        self.changes = ChangePositions()
         self.bytes = 0
         self.time_floor = INT64_MAX  # no row is older; only tracked while the memtable could share a file
         self.newest: NewestTimes | None = None  # see `track_newest`
@@ -122,6 +124,8 @@ class Memtable:
         """Extend the memtable's range of log positions to include a new write."""
         if self.low is None:
             self.low = position
+        if position != self.high:
+            self.changes.add(position)
         self.high = position
 
     def track_newest(self) -> NewestTimes:

@@ -16,6 +16,7 @@ from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.shards.activity import ShardActivity
 from iotdb_cluster.storage.shards.backlog import CompactionBacklog
+from iotdb_cluster.storage.shards.fingerprint import ShardFingerprint, fingerprint_of
 from iotdb_cluster.storage.shards.spill import Spill
 from iotdb_cluster.storage.shared.parts import ShardFile
 from iotdb_cluster.storage.tombstones import Tombstone
@@ -106,6 +107,7 @@ class Shard:
         self.adopted_index: int | None = None  # index of the entry that moved it here; replayed until it has a manifest
         self.opened = state.opened
         self.flushed = state.flushed
+        self.lineage = state.lineage  # as of `flushed`
         self.required = NO_POSITION  # if its files are corrupt or missing: the position that they had reached
         self.spill: Spill | None = None  # if it is corrupt: the last changes up to `required`
         self.position = state.flushed
@@ -131,10 +133,22 @@ class Shard:
         for number in removed:
             del files[number]
         tombstones, flushed_position = state.tombstones, state.flushed
+        lineage = state.recorded_lineage
         if flushed is not None:
+            lineage = flushed.changes.extend_lineage(state.lineage, state.flushed)
             tombstones, flushed_position = [*tombstones, *flushed.tombstones], max(flushed_position, flushed.high)
         kept = active_tombstones(tombstones, files.values()) if tombstones else []
-        return ManifestState(state.opened, flushed_position, state.next_file, files, kept, state.before_move)
+        return ManifestState(state.opened, flushed_position, state.next_file, files, kept, state.before_move, lineage)
+
+    def fingerprint(self) -> ShardFingerprint:
+        """Return the fingerprint that the shard has once its memtables are flushed."""
+        state = ManifestState(
+            self.opened, self.flushed, before_move=self.state.before_move, recorded_lineage=self.lineage
+        )
+        for memtable in self.memtables():
+            state.recorded_lineage = memtable.changes.extend_lineage(state.lineage, state.flushed)
+            state.flushed = max(state.flushed, memtable.high)
+        return fingerprint_of(self.id, self.name, state)
 
     def memtables(self) -> list[Memtable]:
         """Return the sealed memtables and the active one, in write order."""

@@ -21,6 +21,7 @@ from iotdb_cluster.storage.disk.durable import disk_faults, make_directory, open
 from iotdb_cluster.storage.disk.filenames import GENERATION_SHIFT, MANIFEST, chunk_name, parse_shard_name, shard_name
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
 from iotdb_cluster.storage.disk.verification import STEP_BYTES
+from iotdb_cluster.storage.lineage import rebuilt_lineage
 from iotdb_cluster.storage.types import ExpectedShard, FileInfo, Position, ShardId
 
 logger = logging.getLogger(__name__)
@@ -56,7 +57,9 @@ class Spill(NamedTuple):
             files.sync_directory(directory)
         tombstones = [tombstone for tombstone in self.state.tombstones if tombstone.position > state.flushed]
         next_file = state.next_file + len(newer)
-        return ManifestState(state.opened, self.state.flushed, next_file, infos, [*state.tombstones, *tombstones])
+        merged = ManifestState(state.opened, self.state.flushed, next_file, infos, [*state.tombstones, *tombstones])
+        merged.recorded_lineage = rebuilt_lineage((state.lineage, merged.to_json()))
+        return merged
 
 
 def _copy_file(files: FileSystem, info: FileInfo, path: str) -> None:
