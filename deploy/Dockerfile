@@ -8,7 +8,7 @@ FROM python:3.14-slim
 COPY requirements/server.lock /source/requirements/
 RUN pip install --no-cache-dir --require-hashes --requirement /source/requirements/server.lock
 
-COPY pyproject.toml setup.py README.md LICENSE /source/
+COPY pyproject.toml setup.py README.md LICENSE NOTICE /source/
 COPY thrift /source/thrift
 COPY docs /source/docs
 COPY conf/iotdb-cluster.properties conf/iotdb-engine.properties /source/conf/

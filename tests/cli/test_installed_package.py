@@ -17,7 +17,8 @@ from tests.support import processes
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
-SOURCE = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "iotdb_cluster", "thrift", "docs", "conf", "deploy")
+SOURCE = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "NOTICE")
+SOURCE += ("iotdb_cluster", "thrift", "docs", "conf", "deploy")
 CLIENT = """
 import sys
 from iotdb.Session import Session
