@@ -1,4 +1,4 @@
-"""MkDocs hooks. The navigation comes from the README's table of pages, so that there is only one such list."""
+"""MkDocs hooks. The navigation comes from the README's table of pages."""
 
 import re
 from pathlib import Path
@@ -8,7 +8,7 @@ from typing import Any
 def on_config(config: Any) -> None:
     root = Path(config.docs_dir)
     table = (root / "README.md").read_text(encoding="utf-8").partition("\n## Documentation\n")[2]
-    config.nav = [{"Overview": "README.md"}]
+    config.nav = [{"Overview": "README.md"}, {"Index": "docs/README.md"}]
     for topic, links in re.findall(r"^\| (.+?) \| (\[.+) \|$", table, re.MULTILINE):
         config.nav.append({topic: re.findall(r"\]\((?!docs/design/)([^)#]+)\)", links)})
     config.nav.append({"Design": sorted(str(page.relative_to(root)) for page in root.glob("docs/design/*.md"))})

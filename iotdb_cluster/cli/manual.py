@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import click
 
 _PACKAGE = Path(__file__).parents[1]
+_INDEX_ENTRY = re.compile(r"\* \[(?P<title>.+?)\]\((?P<page>\w[^)]*)\.md\)(?P<note>.*)")
 
 
 def _directory(name: str) -> Path:
@@ -17,11 +19,22 @@ def _directory(name: str) -> Path:
     raise click.ClickException(f"this package was built without {name}/: install it from a complete source tree")
 
 
+def _list_by_topic(index: str) -> str:
+    """Format docs/README.md for a terminal. Pages outside docs/ are left out, because a wheel lacks them."""
+    lines = []
+    for line in index.splitlines():
+        if line.startswith("## "):
+            lines += ["", line.removeprefix("## ")]
+        elif entry := _INDEX_ENTRY.fullmatch(line):
+            lines.append(f"  {entry['page']:22} {entry['title']}{entry['note']}")
+    return "\n".join(lines).lstrip()
+
+
 @click.command()
 @click.argument("page", required=False)
 @click.option("--search", metavar="TEXT", help="Print the lines that contain TEXT, ignoring case.")
 def docs(page: str | None, search: str | None) -> None:
-    """Show a PAGE of the manual, such as backup or docs/backup.md. Without one, list the pages."""
+    """Show a PAGE of the manual, such as backup or docs/backup.md. Without one, list the pages by topic."""
     root = _directory("docs")
     paths = [*sorted(root.glob("*.md")), *sorted(root.glob("design/*.md"))]
     pages = {str(path.relative_to(root).with_suffix("")): path.read_text(encoding="utf-8") for path in paths}
@@ -45,7 +58,7 @@ def docs(page: str | None, search: str | None) -> None:
     elif page is not None:
         click.echo_via_pager(pages[page].rstrip())
     else:
-        click.echo("\n".join(f"{name:20} {lines[0].lstrip('# ')}" for name, lines in selected.items()))
+        click.echo(_list_by_topic(pages["README"]))
 
 
 @click.command()

@@ -17,10 +17,17 @@ def test_every_page_that_the_source_names_can_be_shown() -> None:
 
 
 def test_pages_are_listed_and_searched() -> None:
-    assert re.search(r"^backup +Backup and restore$", run_iotdb("docs").stdout, re.MULTILINE)
+    assert re.search(r"^  backup +Backup and restore$", run_iotdb("docs").stdout, re.MULTILINE)
     assert "backup:1: # Backup and restore" in run_iotdb("docs", "--search", "BACKUP AND").stdout
     assert run_iotdb("docs", "backup", "--search", "no such text").returncode == 1
     assert re.search(r"there is no page .* --search", run_iotdb("docs", "bakup").stderr)
+
+
+def test_the_list_has_every_page_and_starts_with_the_tutorial() -> None:
+    listing = run_iotdb("docs").stdout
+    assert listing.startswith("Getting started\n  tutorial ")
+    pages = {path.stem for path in (ROOT / "docs").glob("*.md")} - {"README"} | {"design/README"}
+    assert sorted(re.findall(r"^  (\S+)", listing, re.MULTILINE)) == sorted(pages)
 
 
 def test_an_edited_file_is_replaced_only_with_force(tmp_path: Path) -> None:

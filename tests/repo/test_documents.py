@@ -26,7 +26,7 @@ NAMED_TARGET = re.compile(r"make ((?:bench|soak)(?: NAME=|-)[a-z-]+)")
 TARGET = re.compile(r"^([a-z][a-z-]*):", re.MULTILINE)
 CLIENT_CODE_ROW = re.compile(r"^\| (\d{3}) [A-Z_]+ \| (\d{3}) [A-Z_]+ \|", re.MULTILINE)  # current code, 0.12 code
 CODE_ROW = re.compile(r"^(?:\| \d{3} [A-Z_]+ )?\| (\d{3}) ([A-Z_]+) \|", re.MULTILINE)  # 0.12 code and name
-NODETOOL = re.compile(r"\bnodetool\.sh(?: -[hp] \S+)* ([a-z][a-z-]*)")
+NODETOOL = re.compile(r"\b(?:iotdb nodetool|nodetool\.sh)(?: -[hp] \S+)* ([a-z][a-z-]*)")
 COMMAND_ROW = re.compile(r"^\| (`[a-z](?:\\\||[^|])*) \|", re.MULTILINE)
 COMMAND = re.compile(r"`([a-z][a-z-]*)")
 MODULE = re.compile(r"-m ((?:bench|tests)(?:\.\w+)+)")
@@ -65,6 +65,13 @@ def test_relative_documentation_links_resolve() -> None:
 def test_readme_links_every_page_of_the_manual() -> None:
     linked = set(LINK.findall((ROOT / "README.md").read_text()))
     assert {name_of(page) for page in (ROOT / "docs").glob("*.md")} <= linked
+
+
+def test_index_has_the_pages_of_the_readme_under_their_titles() -> None:
+    table = (ROOT / "README.md").read_text().partition("\n| Topic | Pages |\n")[2].partition("\n\n")[0]
+    pages = [ROOT / target for target in LINK.findall(table)]
+    expected = [(HEADING.findall(page.read_text())[0], os.path.relpath(page, ROOT / "docs")) for page in pages]
+    assert re.findall(r"\[(.+?)\]\((.+?)\)", (ROOT / "docs" / "README.md").read_text()) == expected
 
 
 def anchors_of(text: str) -> set[str]:
@@ -132,7 +139,7 @@ def test_make_help_fits_on_one_screen() -> None:
 
 
 def test_every_nodetool_command_is_documented() -> None:
-    rows = COMMAND_ROW.findall((ROOT / "docs" / "tools.md").read_text().partition("## nodetool.sh")[2])
+    rows = COMMAND_ROW.findall((ROOT / "docs" / "tools.md").read_text().partition("## iotdb nodetool")[2])
     described = {name for row in rows for name in COMMAND.findall(row)}
     assert set(nodetool.commands) <= described
 
@@ -148,22 +155,29 @@ def test_every_sbin_script_is_documented() -> None:
     assert not missing
 
 
+def documented_codes() -> list[tuple[str, str]]:
+    """Return the number and name of each 0.12 code in the manual, and of the internal ones in the design notes."""
+    return CODE_ROW.findall(
+        "".join((ROOT / "docs" / page).read_text() for page in ("status-codes.md", "design/rpc.md"))
+    )
+
+
 def test_documented_status_codes_match_status_enum() -> None:
-    rows = CODE_ROW.findall((ROOT / "docs" / "status-codes.md").read_text())
+    rows = documented_codes()
     assert len(rows) > 30
     assert [(code, Status(int(code)).name) for code, _ in rows] == rows
     assert len(rows) == len(set(rows)), "a code is listed twice"
 
 
 def test_documented_1_0_status_codes_match_dialect_mapping() -> None:
-    tables = (ROOT / "docs" / "status-codes.md").read_text().partition("## Not sent to clients")[0]
+    tables = (ROOT / "docs" / "status-codes.md").read_text()
     documented = {int(code): int(current) for current, code in CLIENT_CODE_ROW.findall(tables)}
     codes = [Status(int(code)) for code, _ in CODE_ROW.findall(tables)]
     assert documented == {int(code): V1_0.status.code(CallerError(code, "why")) for code in codes}
 
 
 def test_every_used_status_code_is_documented() -> None:
-    described = {int(code) for code, _ in CODE_ROW.findall((ROOT / "docs" / "status-codes.md").read_text())}
+    described = {int(code) for code, _ in documented_codes()}
     used: set[str] = set()
     for path in (ROOT / "iotdb_cluster").rglob("*.py"):
         used |= set(re.findall(r"\bStatus\.([A-Z_]+)", path.read_text()))

@@ -7,7 +7,7 @@ from iotdb_cluster.query.functions.definitions import AggregateFunction, Functio
 from iotdb_cluster.query.functions.registry import FUNCTIONS
 
 _INTRODUCTION = """\
-# Functions
+# Functions in tree queries
 
 Generated from `iotdb_cluster/query/functions/` by `python -m iotdb_cluster.tools.documents`.
 
