@@ -29,7 +29,7 @@ from iotdb_cluster.storage.rows.packed_names import names_at, subset_of
 
 DEVICE_BYTES = 120  # the name of one device and its numbers
 MEASUREMENTS_CACHED_MAX = 4_096
-CHUNK_GROWTH_MAX = 4  # a request with a small response may have this many times the usual number of devices ...
+CHUNK_GROWTH_MAX = 8  # a request with a small response may have this many times the usual number of devices ...
 GROWN_CHUNK_CHARS = 4 * MIB  # ... if their names have about this many characters at most
 SAMPLED_NAMES = 256
 
