@@ -11,6 +11,7 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
+from iotdb_cluster.meta.records import Loss
 from iotdb_cluster.meta.state import MetaState
 from iotdb_cluster.query.requests import Aggregate, Latest, ListTableDevices, PointRequest, ReadPages
 from tests.support.fast_path import set_fast_path
@@ -172,6 +173,15 @@ def test_a_view_is_filled_from_a_few_aggregations(fleet: Fleet) -> None:
     assert WEEKS <= len(fleet.sent_as(Aggregate)) <= WEEKS + 4  # the first slices are short
     assert set(fleet.sql("SELECT * FROM hourly")) == set(fleet.rows)
     fleet.sql("DROP MATERIALIZED VIEW hourly")
+
+
+@pytest.mark.parametrize(("loss_index", "lists_devices"), [(1, False), (1_000_000, True)])
+def test_a_table_that_predates_an_accepted_loss_counts_only_listed_devices(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, loss_index: int, lists_devices: bool
+) -> None:
+    monkeypatch.setattr(MetaState, "losses", (Loss(loss_index, 1, (), 1),))
+    (request,) = fleet.requests(f"SELECT count(*) + {loss_index} FROM t")
+    assert [part.is_whole_database for part in request.parts] == [not lists_devices]
 
 
 def test_reads_without_names_follow_new_partitions_deleted_devices_and_privileges(

@@ -56,11 +56,22 @@ class ClusterTableReader:
 
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
         visible_from = max(INT64_MIN, self._node.valid_from(self._now_ms, table.ttl_ms))
-        if wanted.short_form is ListForm.MERGED and not self._node.meta.state.features.whole_database_reads:
+        if wanted.short_form is ListForm.MERGED and not self._can_read_unlisted(table):
             wanted = replace(wanted, short_form=ListForm.COMPLETE)
         if table.view is None:
             return table_devices(table, wanted, visible_from)
         return view_devices(table, table.view, wanted.tags, visible_from)
+
+    def _can_read_unlisted(self, table: Table) -> bool:
+        """Return whether all stored rows of a table can be read without listing its devices."""
+        state = self._node.meta.state
+        if not state.features.whole_database_reads:
+            return False
+        if not state.losses:
+            return True
+        # An accepted loss can remove devices from the schema while their rows survive.
+        database = state.table_storage(table.storage_path)
+        return database is not None and database.id > state.losses[-1].meta_index
 
     def partition_span(self, devices: DeviceList, low: int, high: int) -> Steps[tuple[int, int] | None]:
         database_ids = frozenset(members.database_id for members in devices.selection.sets)
