@@ -173,7 +173,7 @@ bench-shapes: env ## sparse, wide, text and short-lived data, compared with Clic
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt
 	$(PY) -m bench.shapes --seed $(SEED) $(if $(SHAPES),--shapes $(SHAPES)) $(ARGS)
 
-bench-large: env ## billions of points, compared with ClickHouse: DATA=dir; TABLES="plant vehicles utility"; PARTS="load queries cold zones fields writing view tree_load tree sweep"; ARGS=--help
+bench-large: env ## billions of points, compared with ClickHouse: DATA=dir; TABLES="plant vehicles utility"; PARTS="load queries cold zones fields writing view operations tree_load tree sweep"; ARGS=--help
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt
 	$(PY) -m bench.large --seed $(SEED) $(if $(DATA),--data $(DATA)) $(if $(TABLES),--tables $(TABLES)) \
 		$(if $(PARTS),--parts $(PARTS)) $(ARGS)

@@ -36,10 +36,10 @@ class TabletClient(HttpClient):
     warm_up_ms = 500  # of CPU time, before each type of analytic query
     headers: ClassVar[dict[str, str]] = {"Authorization": AUTHORIZATION, "Content-Type": "application/json"}
 
-    def __init__(self, server: Server, database: str) -> None:
-        assert server.cluster is not None
-        super().__init__(server.cluster.member(1).web_port, TIMEOUT_S)
-        self.database, self.client_port = database, server.ports[0]
+    def __init__(self, server: Server, database: str, node: int = 1) -> None:
+        super().__init__(server.processes.member(node).web_port, TIMEOUT_S)
+        self.database = database
+        self.client_port = server.ports[node - 1]
 
     def _session(self) -> closing[Session]:
         session = Session(self.client_port, TIMEOUT_S)

@@ -20,6 +20,7 @@ from bench.harness.report import print_heading, print_result, print_row
 from bench.history.run import Figures, WrongResult
 from bench.large import targets
 from bench.large.data import DAY_MS, TABLES
+from bench.large.operations import STEPS
 from bench.large.parts import PARTS, applies
 from bench.large.queries import TEMPLATES
 from bench.large.run import Run
@@ -36,17 +37,19 @@ def parse_options() -> argparse.Namespace:
     add("--tables", nargs="+", choices=TABLES, default=list(TABLES))
     add("--parts", nargs="+", choices=[*PARTS, "sweep"], default=[*PARTS, "sweep"])
     add("--queries", nargs="+", choices=TEMPLATES, default=list(TEMPLATES), metavar="NAME", help=", ".join(TEMPLATES))
+    add("--steps", nargs="+", choices=STEPS, default=STEPS, metavar="NAME", help=f"of operations: {', '.join(STEPS)}")
     for size in SIZES:
         add(f"--{size.replace('_', '-')}", type=int, metavar="N", help="default: that of each table")
     add("--seed", type=int, default=1, help="selects the devices, fields and words of the queries")
     add("--data", type=Path, metavar="DIR", help="keep loaded tables here, and reuse those that are here")
     add("--cluster", type=Path, metavar="DIR", help="the stopped cluster that has the table, if it is not in --data")
+    add("--keep", type=Path, metavar="DIR", help="move the cluster of `operations` here at the end")
     add("--clickhouse", type=Path, metavar="DIR", help="the peer's directory, if it is not in --data")
     add("--no-clickhouse", action="store_true", help="of the queries, check only `count`")
     add("--checkout", type=Path, metavar="DIR", help="run the server of another source tree")
     add("--baseline", metavar="FILE", help="the output of `load` and `view` for release 0.6.0")
-    add("--shorter", metavar="FILE", help="the output of `load` and `queries` for fewer days")
-    add("--quiet-s", type=float, metavar="S", help="the idle time that ends a load; default: compaction's delay")
+    add("--shorter", metavar="FILE", help="the output of `load`, `queries` and `operations` for fewer days")
+    add("--quiet-s", type=float, metavar="S", help="the idle time that ends a load or a step, for shorter waits")
     add("--ladders", nargs="+", choices=LADDERS, default=list(LADDERS), help="of the sweep, by longest interval")
     add("--sweep-scale", type=float, default=1, metavar="X", help="multiply the devices of the sweep")
     add("--profile", metavar="COMMAND", help="run this during each load and query, with {pid} and {phase} replaced")
@@ -107,6 +110,7 @@ def main() -> int:
         *targets.memory_targets(tables),
         *targets.baseline_targets(tables, options.baseline),
         *targets.growth_targets(tables, options.shorter),
+        *targets.operation_targets(tables, options.shorter),
         *targets.sweep_targets(swept),
     ):
         print_row(name, figure, limit, missed=figure > limit)

@@ -67,7 +67,8 @@ def evict_page_cache(server: Server) -> None:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def _compaction_delay_s(sizes: dict[Path, int]) -> float:
+def compaction_delay_s(sizes: dict[Path, int]) -> float:
+    """Return for how long compaction may wait before it rewrites the largest shard of these files."""
     shard_bytes: Counter[Path] = Counter()
     for path, size in sizes.items():
         shard_bytes[path.parent] += size
@@ -82,7 +83,7 @@ def finish_background_work(server: Server, quiet_s: float | None) -> float:
     began = quiet_since = time.monotonic()
     first_ms = quiet_since_ms = used_ms = cpu_ms(*server.pids)
     sizes = chunk_sizes(server)
-    while (now := time.monotonic()) < quiet_since + (quiet_s or _compaction_delay_s(sizes)):
+    while (now := time.monotonic()) < quiet_since + (quiet_s or compaction_delay_s(sizes)):
         if now > began + SETTLE_S_MAX:
             raise TimeoutError(f"the server is still busy after {SETTLE_S_MAX} s")
         earlier_sizes = sizes

@@ -20,6 +20,7 @@ from bench.history.reference import difference
 from bench.history.run import Figures, WrongResult, settle
 from bench.large.data import HOUR_MS, WEEK_MS, Table, device_name, generate
 from bench.large.nodes import chunk_sizes, copied, evict_page_cache, finish_background_work, peak_mb, started
+from bench.large.operations import operations
 from bench.large.queries import Query, local_day_queries, standard_queries
 from bench.large.run import LoadRecord, Run
 from bench.large.writers import TableWriter, TreeWriter
@@ -184,6 +185,7 @@ PARTS: dict[str, Callable[[Run], Figures]] = {
     "fields": fields,
     "writing": writing,
     "view": view,
+    "operations": operations,
     "tree_load": partial(load, dialect="tree"),
     "tree": tree,
 }
@@ -193,4 +195,4 @@ def applies(part: str, table: Table) -> bool:
     """Return whether a part runs for a table."""
     if part == "view":
         return table.name == "plant"
-    return not (table.is_untidy and part in ("tree_load", "tree"))
+    return not (table.is_untidy and part in ("operations", "tree_load", "tree"))

@@ -23,6 +23,10 @@ LAST_DAY_QUERIES = ("device_day", "device_newest", "last_day")
 NOISE_FACTOR = 1.1  # between two runs, for figures that must stay the same
 NOISE_MS = 5
 HALVING_RATIO_MAX = 3
+STEP_BACKUPS_MAX = {"restore": 4, "grow": 10, "outage": 4, "update_cell": 0.3, "delete_device": 15, "backup_again": 1.5}
+OUTAGE_WRITTEN_MAX = 0.15  # times the table
+CONSTANT_STEPS = ("outage", "update_cell", "restart", "idle")  # whose cost must not follow the history
+STEP_GROWTH_MAX = 1.3
 
 
 def read_figures(file: str) -> dict[str, Figures]:
@@ -85,6 +89,19 @@ def growth_targets(tables: dict[str, Figures], shorter: dict[str, Figures]) -> I
                     if query in LAST_DAY_QUERIES:
                         limit_ms = NOISE_FACTOR * earlier_ms + NOISE_MS
                     yield f"{label} {query}, ms", costs["ms"], limit_ms
+
+
+def operation_targets(tables: dict[str, Figures], shorter: dict[str, Figures]) -> Iterator[Target]:
+    """Compare the steps of `operations` with the first backup, and with a run on a shorter history."""
+    for table, parts in tables.items():
+        earlier = shorter.get(table, {}).get("operations", {}).get("steps", {})
+        for step, costs in parts.get("operations", {}).get("steps", {}).items():
+            if step in STEP_BACKUPS_MAX:
+                yield f"{table} {step}, backups", costs["backups"], STEP_BACKUPS_MAX[step]
+            if step == "outage":
+                yield f"{table} outage, written / table", costs["written"], OUTAGE_WRITTEN_MAX
+            if step in CONSTANT_STEPS and step in earlier:
+                yield f"{table} {step} / shorter history", costs["cpu_s"] / earlier[step]["cpu_s"], STEP_GROWTH_MAX
 
 
 def sweep_targets(sweep: Figures) -> Iterator[Target]:

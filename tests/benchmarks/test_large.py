@@ -17,6 +17,7 @@ import pytest
 from bench.harness.processes import ROOT
 from bench.large import targets
 from bench.large.data import DAY_MS, MINUTE_MS, TABLES, arrivals, generate
+from bench.large.operations import STEPS
 from bench.large.queries import Query
 from bench.large.results import difference_from_peer
 from bench.large.sweep import LADDERS, ladder_tables, worst_halvings
@@ -54,6 +55,26 @@ def test_large_benchmark_extends_a_kept_table(tmp_path: Path) -> None:
     parts = run_benchmark(tmp_path, "--tables utility --devices 20 --days 9 --parts load queries")["tables"]["utility"]
     assert parts["load"]["points"] == 20 * 9 * 4 * 4
     assert len(parts["queries"]["queries"]) == 11
+
+
+@pytest.mark.slow
+def test_large_benchmark_runs_all_operations(tmp_path: Path) -> None:
+    figures = run_benchmark(tmp_path, "--tables utility --devices 70 --days 14 --parts load operations")
+    assert tuple(figures["tables"]["utility"]["operations"]["steps"]) == STEPS
+
+
+def test_operations_are_compared_with_the_backup_and_a_shorter_history() -> None:
+    def figures(cpu_s: float) -> dict[str, Any]:
+        costs = {"cpu_s": cpu_s, "backups": cpu_s / 2, "written": 0.5}
+        return {"plant": {"operations": {"steps": dict.fromkeys(("grow", "outage", "idle"), costs)}}}
+
+    assert list(targets.operation_targets(figures(6), figures(3))) == [
+        ("plant grow, backups", 3, 10),
+        ("plant outage, backups", 3, 4),
+        ("plant outage, written / table", 0.5, 0.15),
+        ("plant outage / shorter history", 2, 1.3),
+        ("plant idle / shorter history", 2, 1.3),
+    ]
 
 
 @pytest.mark.slow
