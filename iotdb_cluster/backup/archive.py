@@ -14,6 +14,7 @@ import msgspec
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.data.correction_entries import PartialCorrection
+from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.storage import FileInfo, ShardId
 from iotdb_cluster.storage.disk.filenames import MANIFEST, parse_shard_name
@@ -57,18 +58,21 @@ class ArchiveIndex(msgspec.Struct, omit_defaults=True):
     schemas: dict[int, ArchivedFile]
     shards: list[ArchivedShard]
     corrections: list[PartialCorrection] = []
+    shard_maps: dict[int, ShardMap] = {}  # by database id; backups below cluster level 9 have none
 
     def extend(self, other: ArchiveIndex) -> None:
         self.schemas.update(other.schemas)
         self.shards += other.shards
         self.corrections += other.corrections
+        self.shard_maps.update(other.shard_maps)
 
     def only(self, database_ids: Iterable[int]) -> ArchiveIndex:
         """Return the entries of these databases."""
         ids = set(database_ids)
         schemas = {database_id: file for database_id, file in self.schemas.items() if database_id in ids}
         shards = [shard for shard in self.shards if shard.id.database_id in ids]
-        return ArchiveIndex(schemas, shards, [item for item in self.corrections if item.database_id in ids])
+        shard_maps = {database_id: item for database_id, item in self.shard_maps.items() if database_id in ids}
+        return ArchiveIndex(schemas, shards, [item for item in self.corrections if item.database_id in ids], shard_maps)
 
     def files(self) -> list[ArchivedFile]:
         """Return the distinct files."""

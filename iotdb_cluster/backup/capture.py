@@ -42,6 +42,8 @@ from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.coordinator.corrections.findings import corrections_of
 from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.data.correction_entries import PartialCorrection
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.shards import ShardMap, SpreadPartition
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import RaftSnapshot
 from iotdb_cluster.runtime.tasks import gather_all
@@ -219,12 +221,30 @@ class Capturer:
         shared = self._shared.share(files, release, verify, idle_ms_max=COPY_IDLE_MS_MAX)
         self._last_copies[request] = shared.copy
         corrections = _merge_corrections(earlier, corrections_of(data))
+        shard_maps = _shard_maps(data) if self._node.meta.state.features.restored_files else {}
         return BackedUpGroup(
-            copy=shared.copy, files=shared.files, index=copy.index, term=copy.term, corrections=corrections
+            copy=shared.copy,
+            files=shared.files,
+            index=copy.index,
+            term=copy.term,
+            corrections=corrections,
+            shard_maps=shard_maps,
         )
 
     def _on_release(self) -> None:
         self._open_copies -= 1
+
+
+def _shard_maps(data: DataGroup) -> dict[int, ShardMap]:
+    """Return the buckets of the databases whose schemas are in a group, without slots, which a restore chooses anew."""
+    return {
+        database_id: ShardMap(
+            schema.sharding.first_devices,
+            {partition: SpreadPartition(*layout, {}) for partition, layout in schema.sharding.layouts.items()},
+        )
+        for database_id, schema in sorted(data.schemas().items())
+        if schema.sharding.spread
+    }
 
 
 def _merge_corrections(

@@ -39,6 +39,7 @@ from iotdb_cluster.backup.workers import TRANSFERS_MAX, blocking, for_each
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.data.correction_entries import PartialCorrection
+from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.backups import CompletedBackup
 from iotdb_cluster.runtime.world import World, make_durable_directories, replace_file
@@ -118,6 +119,7 @@ class FullCopyWriter:
                 "term": copy.listing.term,
                 "files": [file[1:] for file in copy.listing.files],
                 "corrections": msgspec.to_builtins(copy.listing.corrections),
+                "shard_maps": msgspec.to_builtins(copy.listing.shard_maps, str_keys=True),
             }
             for copy in capture.copies
         ]
@@ -199,6 +201,7 @@ class FullCopy:
                 lost[posixpath.dirname(path)] = f"{BACKUP_FILE} does not list {error}"
         index = index_group(files, shards)
         index.corrections = msgspec.convert(group.get("corrections", []), list[PartialCorrection])
+        index.shard_maps = msgspec.convert(group.get("shard_maps", {}), dict[int, ShardMap], str_keys=True)
         if not self._is_list_trusted:  # it has no checksum, so a corrupt name must not hide a schema or a shard
             known = {*lost, *(shard.directory for shard in shards)}
             for name in self._world.files.list(f"{self._directory}/{directory}/units"):

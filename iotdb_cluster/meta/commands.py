@@ -260,10 +260,11 @@ class EndMove(_Command, tag="end_move"):
 # --- databases and TTLs -----------------------------------------------------------------------------------------------
 
 
-class CreateDatabase(_Command, tag="create_storage_group"):
+class CreateDatabase(_Command, tag="create_storage_group", omit_defaults=True):
     """Create a database. Result: {"id": its id}."""
 
     path: str
+    hashed_path: str = ""  # see `DatabaseRecord`; since level 9
 
 
 class DropDatabases(_Command, tag="drop_storage_groups"):
@@ -651,11 +652,12 @@ class RestoreItems(_Command, tag="restore_items"):
     items: Mapping[str, Mapping[str, Any]]
 
 
-class RestoreTableStorage(_Command, tag="restore_table_storage"):
+class RestoreTableStorage(_Command, tag="restore_table_storage", omit_defaults=True):
     """Create the hidden database of a restored table. Since level 5."""
 
     attempt: int
     path: str
+    hashed_path: str = ""  # see `DatabaseRecord`; since level 9
 
 
 class FinishRestore(_Command, tag="finish_restore"):
@@ -664,17 +666,19 @@ class FinishRestore(_Command, tag="finish_restore"):
     attempt: int
 
 
-class BeginPartialRestore(_Command, tag="begin_partial_restore"):
+class BeginPartialRestore(_Command, tag="begin_partial_restore", omit_defaults=True):
     """Start or resume a partial restore. Result: {"attempt": its id}. Since level 6, as are the commands below."""
 
     subject: RestoreSubject
+    hashed_path: str = ""  # see `DatabaseRecord`; since level 9
 
 
-class StageTable(_Command, tag="stage_table"):
+class StageTable(_Command, tag="stage_table", omit_defaults=True):
     """Give a backup's table a new id. Result: {"path": its storage path}."""
 
     attempt: int
     table: Table
+    hashed_path: str = ""  # see `DatabaseRecord`; since level 9
 
 
 class PublishTables(_Command, tag="publish_tables"):

@@ -78,7 +78,7 @@ class DatabaseRegistry:
 
     # --- changing -----------------------------------------------------------------------------------------------------
 
-    def create(self, path: str, index: int, *, staged: bool = False) -> DatabaseRecord:
+    def create(self, path: str, index: int, *, staged: bool = False, hashed_path: str = "") -> DatabaseRecord:
         nodes = check_database_path(path)
         for end in range(2, len(nodes) + 1):
             existing = self._by_path.get(".".join(nodes[:end]))
@@ -92,12 +92,12 @@ class DatabaseRegistry:
         if below:
             text = f"some children of {path} have already been set to storage group"
             raise CallerError(Status.PATH_ALREADY_EXIST, text)
-        database = DatabaseRecord(id=index, path=path, changed=index, staged=staged)
+        database = DatabaseRecord(id=index, path=path, changed=index, staged=staged, hashed_path=hashed_path)
         self._put(database)
         return database
 
-    def create_hidden(self, path: str, index: int, *, staged: bool = False) -> None:
-        self._put(DatabaseRecord(id=index, path=path, changed=index, staged=staged))
+    def create_hidden(self, path: str, index: int, *, staged: bool = False, hashed_path: str = "") -> None:
+        self._put(DatabaseRecord(id=index, path=path, changed=index, staged=staged, hashed_path=hashed_path))
 
     def publish(self, path: str, ttl_ms: int | None, index: int) -> None:
         """Turn a staged database into an ordinary one with this TTL."""
@@ -168,7 +168,7 @@ class DatabaseRegistry:
     def dump(self) -> list[list[Any]]:
         return [
             [database.id, database.path, database.ttl_ms, database.dropping, database.changed]
-            + [True] * database.staged
+            + ([database.staged, database.hashed_path] if database.hashed_path else [True] * database.staged)
             for database in self._ordered(True)
         ]
 

@@ -45,6 +45,7 @@ class Features(NamedTuple):
     shard_spills: bool  # the changes to a corrupt shard can leave the log, and replicas salvage it together
     batch_receipts: bool  # a receipt records the progress of its batch, from which a resend continues
     file_summaries: bool  # chunk files have version 5, with summaries and a device directory in blocks
+    restored_files: bool  # a restore installs the files of shards, and backups record the buckets of devices
 
 
 FEATURE_LEVELS: Final = {
@@ -64,6 +65,7 @@ FEATURE_LEVELS: Final = {
     "shard_spills": 9,
     "batch_receipts": 9,
     "file_summaries": 9,
+    "restored_files": 9,
 }
 
 

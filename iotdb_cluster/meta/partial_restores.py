@@ -99,12 +99,12 @@ class PartialRestores:
                 return restore
         raise _refusal("this restore was aborted, or superseded by another attempt")
 
-    def begin(self, databases: DatabaseRegistry, index: int, subject: RestoreSubject) -> Any:
+    def begin(self, databases: DatabaseRegistry, index: int, subject: RestoreSubject, hashed_path: str) -> Any:
         restore = next((restore for restore in self.pending if restore.subject == subject), None)
         if restore is None and len(self.pending) >= PARTIAL_RESTORES_MAX:
             raise _refusal(f"{PARTIAL_RESTORES_MAX} restores are incomplete: finish or abort some")
         if subject.tree_path and not (restore and databases.is_staged(subject.tree_path)):
-            databases.create(subject.tree_path, index, staged=True)
+            databases.create(subject.tree_path, index, staged=True, hashed_path=hashed_path)
         if restore is None:
             self.pending.append(PartialRestore(subject, index))
         else:
@@ -112,13 +112,19 @@ class PartialRestores:
         return {"attempt": index}
 
     def stage_table(
-        self, catalog: TableCatalog, databases: DatabaseRegistry, index: int, restore: PartialRestore, table: Table
+        self,
+        catalog: TableCatalog,
+        databases: DatabaseRegistry,
+        index: int,
+        restore: PartialRestore,
+        table: Table,
+        hashed_path: str,
     ) -> Any:
         new_id = next((new_id for new_id, old in restore.tables.items() if old.id == table.id), 0) or catalog.take_id()
         restore.tables[new_id] = table
         path = f"{TABLE_PATH_PREFIX}{new_id}"
         if table.has_storage and databases.by_path(path) is None:
-            databases.create_hidden(path, index, staged=True)
+            databases.create_hidden(path, index, staged=True, hashed_path=hashed_path)
         return {"path": path}
 
     def publish_tables(

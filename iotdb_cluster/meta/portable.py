@@ -40,6 +40,7 @@ CLUSTER_SPECIFIC = {
     "MetaState.grace": "counts this cluster's running time; restored TTLs start a grace period of their own",
     "MetaState.backups": "vouches for the log positions in this cluster's snapshots",
     "MetaState.partial_restores": "their data is incomplete",
+    "DatabaseRecord.hashed_path": "a restore sets it only if it keeps the backup's buckets",
     "DatabaseRecord.staged": "staged databases are not backed up",
     "AuthState.administrator": "the name is configuration; the password is restored",
     "DatabaseRegistry._by_id": "an index by id",

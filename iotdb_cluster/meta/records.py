@@ -225,6 +225,7 @@ class DatabaseRecord:
 
     While it is `dropping`, it accepts no writes, and no database can be created at, above or below its path.
     While it is `staged`, only the restore that fills it can reach it; see `partial_restores`.
+    If it was restored under another path, `hashed_path` may be its original one, so that devices keep their buckets.
     """
 
     id: int
@@ -233,6 +234,7 @@ class DatabaseRecord:
     dropping: bool = False
     changed: int = 0
     staged: bool = False
+    hashed_path: str = ""
 
 
 class RestoreAttempt(NamedTuple):

@@ -455,7 +455,7 @@ class MetaState:
     def _change_databases(self, index: int, command: commands.DatabaseCommand) -> Any:
         match command:
             case commands.CreateDatabase(path):
-                database = self._databases.create(path, index)
+                database = self._databases.create(path, index, hashed_path=command.hashed_path)
                 self.grace.add_database(database.id, self.ttl_policy(database))
                 return {"id": database.id}
             case commands.DropDatabases(paths):
@@ -621,7 +621,7 @@ class MetaState:
             case commands.RestoreItems():
                 self._restore_items(index, command.items)
             case commands.RestoreTableStorage():
-                table_storage.restore_storage(self.tables, self._databases, index, command.path)
+                table_storage.restore_storage(self.tables, self._databases, index, command.path, command.hashed_path)
             case commands.FinishRestore():
                 self._restore = None
         return None
@@ -645,9 +645,10 @@ class MetaState:
             case commands.BeginPartialRestore():
                 if self.restoring:
                     raise CallerError(Status.QUERY_PROCESS_ERROR, "a full restore is incomplete: finish it first")
-                return restores.begin(databases, index, command.subject)
+                return restores.begin(databases, index, command.subject, command.hashed_path)
             case commands.StageTable(attempt):
-                return restores.stage_table(self.tables, databases, index, restores.by_attempt(attempt), command.table)
+                restore = restores.by_attempt(attempt)
+                return restores.stage_table(self.tables, databases, index, restore, command.table, command.hashed_path)
             case commands.PublishTables(attempt):
                 restore = restores.publishable(databases, attempt)
                 restores.publish_tables(self.tables, databases, index, restore, command.database, self._stored_ttl)

@@ -59,12 +59,14 @@ def check_starts(nodes: Iterable[NodeRecord], announced: Collection[tuple[int, i
             raise CallerError(Status.STORAGE_GROUP_NOT_READY, text)
 
 
-def restore_storage(catalog: TableCatalog, databases: DatabaseRegistry, index: int, path: str) -> None:
+def restore_storage(
+    catalog: TableCatalog, databases: DatabaseRegistry, index: int, path: str, hashed_path: str
+) -> None:
     """Create the hidden database of a restored table, unless an earlier attempt did."""
     if all(table.storage_path != path for table in catalog.all_tables()):
         raise CallerError(Status.METADATA_ERROR, f"the table of {path} was dropped during the restore")
     if databases.by_path(path) is None:
-        databases.create_hidden(path, index)
+        databases.create_hidden(path, index, hashed_path=hashed_path)
 
 
 def drop_lost_tables(catalog: TableCatalog, paths: Collection[str]) -> None:

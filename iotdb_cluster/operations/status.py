@@ -59,7 +59,7 @@ async def shards_of(node: NodeContext, database: DatabaseRecord, path: str, part
     A partition without data is shown with its bucket 0. Raises CallerError if the schema's group does not respond.
     """
     state = node.meta.state
-    directory = ShardDirectory(database.path, state.slot_map, partitions, None)
+    directory = ShardDirectory(database, state.slot_map, partitions, None)
     if state.slot_map.is_pinned(database.path):
         return directory.all().shards
     devices: list[str] = []

@@ -5,7 +5,8 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import count, filterfalse, islice, repeat
-from typing import NamedTuple, TypeAlias
+from operator import methodcaller
+from typing import NamedTuple, Protocol, TypeAlias
 
 import mmh3
 import numpy as np
@@ -42,6 +43,22 @@ UNDIVIDED = BucketLayout(1, 0)
 def device_hashes(devices: Iterable[str]) -> list[int]:
     """Return the signed 32-bit MurmurHash3 of each path. Must never change: stored data depends on it."""
     return list(map(mmh3.hash, devices))
+
+
+class HashedDatabase(Protocol):
+    """A database's path, and the path that replaces it in the hashes of its devices, or "" if none does."""
+
+    @property
+    def path(self) -> str: ...
+    @property
+    def hashed_path(self) -> str: ...
+
+
+def bucket_hashes(database: HashedDatabase, devices: Iterable[str]) -> list[int]:
+    """Return the hashes that determine the buckets of some devices of a database."""
+    if database.hashed_path:
+        devices = map(methodcaller("replace", database.path, database.hashed_path, 1), devices)
+    return device_hashes(devices)
 
 
 class FirstDevices:

@@ -62,7 +62,7 @@ class _GroupUpload:
         ]
         schemas = {database_id: self.stored[file] for database_id, file in self._changed.schemas.items()}
         shards = sorted([*self._unchanged, *changed], key=lambda shard: shard.id)
-        return ArchiveIndex(schemas, shards, list(self.copy.listing.corrections))
+        return ArchiveIndex(schemas, shards, list(self.copy.listing.corrections), self.copy.listing.shard_maps)
 
 
 class SnapshotWriter:

@@ -272,13 +272,17 @@ class Reconfiguration:
 
     async def _change(self, group: RaftGroup, change: ConfChange) -> str:
         promoted = [single.node for single in change.changes if single.type is ConfChangeType.ADD_NODE]
+        removed = [single.node for single in change.changes if single.type is ConfChangeType.REMOVE_NODE]
         if group.id != META_GROUP:
             for member in promoted:
                 lacking = await self._missing_shard_count(group, member)
                 if lacking:
                     return f"replica {member} on {self._node_label(group, member)} is still fetching {lacking} shards"
+            for member in sorted(set(removed).intersection(group.raw.configuration.incoming)):
+                if await self._has_needed_shards(group, member):
+                    return f"the leader is still fetching shards that {self._node_label(group, member)} has"
         else:
-            for member in [single.node for single in change.changes if single.type is ConfChangeType.REMOVE_NODE]:
+            for member in removed:
                 queries = await self._open_queries(member)
                 if queries:
                     return f"clients of node {member} are still reading the results of {queries} queries"
@@ -307,6 +311,15 @@ class Reconfiguration:
         return len(
             await self._node.send(group.nodes.get(member, 0), CORRUPT_SHARDS, GroupRequest(group.id), CALL_TIMEOUT_MS)
         )
+
+    async def _has_needed_shards(self, group: RaftGroup, member: int) -> bool:
+        """Return whether a leaving voter may have the last copy of a shard whose files this replica lacks."""
+        machine = self._node.machines.get(group.id)
+        record = self._node.meta.state.node(group.nodes.get(member, 0))
+        if machine is None or not machine.data.store.corrupt or record is None or record.dead:
+            return False
+        corrupt = await self._node.send(record.id, CORRUPT_SHARDS, GroupRequest(group.id), CALL_TIMEOUT_MS)
+        return not set(corrupt).issuperset(machine.data.store.corrupt)
 
     async def _hand_over(self, group: RaftGroup, to: Iterable[int]) -> str:
         """Transfer leadership to the reachable replica with the longest log that has every shard."""

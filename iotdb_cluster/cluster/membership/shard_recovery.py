@@ -33,7 +33,7 @@ from iotdb_cluster.data.entries import EnsureSeries, EntryHeader, ListPartition,
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.state import ShardState
 from iotdb_cluster.meta import DatabaseRecord, commands
-from iotdb_cluster.partition.buckets import UNDIVIDED, BucketLayout, device_hashes
+from iotdb_cluster.partition.buckets import UNDIVIDED, BucketLayout, bucket_hashes
 from iotdb_cluster.partition.first_devices_recovery import ShardDevices, recover_first_devices
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage import ShardId
@@ -197,11 +197,12 @@ class ShardRecovery:
     async def _devices(self, request: ShardRequest, deadline: Deadline) -> list[int]:
         group = await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
         data, shard = self._node.machines[group.id].data, (request.database_id, request.shard)
-        if shard not in data.shards():
+        database = self._node.meta.state.database(request.database_id)
+        if database is None or shard not in data.shards():
             raise NotReady(f"shard {key_text(request.shard)} was moved or dropped")
 
         def hashes() -> list[int]:
-            return device_hashes(dict.fromkeys(device for device, _, _ in pinned.readers[shard].series()))
+            return bucket_hashes(database, dict.fromkeys(device for device, _, _ in pinned.readers[shard].series()))
 
         try:
             pinned = PinnedGroup(data.store, {shard: None}, {})

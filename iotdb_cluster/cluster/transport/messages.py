@@ -19,6 +19,7 @@ from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.set_lookups import SetLookup
+from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.rpc.published_messages import RejectedTopic, RuleCounts
@@ -324,6 +325,7 @@ class BackedUpGroup(FileListing, frozen=True, kw_only=True, omit_defaults=True):
     index: int
     term: int
     corrections: tuple[PartialCorrection, ...] = ()
+    shard_maps: dict[int, ShardMap] = msgspec.field(default_factory=dict)  # by database with buckets; since level 9
 
 
 class OpenBackup(PeerMessage, frozen=True, omit_defaults=True):

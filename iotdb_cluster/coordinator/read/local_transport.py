@@ -117,7 +117,8 @@ class LocalTransport:
             self.recorder.add_schema(schema)
 
     def directory(self, database_id: int) -> ShardDirectory:
-        return ShardDirectory.of(self._node.meta.state.slot_map, self.recorder.schemas[database_id].state)
+        schema = self.recorder.schemas[database_id]
+        return ShardDirectory.of(schema.database, self._node.meta.state.slot_map, schema.state)
 
     # --- points -------------------------------------------------------------------------------------------------------
 

@@ -87,7 +87,7 @@ class RemoteTransport:
         # Keep the lowest epoch: points of series that were deleted and created again since must not be read.
         earlier = self._databases.get(database.id)
         epoch = response.epoch if earlier is None else min(earlier.schema_epoch, response.epoch)
-        directory = ShardDirectory(database.path, self._node.meta.state.slot_map, response.partitions, response.shards)
+        directory = ShardDirectory(database, self._node.meta.state.slot_map, response.partitions, response.shards)
         self._databases[database.id] = _Database(database, epoch, directory)
         return response.value
 

@@ -18,7 +18,8 @@ from iotdb_cluster.partition.buckets import (
     BucketLayout,
     Buckets,
     FirstDevices,
-    device_hashes,
+    HashedDatabase,
+    bucket_hashes,
     first_devices_of,
     members_by_bucket,
 )
@@ -27,7 +28,7 @@ from iotdb_cluster.query.requests import DevicePart
 
 CACHED_DEVICES_MIN = tunable(1_000, tests=(2,))  # shorter lists of devices are hashed each time
 BUCKETS_CACHE_BYTES = 8 << 20
-_bucket_cache = Cache[tuple[str, FirstDevices, BucketLayout], int | Buckets](
+_bucket_cache = Cache[tuple[str, str, str, FirstDevices, BucketLayout], int | Buckets](
     "device_buckets", bytes_max=BUCKETS_CACHE_BYTES
 )
 
@@ -46,15 +47,15 @@ class ShardRoute(NamedTuple):
 class ShardDirectory(NamedTuple):
     """The shards of a database within some time range. `partitions` is in ascending order."""
 
-    database: str
+    database: HashedDatabase
     slot_map: SlotMap
     partitions: Sequence[int]
     shard_map: ShardMap | None
 
     @classmethod
-    def of(cls, slot_map: SlotMap, state: DatabaseState) -> ShardDirectory:
+    def of(cls, database: HashedDatabase, slot_map: SlotMap, state: DatabaseState) -> ShardDirectory:
         """Return a database's complete shard directory from a local replica."""
-        return cls(state.tree.database, slot_map, state.partitions(), state.sharding.shard_map())
+        return cls(database, slot_map, state.partitions(), state.sharding.shard_map())
 
     def between(self, low: int, high: int, interval: int) -> ShardDirectory:
         """Return the directory restricted to the partitions that overlap the time range [low, high]."""
@@ -81,14 +82,14 @@ class ShardDirectory(NamedTuple):
         spread = {} if self.shard_map is None else self.shard_map.partitions
         shards = []
         for partition in self.partitions:
-            shards.append((partition, self.slot_map.slot_of(self.database, partition)))
+            shards.append((partition, self.slot_map.slot_of(self.database.path, partition)))
             slots = spread[partition].slots if partition in spread else {}
             shards += [(shard_key(partition, bucket), slot) for bucket, slot in sorted(slots.items())]
         return ShardRoute(None, shards)
 
     def routes(self, devices: Callable[[], Sequence[str]]) -> list[ShardRoute]:
         """Group devices by the shards that store them. The first route is for all devices, and may have no shards."""
-        slot_of, database = self.slot_map.slot_of, self.database
+        slot_of, database = self.slot_map.slot_of, self.database.path
         if self.shard_map is None:
             return [ShardRoute(None, [(partition, slot_of(database, partition)) for partition in self.partitions])]
         names, first_devices = devices(), first_devices_of(self.shard_map.first_devices)
@@ -101,7 +102,7 @@ class ShardDirectory(NamedTuple):
                 continue
             layout = BucketLayout(spread.buckets, spread.fill)
             if layout not in by_layout:
-                buckets = _buckets_of(names, first_devices, layout)
+                buckets = _buckets_of(self.database, names, first_devices, layout)
                 by_layout[layout] = (
                     [(buckets, common)]
                     if isinstance(buckets, int)
@@ -128,13 +129,15 @@ class ShardDirectory(NamedTuple):
         return [ShardRoute(None, shards) for shards in by_bucket.values()]
 
 
-def _buckets_of(devices: Sequence[str], first_devices: FirstDevices, layout: BucketLayout) -> int | Buckets:
+def _buckets_of(
+    database: HashedDatabase, devices: Sequence[str], first_devices: FirstDevices, layout: BucketLayout
+) -> int | Buckets:
     """Return the bucket of each device. Queries over a fleet repeat the same long lists, so those are cached."""
     if len(devices) < CACHED_DEVICES_MIN:
-        return first_devices.buckets_of(device_hashes(devices), layout)
-    key = "\0".join(devices), first_devices, layout
+        return first_devices.buckets_of(bucket_hashes(database, devices), layout)
+    key = "\0".join(devices), database.path, database.hashed_path, first_devices, layout
     buckets = _bucket_cache.get(key)
     if buckets is None:
-        buckets = first_devices.buckets_of(device_hashes(devices), layout)
+        buckets = first_devices.buckets_of(bucket_hashes(database, devices), layout)
         _bucket_cache.put(key, buckets, len(key[0]) + len(devices))
     return buckets

@@ -219,4 +219,4 @@ def database_ref(database: DatabaseRecord) -> DatabaseRef:
             Status.STORAGE_GROUP_NOT_READY,
             f"storage group {database.path} is being deleted, try again when the deletion is complete",
         )
-    return DatabaseRef(database.id, database.path, database.ttl_ms)
+    return DatabaseRef(database.id, database.path, database.ttl_ms, database.hashed_path)

@@ -26,11 +26,12 @@ class RetrySeparately(CallerError):
 
 
 class DatabaseRef(NamedTuple):
-    """A database's id, path and TTL: the part of its record that statements need."""
+    """A database's id, paths and TTL: the part of its record that statements need."""
 
     id: int
     path: str
     ttl_ms: int | None
+    hashed_path: str = ""
 
 
 class ColumnList(NamedTuple):

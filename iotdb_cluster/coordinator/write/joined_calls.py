@@ -101,7 +101,7 @@ class DestinationPredictor:
             database = state.table_storage(names[0]) or state.database_of(names[0])
             if database is None or not all(map(str.startswith, names, repeat(f"{database.path}."))):
                 return set(), None
-            databases = {DatabaseRef(database.id, database.path, database.ttl_ms)}
+            databases = {DatabaseRef(database.id, database.path, database.ttl_ms, database.hashed_path)}
         buckets = {database.id: self._layouts.buckets(database, partition, names) for database in databases}
         if len(buckets) > 1 and any(buckets.values()):
             return set(), None

@@ -17,8 +17,8 @@ from iotdb_cluster.partition.buckets import (
     UNDIVIDED,
     BucketLayout,
     FirstDevices,
+    bucket_hashes,
     bucket_slot,
-    device_hashes,
     members_by_bucket,
 )
 
@@ -81,7 +81,7 @@ class ShardLayouts:
         layout = self.layout(database, partition)
         if layout is None or layout == UNDIVIDED:
             return None
-        buckets = self.first_devices(database).buckets_of(device_hashes(devices), layout)
+        buckets = self.first_devices(database).buckets_of(bucket_hashes(database, devices), layout)
         return frozenset([buckets] if isinstance(buckets, int) else buckets.tolist())
 
     # --- proposals; the first one that reaches the schema slot wins ---------------------------------------------------
@@ -133,7 +133,7 @@ class ShardLayouts:
 def unenrolled_devices(parts: Sequence[WritePart], layout: BucketLayout, first_devices: FirstDevices) -> list[int]:
     """Return the hashes of the devices that must become first devices before these parts can be split by bucket."""
     names = chain.from_iterable(piece.block.devices.names for part in parts for piece in part.batch)
-    return first_devices.unplaced(device_hashes(names), layout)
+    return first_devices.unplaced(bucket_hashes(parts[0].database, names), layout)
 
 
 def split_by_bucket(part: WritePart, layout: BucketLayout, first_devices: FirstDevices) -> list[WritePart] | None:
@@ -149,7 +149,7 @@ def split_by_bucket(part: WritePart, layout: BucketLayout, first_devices: FirstD
     batches: dict[int, Batch] = {}
     for piece in part.batch:
         devices = piece.block.devices
-        buckets = first_devices.buckets_of(device_hashes(devices.names), layout)
+        buckets = first_devices.buckets_of(bucket_hashes(part.database, devices.names), layout)
         if isinstance(buckets, int):
             batches.setdefault(buckets, []).append(piece)
             continue

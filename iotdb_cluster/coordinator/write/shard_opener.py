@@ -19,7 +19,7 @@ from iotdb_cluster.coordinator.write.shard_layouts import ShardLayouts, split_by
 from iotdb_cluster.data.entries import EntryHeader, ListPartition, OpenShard, encode
 from iotdb_cluster.data.state import retired_shard
 from iotdb_cluster.dialects.write_outcomes import exceeds_limit
-from iotdb_cluster.partition.buckets import UNDIVIDED, device_hashes
+from iotdb_cluster.partition.buckets import UNDIVIDED, bucket_hashes
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.turns import paced
 
@@ -61,7 +61,7 @@ class ShardOpener:
         layout = self.layouts.layout(database, partition)
         if layout is None:
             return None
-        bucket = self.layouts.first_devices(database).bucket_of(device_hashes([device])[0], layout)
+        bucket = self.layouts.first_devices(database).bucket_of(bucket_hashes(database, [device])[0], layout)
         shard = self._open.get((database.id, shard_key(partition, bucket)))
         return None if shard is None else self._location(database, shard_key(partition, bucket), shard.slot)
 
