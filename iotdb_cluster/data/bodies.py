@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Annotated, Any, ClassVar, Self, TypeAlias
+from typing import Annotated, Any, ClassVar, Final, Generic, Self, TypeAlias, TypeVar, get_args
 
 import msgspec
 
+from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.packing import convert_json
+from iotdb_cluster.data.outcomes import DONE
 
+Outcome_co = TypeVar("Outcome_co", covariant=True)
 Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=INT64_MAX)]
 Time: TypeAlias = Annotated[int, msgspec.Meta(ge=INT64_MIN, le=INT64_MAX)]
 
@@ -64,10 +67,47 @@ class EntryKind(IntEnum):
     FIND_RECEIPTS = 53
 
 
-class EntryBody(msgspec.Struct, frozen=True):
-    """The base class of entry bodies that are encoded as a JSON object. `from_json` checks types and bounds."""
+class EntryScope(IntEnum):
+    """What an entry's header addresses. Before a proposal, the leader checks this scope and all lower ones."""
+
+    GROUP = 0  # nothing is checked
+    DATABASE = 1  # the database is not dropped
+    SLOT = 2  # the group owns the slot, under the header's epoch
+    SCHEMA = 3  # the slot has the database's schema
+
+
+BODY_TYPES: Final[dict[EntryKind, type[EntryBody[object]]]] = {}  # every class that declares a `kind`
+
+
+class EntryBody(msgspec.Struct, Generic[Outcome_co], frozen=True):
+    """The declaration of a kind of entry, whose fields are encoded as a JSON object.
+
+    The type argument is the outcome that the entry's handler returns, and its proposer receives.
+    """
 
     kind: ClassVar[EntryKind]
+    scope: ClassVar[EntryScope]
+    needs_request: ClassVar[bool]  # False only if a delayed second copy of the entry does no harm
+    uses_directory: ClassVar[bool] = False  # it must wait while a rolled-back directory of shards is recovered
+    outcome_type: ClassVar[Any]  # derived from the type argument
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        if "kind" in vars(cls):
+            check(cls.kind not in BODY_TYPES, "two classes declare the entry kind %s", cls.kind.name)
+            (cls.outcome_type,) = get_args(vars(cls)["__orig_bases__"][0])
+            BODY_TYPES[cls.kind] = cls
+
+    @classmethod
+    def read_outcome(cls, value: object) -> Outcome_co:
+        """Convert the JSON value with which a group responded to such an entry. Raises CorruptData."""
+        try:
+            outcome: Outcome_co = msgspec.convert(
+                None if value == DONE.value else value, cls.outcome_type, str_keys=True
+            )
+        except msgspec.ValidationError as error:
+            raise CorruptData(f"the outcome of a {cls.kind.name} entry cannot be read: {error}") from None
+        return outcome
 
     def to_json(self) -> Any:
         return msgspec.to_builtins(self)
@@ -78,5 +118,5 @@ class EntryBody(msgspec.Struct, frozen=True):
         return convert_json(value, cls)
 
 
-class ListBody(EntryBody, frozen=True, array_like=True, forbid_unknown_fields=True):
+class ListBody(EntryBody[Outcome_co], frozen=True, array_like=True, forbid_unknown_fields=True):
     """The base class of entry bodies that are encoded as a JSON array of their fields."""

@@ -7,7 +7,7 @@ replicated state, so a change and its record are applied atomically.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, ClassVar
+from typing import Any, ClassVar, assert_never
 
 import msgspec
 
@@ -16,10 +16,18 @@ from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, subtract, unite
-from iotdb_cluster.data.bodies import EntryBody, EntryKind
+from iotdb_cluster.data.bodies import EntryBody, EntryKind, EntryScope
 from iotdb_cluster.data.changed_ranges import merge_ranges, with_rows
+from iotdb_cluster.data.changes import (
+    AttributesSet,
+    DataChange,
+    DevicesChanged,
+    PointsExpired,
+    RangeDeleted,
+    RowsDeleted,
+    RowsWritten,
+)
 from iotdb_cluster.data.link_tracking import ClaimLinkChanges, GroupClaim, GroupLinks, TrackerKey
-from iotdb_cluster.schema import PathPattern
 
 DEVICE_CHARS_MAX = 200_000  # names of devices with changed attributes; beyond that, all windows are out of date
 
@@ -38,26 +46,6 @@ class TrackedSource(msgspec.Struct, frozen=True):
     version: str
 
 
-class ClaimChanges(EntryBody, frozen=True):
-    """A log entry that begins a refresh: it creates the tracker if necessary, and claims its pending changes."""
-
-    kind: ClassVar = EntryKind.CLAIM_CHANGES
-    source: TrackedSource
-
-
-class ReleaseChanges(EntryBody, frozen=True):
-    """A log entry that removes the `refreshed` ranges from a claim, unless a later claim has replaced it.
-
-    The claimed devices are replaced by `device_ranges`, the times of their rows and of the counter readings that
-    follow a change.
-    """
-
-    kind: ClassVar = EntryKind.RELEASE_CHANGES
-    claim: tuple[int, int, int]
-    refreshed: Intervals
-    device_ranges: Intervals
-
-
 class ChangeTracker(msgspec.Struct):
     """One data group's record of the changes that a view may not reflect yet.
 
@@ -71,6 +59,26 @@ class ChangeTracker(msgspec.Struct):
     claimed: Intervals = ()
     pending_devices: tuple[str, ...] = ()
     claimed_devices: tuple[str, ...] = ()
+
+    def record(self, change: DataChange, *, is_own: bool) -> None:
+        """Record a change of a source, or if it `is_own`, of the view's rows: an earlier refresh may still write."""
+        match change:
+            case RowsWritten() | RowsDeleted():
+                if not is_own or not self.is_from_claimant(change.request):
+                    self.add_rows(change.blocks)
+            case RangeDeleted():
+                self.add_ranges(((change.low, change.high),))
+            case AttributesSet():
+                for key in self.source.attributes:
+                    if key in change.outdated_devices:
+                        self.add_devices(change.outdated_devices[key])
+            case PointsExpired():
+                if is_own:  # a longer TTL brings these rows back, whereas a view outlives the rows of its source
+                    self.add_ranges(((INT64_MIN, change.before - 1),))
+            case DevicesChanged():
+                pass  # their rows are reported separately
+            case _:
+                assert_never(change)
 
     def add_ranges(self, ranges: Intervals) -> None:
         self.pending = merge_ranges(self.pending, ranges)
@@ -90,6 +98,30 @@ class ChangeTracker(msgspec.Struct):
         """Return whether the process that holds the claim issued a request after claiming."""
         node, start, sequence = self.claim
         return (request.node, request.start) == (node, start) and request.sequence > sequence
+
+
+class ClaimChanges(EntryBody[ChangeTracker], frozen=True):
+    """A log entry that begins a refresh: it creates the tracker if necessary, and claims its pending changes."""
+
+    kind: ClassVar = EntryKind.CLAIM_CHANGES
+    scope: ClassVar = EntryScope.DATABASE
+    needs_request: ClassVar = True
+    source: TrackedSource
+
+
+class ReleaseChanges(EntryBody[None], frozen=True):
+    """A log entry that removes the `refreshed` ranges from a claim, unless a later claim has replaced it.
+
+    The claimed devices are replaced by `device_ranges`, the times of their rows and of the counter readings that
+    follow a change.
+    """
+
+    kind: ClassVar = EntryKind.RELEASE_CHANGES
+    scope: ClassVar = EntryScope.DATABASE
+    needs_request: ClassVar = False
+    claim: tuple[int, int, int]
+    refreshed: Intervals
+    device_ranges: Intervals
 
 
 class ChangeTrackers:
@@ -112,30 +144,11 @@ class ChangeTrackers:
 
     # --- changes ------------------------------------------------------------------------------------------------------
 
-    def record_insert(self, database_id: int, request: RequestId, blocks: Sequence[Block]) -> None:
-        """Record an insert. In a view's own database, only the delayed write of an earlier refresh is a change."""
+    def record(self, database_id: int, change: DataChange) -> None:
+        """Record a change of a database for all views and links that depend on it."""
+        self.links.record(database_id, change)
         for view, tracker in self.watching.get(database_id, ()):
-            if view != database_id or not tracker.is_from_claimant(request):
-                tracker.add_rows(blocks)
-
-    def record_delete(self, database_id: int, patterns: Sequence[PathPattern], low: int, high: int) -> None:
-        """Record a delete, also in a view's own database: it may come from an earlier refresh."""
-        if low <= high:
-            self.links.record_delete(database_id, patterns, low, high)
-            for _, tracker in self.watching.get(database_id, ()):
-                tracker.add_ranges(((low, high),))
-
-    def record_attributes(self, database_id: int, devices_by_key: Mapping[str, Iterable[str]]) -> None:
-        """Record changed attributes for the views that use them."""
-        for _, tracker in self.watching.get(database_id, ()):
-            for key in tracker.source.attributes:
-                if key in devices_by_key:
-                    tracker.add_devices(devices_by_key[key])
-
-    def record_expiry(self, database_id: int, before: int) -> None:
-        """Record the expiry of a view's own rows, which a longer TTL brings back. Expiry in a source is ignored."""
-        if (tracker := self.by_view.get(database_id)) is not None:
-            tracker.add_ranges(((INT64_MIN, before - 1),))
+            tracker.record(change, is_own=view == database_id)
 
     # --- refreshes ----------------------------------------------------------------------------------------------------
 

@@ -12,7 +12,7 @@ import mmh3
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray
-from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, Time
+from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope, Time
 from iotdb_cluster.data.moves import Slot
 
 HASH = np.dtype("<i4")
@@ -32,13 +32,15 @@ def contains_each(sorted_hashes: Array, hashes: Array) -> BoolArray:
     return matches
 
 
-class BeginCleanup(EntryBody, frozen=True):
+class BeginCleanup(EntryBody[None], frozen=True):
     """An entry that starts a cleanup by locking partitions against listing, or devices against lookups.
 
     `devices` holds sorted hashes.
     """
 
     kind: ClassVar = EntryKind.BEGIN_CLEANUP
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = False
     number: Count
     partitions: tuple[Time, ...] = ()
     devices: bytes = b""
@@ -52,45 +54,53 @@ class BeginCleanup(EntryBody, frozen=True):
         return contains_each(np.frombuffer(self.devices, HASH), hash_devices(devices))
 
 
-class MarkShards(EntryBody, frozen=True):
+class MarkShards(EntryBody[None], frozen=True):
     """A log entry that marks the shards of a cleanup, so that later inserts into them are detected.
 
     It also raises their minimum schema epoch to `floor`, and bars requests to open them that predate the cleanup.
     """
 
     kind: ClassVar = EntryKind.MARK_SHARDS
+    scope: ClassVar = EntryScope.DATABASE
+    needs_request: ClassVar = False
     number: Count
     shards: tuple[ShardAddress, ...]
     floor: Count = 0
 
 
-class CloseShards(EntryBody, frozen=True):
+class CloseShards(EntryBody[list[int]], frozen=True):
     """A log entry that drops the `empty` shards of a cleanup, unless they were written after `MarkShards`.
 
     Its result lists the closed shards.
     """
 
     kind: ClassVar = EntryKind.CLOSE_SHARDS
+    scope: ClassVar = EntryScope.DATABASE
+    needs_request: ClassVar = False
     number: Count
     shards: tuple[ShardAddress, ...]
     empty: tuple[Time, ...]
 
 
-class RemoveDevices(EntryBody, frozen=True):
+class RemoveDevices(EntryBody[int], frozen=True):
     """An entry that removes devices locked by a cleanup from the schema. Its result is their number."""
 
     kind: ClassVar = EntryKind.REMOVE_DEVICES
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = False
     number: Count
     devices: tuple[str, ...]
     with_attributes: bool
 
 
-class EndCleanup(EntryBody, frozen=True):
+class EndCleanup(EntryBody[int], frozen=True):
     """An entry that ends a cleanup: it retires the partitions whose shards are all `closed`, and unlocks the rest.
 
     Its result is the number of retired partitions.
     """
 
     kind: ClassVar = EntryKind.END_CLEANUP
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = False
     number: Count
     closed: tuple[Time, ...] = ()

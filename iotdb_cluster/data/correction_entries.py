@@ -16,7 +16,7 @@ from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
-from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, Time
+from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope, Time
 
 _CHANGE = struct.Struct(">IQQ?")
 _ZSTD_LEVEL: Final = 1
@@ -85,14 +85,6 @@ class RowChange(NamedTuple):
         return self.slot_epoch, self.number, self.step
 
 
-class BeginCorrection(EntryBody, frozen=True):
-    """An entry that makes the first statement of a queue a correction, or continues an unfinished one with its key."""
-
-    kind: ClassVar = EntryKind.BEGIN_CORRECTION
-    number: Count
-    source: CorrectionSource
-
-
 class CorrectionStart(msgspec.Struct, frozen=True):
     """The result of BEGIN_CORRECTION. The correction may read the table once the delete `intents` have ended."""
 
@@ -101,34 +93,52 @@ class CorrectionStart(msgspec.Struct, frozen=True):
     intents: tuple[int, ...]
 
 
-class StageRows(EntryBody, frozen=True):
+class BeginCorrection(EntryBody[CorrectionStart], frozen=True):
+    """An entry that makes the first statement of a queue a correction, or continues an unfinished one with its key."""
+
+    kind: ClassVar = EntryKind.BEGIN_CORRECTION
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = True
+    number: Count
+    source: CorrectionSource
+
+
+class StageRows(EntryBody[None], frozen=True):
     """An entry that appends steps to a correction. With `commit`, they cover all rows before `remaining_from`."""
 
     kind: ClassVar = EntryKind.STAGE_ROWS
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = True
     number: Count
     steps: tuple[str, ...] = ()
     commit: bool = False
     remaining_from: Time | None = None
 
 
-class StepWritten(EntryBody, frozen=True):
+class StepWritten(EntryBody[None], frozen=True):
     """An entry that removes a step from a correction after all its shards have applied it."""
 
     kind: ClassVar = EntryKind.STEP_WRITTEN
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = False
     number: Count
     step: Count
 
 
-class ForgetCorrections(EntryBody, frozen=True):
+class ForgetCorrections(EntryBody[None], frozen=True):
     """An entry that removes the records of a table's unfinished corrections, except that of a running one."""
 
     kind: ClassVar = EntryKind.FORGET_CORRECTIONS
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = True
 
 
-class RestoreCorrection(EntryBody, frozen=True):
+class RestoreCorrection(EntryBody[None], frozen=True):
     """An entry that records a correction of which a restored table has only a part."""
 
     kind: ClassVar = EntryKind.RESTORE_CORRECTION
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = True
     source: CorrectionSource
     remaining_from: Time | None
 

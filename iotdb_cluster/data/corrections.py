@@ -6,9 +6,7 @@ A function that raises CallerError has changed nothing.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any
 
-import msgspec
 import numpy as np
 
 from iotdb_cluster.common.blocks import Block, device_numbers
@@ -37,8 +35,8 @@ _RESTORED = (
 )
 
 
-def begin_correction(state: DatabaseState, header: EntryHeader, body: BeginCorrection) -> Any:
-    """Record a correction, and return its `CorrectionStart`. From now on, range deletes wait for it."""
+def begin_correction(state: DatabaseState, header: EntryHeader, body: BeginCorrection) -> CorrectionStart:
+    """Record a correction. From now on, range deletes wait for it."""
     if own_statement(state, header, body.number) is not next(iter(state.statements.values())):
         raise rollback_error()
     if (correction := state.corrections.get(body.number)) is None:
@@ -52,7 +50,7 @@ def begin_correction(state: DatabaseState, header: EntryHeader, body: BeginCorre
                 del state.corrections[unfinished.number]
         state.corrections[body.number] = correction
     low = INT64_MIN if correction.remaining_from is None else correction.remaining_from
-    return msgspec.to_builtins(CorrectionStart(correction.source, low, tuple(state.intents)))
+    return CorrectionStart(correction.source, low, tuple(state.intents))
 
 
 def check_staging(state: DatabaseState, body: StageRows) -> None:

@@ -5,8 +5,8 @@ Every entry starts with the same header of 56 bytes, big-endian:
     u8 version, u8 kind, u16 slot, u32 node, u32 start, u64 sequence, u64 low,
     u64 database id, u32 slot epoch, u32 generation, u32 schema epoch, i64 shard key
 
-(node, start, sequence, low) is the request id. Inserts, entries that create or alter series, DELETE_INTENT, EXPIRE and
-EXPIRE_PATHS need one; the others are idempotent and also accept `NO_REQUEST`. `slot epoch` identifies the decision of
+(node, start, sequence, low) is the request id. Inserts need one, as do the bodies that declare `needs_request`; the
+others are idempotent and also accept `NO_REQUEST`. `slot epoch` identifies the decision of
 meta by which the sender assumes that this group owns `slot`. `schema epoch` is the lowest epoch under which any series
 of the entry was resolved. For shard keys, see `common.shard_keys`. `generation` distinguishes a partition from a
 retired one with the same number; it is 0 below level 6.
@@ -18,7 +18,7 @@ atomically. Its header has only the request id, and is followed by
     i64 shard key, u32 blocks
 
 and the body of an INSERT with the blocks of all shards in this order. The body of every other kind is a JSON head made
-by `packing.pack` from one of the classes below; those about slot moves are in `moves.py`.
+by `packing.pack` from a subclass of `EntryBody`, here or in a module that this one imports.
 """
 
 from __future__ import annotations
@@ -40,22 +40,23 @@ from iotdb_cluster.common.packing import convert_json, pack, unpack
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX, FIRST_DEVICES_MAX
 from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
+from iotdb_cluster.data import change_tracking, cleanup_entries, receipt_entries  # noqa: F401 - they declare entries
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
-from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, ListBody, Time
-from iotdb_cluster.data.change_tracking import ClaimChanges, ReleaseChanges
-from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
+from iotdb_cluster.data.bodies import BODY_TYPES, Count, EntryBody, EntryKind, EntryScope, ListBody, Outcome_co, Time
 from iotdb_cluster.data.correction_entries import (
-    BeginCorrection,
-    ForgetCorrections,
-    RestoreCorrection,
     RowChange,
-    StageRows,
-    StepWritten,
     encode_change,
 )
-from iotdb_cluster.data.link_tracking import ClaimLinkChanges, ForgetLinkTrackers, ReleaseLinkChanges, SparedRows
-from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots, Slot
-from iotdb_cluster.data.receipt_entries import FindReceipts, OpenReceipt, SettleReceipts
+from iotdb_cluster.data.link_tracking import SparedRows
+from iotdb_cluster.data.moves import ImportPart, Slot
+from iotdb_cluster.data.schema_outcomes import (
+    CreatedSeries,
+    EnsuredSeries,
+    RemovedSeries,
+    SetLookup,
+    ShardListing,
+    StartedDelete,
+)
 from iotdb_cluster.schema import (
     PathPattern,
     SeriesChange,
@@ -95,7 +96,7 @@ class EntryHeader(NamedTuple):
 # --- bodies -----------------------------------------------------------------------------------------------------------
 
 
-class _SeriesBody(EntryBody, frozen=True):
+class _SeriesBody(EntryBody[Outcome_co], frozen=True):
     """The base class of entries with a list of series. `database` is the path of the header's database."""
 
     database: str
@@ -113,25 +114,31 @@ class _SeriesBody(EntryBody, frozen=True):
             raise CorruptData(f"series in an entry cannot be read: {error!r}") from None
 
 
-class EnsureSeries(_SeriesBody, frozen=True):
+class EnsureSeries(_SeriesBody[EnsuredSeries], frozen=True):
     """An entry that creates the series that are missing. Its result describes all of them, even after a lost race."""
 
     kind: ClassVar = EntryKind.ENSURE_SERIES
+    scope: ClassVar = EntryScope.SLOT
+    needs_request: ClassVar = True
 
 
-class CreateSeriesEntry(_SeriesBody, frozen=True):
+class CreateSeriesEntry(_SeriesBody[CreatedSeries], frozen=True):
     """An entry that creates series. Each has its own outcome, and those that already exist fail."""
 
     kind: ClassVar = EntryKind.CREATE_SERIES
+    scope: ClassVar = EntryScope.SLOT
+    needs_request: ClassVar = True
 
 
-class EnsureSets(EntryBody, frozen=True, rename={"database": "storage_group"}):
-    """An entry that adds missing measurements to devices. Its result is a `SetLookup`. Since level 5.
+class EnsureSets(EntryBody[SetLookup], frozen=True, rename={"database": "storage_group"}):
+    """An entry that adds missing measurements to devices. Since level 5.
 
     `measurements`: (name, type, encoding, compressor, properties). `sets`: (indexes into `measurements`, devices).
     """
 
     kind: ClassVar = EntryKind.ENSURE_SETS
+    scope: ClassVar = EntryScope.SLOT
+    needs_request: ClassVar = True
     database: str
     measurements: tuple[tuple[str, DataType, Encoding, Compressor, tuple[tuple[str, str], ...]], ...]
     sets: tuple[tuple[tuple[Count, ...], tuple[str, ...]], ...]
@@ -189,29 +196,32 @@ class EnsureSets(EntryBody, frozen=True, rename={"database": "storage_group"}):
         return [(dict(map(declarations.__getitem__, indexes)), devices) for indexes, devices in self.sets]
 
 
-class AlterSeries(EntryBody, frozen=True):
+class AlterSeries(EntryBody[None], frozen=True):
     """An entry that changes the tags, attributes or alias of a series."""
 
     kind: ClassVar = EntryKind.ALTER_SERIES
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = True
     path: str
     change: SeriesChange
 
 
-class SetAttributes(EntryBody, frozen=True):
+class SetAttributes(EntryBody[list[str]], frozen=True):
     """An entry that sets attributes of one measurement in many devices, skipping those without it. Since level 5.
 
-    `values` maps a key to the new value for each device. None removes the attribute.
+    `values` maps a key to the new value for each device. None removes the attribute. The outcome lists the devices
+    whose attributes would become too large.
     """
 
     kind: ClassVar = EntryKind.SET_ATTRIBUTES
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = True
     measurement: str
     values: dict[str, dict[str, str | None]]
 
 
-class ListPartition(EntryBody, frozen=True, omit_defaults=True):
+class ListPartition(EntryBody[ShardListing], frozen=True, omit_defaults=True):
     """An entry that adds the header's shard to the directory in the schema slot. `slot` is the shard's own slot.
-
-    The result is the (floor, last intent) with which the shard has to be opened.
 
     Since level 5, the listing of bucket 0 proposes a layout (`buckets`, `fill`) for a new partition, and adds
     the hashes in `devices` to the list of first devices. For another bucket, `slot` is a proposal. The first listing
@@ -223,6 +233,9 @@ class ListPartition(EntryBody, frozen=True, omit_defaults=True):
     """
 
     kind: ClassVar = EntryKind.LIST_PARTITION
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = False
+    uses_directory: ClassVar = True
     slot: Slot
     buckets: Annotated[int, Meta(ge=1, le=BUCKETS_MAX)] = 1
     fill: Count = 0
@@ -235,15 +248,21 @@ class ListPartition(EntryBody, frozen=True, omit_defaults=True):
             raise ValueError(f"a partition cannot have {self.buckets} buckets of {self.fill} enrolled devices")
 
 
-class OpenShard(EntryBody, frozen=True, omit_defaults=True):
+class OpenShard(EntryBody[None], frozen=True, omit_defaults=True):
     """An entry that opens the header's shard, with the values that LIST_PARTITION returned for it."""
 
     kind: ClassVar = EntryKind.OPEN_SHARD
+    scope: ClassVar = EntryScope.SLOT
+    needs_request: ClassVar = False
     floor: Count
     last_intent: Count
     layout: tuple[Count, Count] | None = None  # (buckets, fill) of the partition, only for a bucket above 0
     generation: Count = 0
     cleanup: Count = 0  # the last cleanup at the time of listing; a group with a later one refuses the entry
+
+    @classmethod
+    def of(cls, listing: ShardListing) -> Self:
+        return cls(listing.floor, listing.last_intent, listing.layout, listing.generation or 0, listing.cleanup)
 
 
 class IntentKind(IntEnum):
@@ -253,7 +272,7 @@ class IntentKind(IntEnum):
     RANGE = 2
 
 
-class DeleteIntent(ListBody, frozen=True):
+class DeleteIntent(ListBody[StartedDelete], frozen=True):
     """An entry that starts a delete in the schema slot. Times [low, high] and partitions [first, last] are inclusive.
 
     A delete of TIMESERIES concerns all partitions and times. In JSON a pattern is [nodes, `below`, `prefix_stars`], the
@@ -263,6 +282,9 @@ class DeleteIntent(ListBody, frozen=True):
     """
 
     kind: ClassVar = EntryKind.DELETE_INTENT
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = True
+    uses_directory: ClassVar = True
     intent: IntentKind
     patterns: tuple[PathPattern, ...]
     low: Time = INT64_MIN
@@ -291,7 +313,7 @@ _INTENT: Final = tuple[IntentKind, list[tuple[tuple[str, ...], int, int]], Time,
 _CONDITIONAL_INTENT: Final = tuple[IntentKind, list[tuple[tuple[str, ...], int, int]], Time, Time, Time, Time, str]
 
 
-class DeleteInShard(ListBody, frozen=True):
+class DeleteInShard(ListBody[None], frozen=True):
     """An entry that applies delete intent `number` to the header's shard.
 
     `previous` is the preceding intent that affects this shard; a shard that lacks it refuses the entry. A shard that
@@ -299,6 +321,8 @@ class DeleteInShard(ListBody, frozen=True):
     """
 
     kind: ClassVar = EntryKind.DELETE_SHARD
+    scope: ClassVar = EntryScope.SLOT
+    needs_request: ClassVar = False
     number: Count
     previous: Count
     delete: DeleteIntent
@@ -313,7 +337,7 @@ class DeleteInShard(ListBody, frozen=True):
         return cls(number, previous, DeleteIntent.from_json(delete), opening)
 
 
-class DeleteRetire(EntryBody, frozen=True, omit_defaults=True):
+class DeleteRetire(EntryBody[RemovedSeries], frozen=True, omit_defaults=True):
     """An entry that ends a delete once all its shards have applied it. The series' names can then be reused.
 
     Since level 5, the series of many devices leave the schema in steps. Each removes those of the devices from
@@ -321,66 +345,83 @@ class DeleteRetire(EntryBody, frozen=True, omit_defaults=True):
     """
 
     kind: ClassVar = EntryKind.DELETE_RETIRE
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = False
     number: Count
     low: str = ""
     high: str | None = None
 
 
-class BeginStatement(EntryBody, frozen=True):
+class BeginStatement(EntryBody[list[int]], frozen=True):
     """An entry that appends a statement to a table's queue. This and the next three kinds exist since level 6."""
 
     kind: ClassVar = EntryKind.BEGIN_STATEMENT
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = True
 
 
-class StageSteps(EntryBody, frozen=True):
+class StageSteps(EntryBody[None], frozen=True):
     """An entry that renews a statement's lease and appends encoded steps. After `commit`, all steps will run."""
 
     kind: ClassVar = EntryKind.STAGE_STEPS
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = True
     number: Count
     steps: tuple[str, ...] = ()
     commit: bool = False
 
 
-class AbortStatement(EntryBody, frozen=True):
+class AbortStatement(EntryBody[None], frozen=True):
     """An entry that removes a statement from its table's queue, unless it is committed."""
 
     kind: ClassVar = EntryKind.ABORT_STATEMENT
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = False
     number: Count
 
 
-class RunStep(EntryBody, frozen=True):
+class RunStep(EntryBody[None], frozen=True):
     """An entry that runs a committed statement's next step if `remaining` are left, and ends it when all are done."""
 
     kind: ClassVar = EntryKind.RUN_STEP
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = False
+    uses_directory: ClassVar = True
     number: Count
     remaining: Count
 
 
-class DropDatabaseEntry(EntryBody, frozen=True):
+class DropDatabaseEntry(EntryBody[None], frozen=True):
     """An entry that deletes the schema and shards of a database that meta has dropped, and bars its id permanently."""
 
     kind: ClassVar = EntryKind.DROP_DATABASE
+    scope: ClassVar = EntryScope.GROUP
+    needs_request: ClassVar = False
     meta_index: Count
 
 
-class Expire(EntryBody, frozen=True, omit_defaults=True):
+class Expire(EntryBody[None], frozen=True, omit_defaults=True):
     """An entry that deletes the database's previously logged points with time < `before`.
 
     Since level 8, it ends at the oldest of the `spared` rows, which links have not sent.
     """
 
     kind: ClassVar = EntryKind.EXPIRE
+    scope: ClassVar = EntryScope.DATABASE
+    needs_request: ClassVar = True
     before: Time
     spared: tuple[SparedRows, ...] = ()
 
 
-class ExpirePaths(EntryBody, frozen=True, omit_defaults=True):
+class ExpirePaths(EntryBody[None], frozen=True, omit_defaults=True):
     """An entry like `Expire`, limited to the shards in `partitions` and the series that match the regex `pattern`.
 
     Since cluster level 4.
     """
 
     kind: ClassVar = EntryKind.EXPIRE_PATHS
+    scope: ClassVar = EntryScope.DATABASE
+    needs_request: ClassVar = True
     pattern: str
     before: Time
     partitions: tuple[Time, ...]
@@ -393,30 +434,8 @@ class ExpirePaths(EntryBody, frozen=True, omit_defaults=True):
             raise ValueError(f"invalid pattern: {error}") from None
 
 
-_BODIES: Final[dict[EntryKind, type[EntryBody]]] = {
-    body.kind: body
-    for body in (
-        *(EnsureSeries, EnsureSets, CreateSeriesEntry, AlterSeries, SetAttributes, ListPartition, OpenShard),
-        *(DeleteIntent, DeleteInShard, DeleteRetire),
-        *(BeginCleanup, MarkShards, CloseShards, RemoveDevices, EndCleanup),
-        *(BeginStatement, StageSteps, AbortStatement, RunStep),
-        *(BeginCorrection, StageRows, StepWritten, ForgetCorrections, RestoreCorrection),
-        *(OpenReceipt, FindReceipts, SettleReceipts),
-        *(ClaimChanges, ReleaseChanges, ClaimLinkChanges, ReleaseLinkChanges, ForgetLinkTrackers),
-        *(
-            DropDatabaseEntry,
-            Expire,
-            ExpirePaths,
-            OwnSlots,
-            Fence,
-            ImportPart,
-            MoveReady,
-            DropSlots,
-            DiscardImport,
-            Dissolve,
-        ),
-    )
-}
+NEED_REQUEST: Final = INSERTS | {kind for kind, body in BODY_TYPES.items() if body.needs_request}
+USE_DIRECTORY: Final = frozenset(kind for kind, body in BODY_TYPES.items() if body.uses_directory)
 
 
 # --- encoding ---------------------------------------------------------------------------------------------------------
@@ -455,7 +474,7 @@ def encode_row_change(header: EntryHeader, change: RowChange, blocks: list[Block
     return b"".join(parts)
 
 
-def encode(header: EntryHeader, body: EntryBody) -> bytes:
+def encode(header: EntryHeader, body: EntryBody[object]) -> bytes:
     """Encode an entry with a JSON body, which is every kind except inserts and CHANGE_ROWS."""
     return _encode_header(body.kind, header) + pack(
         body.to_json(), (body.data,) if isinstance(body, ImportPart) else ()
@@ -529,17 +548,17 @@ def decode_points(kind: EntryKind, payload: bytes, strict: bool = False) -> list
     return [blocks[start:stop] for start, stop in pairwise(ends)]
 
 
-def decode_body(kind: EntryKind, payload: bytes) -> EntryBody:
+def decode_body(kind: EntryKind, payload: bytes) -> EntryBody[object]:
     """Decode the JSON body of an entry other than an insert. Raises CorruptData."""
     return _decode_cached(kind, bytes(payload)) if kind is EntryKind.ENSURE_SETS else _decode_body(kind, payload)
 
 
-def _decode_body(kind: EntryKind, payload: bytes) -> EntryBody:
+def _decode_body(kind: EntryKind, payload: bytes) -> EntryBody[object]:
     try:
         value, buffers = unpack(memoryview(payload)[HEADER_BYTES:])
     except (ValueError, RecursionError) as error:
         raise CorruptData(f"the body of a {kind.name} entry is not valid JSON: {error}") from None
-    body = _BODIES[kind].from_json(value)
+    body = BODY_TYPES[kind].from_json(value)
     return body.with_data(buffers) if isinstance(body, ImportPart) else body
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
@@ -16,12 +15,16 @@ import msgspec
 
 from iotdb_cluster.common.blocks import Block, RowBlock
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, StaleSchema, Status, SystemFault, check
-from iotdb_cluster.common.limits import DECODED_BYTES_MAX, DECODED_MAX, ENTRY_BYTES_MAX, INT64_MIN
+from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, StaleSchema, SystemFault, check
+from iotdb_cluster.common.limits import DECODED_BYTES_MAX, DECODED_MAX, ENTRY_BYTES_MAX
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.request_ids import NO_REQUEST, Admission, admission_error
-from iotdb_cluster.data.bodies import EntryBody, EntryKind
-from iotdb_cluster.data.change_tracking import ChangeTracker, ClaimChanges, ReleaseChanges
+from iotdb_cluster.data.bodies import EntryBody, EntryKind, EntryScope
+from iotdb_cluster.data.change_tracking import ChangeTracker
+from iotdb_cluster.data.changes import (
+    RowsDeleted,
+    RowsWritten,
+)
 from iotdb_cluster.data.checkpoints import (
     FLUSHED,
     Checkpoint,
@@ -33,160 +36,53 @@ from iotdb_cluster.data.checkpoints import (
     verify_checkpoint,
     write_checkpoint,
 )
-from iotdb_cluster.data.cleanup import (
-    begin_cleanup,
-    check_shards,
-    close_shards,
-    end_cleanup,
-    mark_shards,
-    remove_devices,
-)
-from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
 from iotdb_cluster.data.copies import GroupCopy, copy_of
 from iotdb_cluster.data.correction_entries import (
-    BeginCorrection,
     Correction,
-    ForgetCorrections,
-    RestoreCorrection,
     RowChange,
-    StageRows,
-    StepWritten,
     decode_change,
 )
 from iotdb_cluster.data.corrections import (
-    begin_correction,
     change_rows,
-    check_staging,
-    finish_step,
-    forget_corrections,
-    restore_correction,
-    stage_rows,
 )
 from iotdb_cluster.data.digests import ReplicaDigest
 from iotdb_cluster.data.entries import (
     HEADER_BYTES,
     INSERTS,
-    AbortStatement,
-    AlterSeries,
-    BeginStatement,
-    CreateSeriesEntry,
-    DeleteInShard,
-    DeleteIntent,
-    DeleteRetire,
-    DropDatabaseEntry,
-    EnsureSeries,
-    EnsureSets,
+    NEED_REQUEST,
     EntryHeader,
-    Expire,
-    ExpirePaths,
-    IntentKind,
-    ListPartition,
     OpenShard,
-    RunStep,
-    SetAttributes,
-    StageSteps,
     decode_body,
     decode_header,
     decode_points,
     shard_headers,
 )
+from iotdb_cluster.data.handlers import HANDLERS, EntryContext, LastErasures
 from iotdb_cluster.data.handoff import Handoff, SlotExport, moves_directory
 from iotdb_cluster.data.link_tracking import (
-    ClaimLinkChanges,
-    ForgetLinkTrackers,
     GroupLinks,
-    ReleaseLinkChanges,
 )
 from iotdb_cluster.data.moves import (
-    DiscardImport,
-    Dissolve,
-    DropSlots,
-    Fence,
-    ImportPart,
-    MoveReady,
-    OwnSlots,
     SlotRuns,
     runs_of,
 )
-from iotdb_cluster.data.outcomes import DONE, EntryResult, NotReady, StaleRequest
-from iotdb_cluster.data.receipt_entries import FindReceipts, OpenReceipt, SettleReceipts
-from iotdb_cluster.data.receipts import find_receipts, open_receipt, settle_receipts
-from iotdb_cluster.data.schema_slot import (
-    add_intent,
-    alter,
-    check_intent,
-    check_listing,
-    check_retiring,
-    create,
-    ensure,
-    list_partition,
-    repeated_intent,
-    retire,
-    set_attributes,
+from iotdb_cluster.data.outcomes import DONE, EntryResult, NotReady, StaleRequest, invalid_entry
+from iotdb_cluster.data.schema_outcomes import (
+    SetLookup,
+    SetSchema,
 )
 from iotdb_cluster.data.set_lookups import (
-    SetLookup,
     SetRequest,
-    SetSchema,
-    check_sets_not_retiring,
-    ensure_sets,
     look_up_sets,
 )
 from iotdb_cluster.data.splitting import points_in
 from iotdb_cluster.data.state import DatabaseState, DataGroupState, Intent, MoveImport, ShardState
 from iotdb_cluster.data.statement_steps import OpenStatement
-from iotdb_cluster.data.statements import abort_statement, begin_statement, run_step, stage_steps
 from iotdb_cluster.runtime.world import FileSystem
-from iotdb_cluster.schema import PathPattern, SchemaTree, split_path
+from iotdb_cluster.schema import SchemaTree
 from iotdb_cluster.storage import MoveStage, PinnedShard, ShardId, ShardReader, Store, StoreOptions
 
-_CreationBody = EnsureSeries | EnsureSets | CreateSeriesEntry
 _INSTANCE_IDS = itertools.count(1)
-_MOVE_KINDS = (
-    EntryKind.OWN,
-    EntryKind.FENCE,
-    EntryKind.IMPORT,
-    EntryKind.READY,
-    EntryKind.DROP_SLOTS,
-    EntryKind.DISCARD,
-    EntryKind.DISSOLVE,
-)
-_STATEMENT_KINDS = (
-    *(EntryKind.BEGIN_STATEMENT, EntryKind.STAGE_STEPS, EntryKind.ABORT_STATEMENT, EntryKind.RUN_STEP),
-    *(EntryKind.BEGIN_CORRECTION, EntryKind.STAGE_ROWS, EntryKind.STEP_WRITTEN),
-    *(EntryKind.FORGET_CORRECTIONS, EntryKind.RESTORE_CORRECTION, EntryKind.OPEN_RECEIPT, EntryKind.SETTLE_RECEIPTS),
-    EntryKind.FIND_RECEIPTS,
-)
-_LINK_KINDS = (EntryKind.CLAIM_LINK_CHANGES, EntryKind.RELEASE_LINK_CHANGES, EntryKind.FORGET_LINK_TRACKERS)
-_CLEANUP_KINDS = (
-    EntryKind.BEGIN_CLEANUP,
-    EntryKind.MARK_SHARDS,
-    EntryKind.CLOSE_SHARDS,
-    EntryKind.REMOVE_DEVICES,
-    EntryKind.END_CLEANUP,
-)
-_NEEDS_REQUEST = frozenset(
-    {
-        *INSERTS,
-        EntryKind.ENSURE_SERIES,
-        EntryKind.ENSURE_SETS,
-        EntryKind.CREATE_SERIES,
-        EntryKind.ALTER_SERIES,
-        EntryKind.SET_ATTRIBUTES,
-        EntryKind.DELETE_INTENT,
-        EntryKind.BEGIN_STATEMENT,
-        EntryKind.STAGE_STEPS,
-        EntryKind.BEGIN_CORRECTION,
-        EntryKind.STAGE_ROWS,
-        EntryKind.FORGET_CORRECTIONS,
-        EntryKind.RESTORE_CORRECTION,
-        EntryKind.OPEN_RECEIPT,
-        EntryKind.EXPIRE,
-        EntryKind.EXPIRE_PATHS,
-        EntryKind.CLAIM_CHANGES,
-        EntryKind.CLAIM_LINK_CHANGES,
-    }
-)
 
 
 class SlotUsage(NamedTuple):
@@ -249,8 +145,7 @@ class DataGroup:
         self._published = index
         self.replay_end = 0  # the last index of the log at startup
         self.needs_checkpoint = False  # the newest one is damaged, or lacks the positions that the shards' files have
-        self.last_drop = 0  # log index of the last database drop since opening; not replicated
-        self.last_deletions: dict[int, int] = {}  # the same for deletions of points, by database
+        self._erasures = LastErasures()
         self.inserted: dict[int, int] = {}  # points by slot since opening, to measure load; not replicated
         # Shards and blocks of validated inserts, keyed by `id(payload)`. The payload is kept too, so that its id cannot
         # be reused. Not replicated.
@@ -258,27 +153,6 @@ class DataGroup:
         self._decoded = Cache("decoded_inserts", entries_max=DECODED_MAX)
         self._schema_files: dict[int, int] = {}  # database -> index of its file in the newest checkpoint
         self._import_files: dict[int, int] = {}  # move -> the same
-        self._handlers: dict[EntryKind, Callable[[int, EntryHeader, Any, bool], Any]] = {
-            EntryKind.ENSURE_SERIES: self._ensure,
-            EntryKind.ENSURE_SETS: self._ensure_sets,
-            EntryKind.CREATE_SERIES: self._create,
-            EntryKind.ALTER_SERIES: self._alter,
-            EntryKind.SET_ATTRIBUTES: self._set_attributes,
-            EntryKind.LIST_PARTITION: self._list_partition,
-            EntryKind.OPEN_SHARD: self._open_shard,
-            EntryKind.DELETE_INTENT: self._delete_intent,
-            EntryKind.DELETE_SHARD: self.delete_in_shard,
-            EntryKind.DELETE_RETIRE: self._delete_retire,
-            EntryKind.DROP_DATABASE: self._drop_database,
-            EntryKind.EXPIRE: self._expire,
-            EntryKind.EXPIRE_PATHS: self._expire_paths,
-            EntryKind.CLAIM_CHANGES: self._claim_changes,
-            EntryKind.RELEASE_CHANGES: self._release_changes,
-            **dict.fromkeys(_LINK_KINDS, self._apply_link),
-            **dict.fromkeys(_STATEMENT_KINDS, self._apply_statement),
-            **dict.fromkeys(_CLEANUP_KINDS, self._apply_cleanup),
-            **dict.fromkeys(_MOVE_KINDS, self._apply_move),
-        }
 
     @classmethod
     def open(
@@ -339,6 +213,16 @@ class DataGroup:
         """Return whether the slot is fenced for a move."""
         state = self._state.slots.get(slot)
         return state is not None and state.fence > 0
+
+    @property
+    def last_drop(self) -> int:
+        """The log index of the last drop of a database since this replica was opened, or 0."""
+        return self._erasures.drop
+
+    @property
+    def last_deletions(self) -> dict[int, int]:
+        """The log index of each database's last deletion of points since this replica was opened."""
+        return self._erasures.deletions
 
     def is_dropped(self, database_id: int) -> bool:
         return database_id in self._state.dropped
@@ -458,16 +342,7 @@ class DataGroup:
         Raises Moved, NotReady, or CallerError 322.
         """
         self.check_current(slot, slot_epoch)
-        return self._schema_by_log(database_id, slot, slot_epoch)
-
-    def _schema_by_log(self, database_id: int, slot: int, slot_epoch: int) -> DatabaseState | None:
-        """Return a database's schema state, checking the slot only against this group's log and not against meta."""
-        self._state.check_exists(database_id)
-        self._state.check_slot(slot, slot_epoch)
-        state = self._state.databases.get(database_id)
-        if state is not None:
-            self._state.check_same_slot(slot, state.slot)
-        return state
+        return self._state.schema_of(database_id, slot, slot_epoch)
 
     def look_up_sets(self, database_id: int, slot: int, slot_epoch: int, requests: Sequence[SetRequest]) -> SetLookup:
         """Return the types of series by measurement set. Coordinators may cache them under the returned schema epoch.
@@ -496,7 +371,7 @@ class DataGroup:
     @property
     def is_receiving(self) -> bool:
         """Whether meta may have given this group slots that it has not taken over yet."""
-        return any(imported.ready is not None for imported in self._state.imports.values())
+        return self._state.is_receiving
 
     @property
     def dissolved(self) -> int:
@@ -626,22 +501,22 @@ class DataGroup:
                 if kind in INSERTS:
                     return DONE
                 is_duplicate = True
-        elif kind in _NEEDS_REQUEST:
-            return EntryResult(error=_invalid_entry(f"an entry of kind {kind.name} has no request id"))
+        elif kind in NEED_REQUEST:
+            return EntryResult(error=invalid_entry(f"an entry of kind {kind.name} has no request id"))
+        outcome: object = None
         try:
             if kind in INSERTS:
                 self._insert(index, kind, header, payload)
-                value: Any = "done"
             elif kind is EntryKind.CHANGE_ROWS:
                 self._change_rows(index, header, payload)
-                value = "done"
             else:
-                value = self._handlers[kind](index, header, _decode_or_refuse(kind, payload), is_duplicate)
+                body = _decode_or_refuse(kind, payload)
+                outcome = HANDLERS[kind].apply(self._context(index, header, is_duplicate), body)
         except CallerError as error:
             return EntryResult(error=error)
         if request.node and not is_duplicate:
             self._state.requests.record(request)
-        return DONE if value == "done" else EntryResult(value)
+        return DONE if outcome is None else EntryResult(msgspec.to_builtins(outcome, str_keys=True))
 
     def _insert(self, index: int, kind: EntryKind, header: EntryHeader, payload: bytes) -> None:
         decoded = self._decoded.pop(id(payload))
@@ -651,7 +526,7 @@ class DataGroup:
                 check_floor(self._state.writable_shard(shard_header), shard_header)
             by_shard = decode_points(kind, payload) if decoded is None else decoded[2]
         except CorruptData as error:
-            raise _invalid_entry(str(error)) from None
+            raise invalid_entry(str(error)) from None
         inserted, trackers = self.inserted, self._state.trackers
         for shard_header, blocks in zip(headers, by_shard, strict=True):
             shard_id = ShardId(shard_header.database_id, shard_header.shard_key)
@@ -659,8 +534,7 @@ class DataGroup:
             self.store.write(shard_id, shard_header.slot_epoch, index, blocks)
             inserted[shard_header.slot] = inserted.get(shard_header.slot, 0) + points_in(blocks)
             if shard_header.database_id in trackers.watching:
-                trackers.record_insert(shard_header.database_id, header.request, blocks)
-                trackers.links.record_insert(shard_header.database_id, index, len(payload), blocks)
+                trackers.record(shard_header.database_id, RowsWritten(header.request, blocks, index, len(payload)))
 
     def _change_rows(self, index: int, header: EntryHeader, payload: bytes) -> None:
         change, blocks = _decode_change_or_refuse(payload, strict=False)
@@ -673,238 +547,13 @@ class DataGroup:
         change_rows(self.store, header, index, blocks, deletes=change.deletes)
         if change.deletes:
             self.last_deletions[header.database_id] = index
+            self._state.trackers.record(header.database_id, RowsDeleted(header.request, blocks))
         else:
-            self.links.record_insert(header.database_id, index, len(payload), blocks)
-        self.links.record_correction(header.database_id, blocks, deletes=change.deletes)
-        self._state.trackers.record_insert(header.database_id, header.request, blocks)
+            written = RowsWritten(header.request, blocks, index, len(payload), nulls_remove=True)
+            self._state.trackers.record(header.database_id, written)
 
-    # --- entry handlers: each returns the result's value, or raises CallerError and changes nothing -------------------
-
-    def _schema(self, header: EntryHeader) -> DatabaseState:
-        """Return the schema state of the header's database. Raises like `schema`, or error 304 if it has no series."""
-        database = self._schema_by_log(header.database_id, header.slot, header.slot_epoch)
-        if database is None:
-            raise CallerError(
-                Status.TIMESERIES_NOT_EXIST, f"no series has been created in storage group {header.database_id}"
-            )
-        return database
-
-    def _schema_or_new(self, header: EntryHeader, body: _CreationBody, index: int) -> DatabaseState:
-        database = self._schema_by_log(header.database_id, header.slot, header.slot_epoch)
-        if database is None:
-            database = DatabaseState(header.slot, SchemaTree(body.database), changed=index)
-            self._state.databases[header.database_id] = database
-        _check_same_path(database, body)
-        return database
-
-    @contextmanager
-    def _recording_devices(
-        self, header: EntryHeader, database: DatabaseState, deleted: Sequence[PathPattern] = ()
-    ) -> Iterator[None]:
-        """Tell the trackers of links how many devices an entry adds or removes."""
-        before = database.tree.device_count() if header.database_id in self.links.watching else None
-        yield
-        if before is not None:
-            self.links.record_devices(header.database_id, database.tree.device_count() - before, deleted)
-
-    def _ensure(self, index: int, header: EntryHeader, body: EnsureSeries, is_duplicate: bool) -> Any:
-        with self._recording_devices(header, database := self._schema_or_new(header, body, index)):
-            return ensure(database, body, index, is_duplicate)
-
-    def _ensure_sets(self, index: int, header: EntryHeader, body: EnsureSets, is_duplicate: bool) -> Any:
-        with self._recording_devices(header, database := self._schema_or_new(header, body, index)):
-            return ensure_sets(database, body, index, is_duplicate)
-
-    def _create(self, index: int, header: EntryHeader, body: CreateSeriesEntry, is_duplicate: bool) -> Any:
-        return create(self._schema_or_new(header, body, index), body, index, is_duplicate)
-
-    def _alter(self, index: int, header: EntryHeader, body: AlterSeries, is_duplicate: bool) -> Any:
-        return "done" if is_duplicate else alter(self._schema(header), body, index)
-
-    def _set_attributes(self, index: int, header: EntryHeader, body: SetAttributes, is_duplicate: bool) -> Any:
-        oversized = set_attributes(self._schema(header), body, index, is_duplicate)
-        self._state.trackers.record_attributes(header.database_id, body.values)
-        self.links.record_attributes(header.database_id, body.values)
-        return oversized
-
-    def _list_partition(self, index: int, header: EntryHeader, body: ListPartition, is_duplicate: bool) -> Any:
-        del index, is_duplicate
-        return list_partition(self._schema(header), header, body)
-
-    def _open_shard(self, index: int, header: EntryHeader, body: OpenShard, is_duplicate: bool) -> Any:
-        del is_duplicate
-        self.open_if_closed(index, header, body)
-        return "done"
-
-    def open_if_closed(self, index: int, header: EntryHeader, body: OpenShard) -> ShardState:
-        shard_id = ShardId(header.database_id, header.shard_key)
-        position = (header.slot_epoch, index)
-        is_new = shard_id not in self._state.shards
-        shard = self._state.ensure_open(header, body)
-        if is_new:
-            self.store.drop_outdated(shard_id, position, shard.generation)
-        self.store.open_shard(shard_id, position, shard.generation)
-        return shard
-
-    def _delete_intent(self, index: int, header: EntryHeader, body: DeleteIntent, is_duplicate: bool) -> Any:
-        del index
-        state = self._schema(header)
-        return repeated_intent(state, header.request) if is_duplicate else add_intent(state, header, body)
-
-    def delete_in_shard(self, index: int, header: EntryHeader, body: DeleteInShard, is_duplicate: bool) -> Any:
-        """Apply a delete intent to one shard, opening the shard if necessary."""
-        del is_duplicate
-        existing = self._state.shards.get((header.database_id, header.shard_key))
-        last = body.opening.last_intent if existing is None else existing.last_intent
-        if last < body.previous:
-            raise NotReady(f"delete {body.number} comes after {body.previous}, the shard has {last}")
-        shard = self.open_if_closed(index, header, body.opening)
-        if shard.last_intent >= body.number:
-            return "done"
-        delete = body.delete
-        shard_id = ShardId(header.database_id, header.shard_key)
-        pattern = "|".join(pattern.regex() for pattern in delete.patterns)
-        self.store.delete(shard_id, header.slot_epoch, index, pattern, delete.low, delete.high)
-        self.last_deletions[header.database_id] = index
-        self._state.trackers.record_delete(header.database_id, delete.patterns, delete.low, delete.high)
-        shard.last_intent = body.number
-        if delete.intent is IntentKind.TIMESERIES:
-            shard.floor = max(shard.floor, body.number)
-        return "done"
-
-    def _delete_retire(self, index: int, header: EntryHeader, body: DeleteRetire, is_duplicate: bool) -> Any:
-        del is_duplicate
-        database = self._schema(header)
-        intent = database.intents.get(body.number)
-        with self._recording_devices(header, database, intent.delete.patterns if intent else ()):
-            return retire(database, body, index)
-
-    def _apply_statement(self, index: int, header: EntryHeader, body: EntryBody, is_duplicate: bool) -> Any:
-        match body:
-            case BeginStatement():
-                return begin_statement(self._schema(header), header, is_duplicate)
-            case StageSteps() if not is_duplicate:
-                stage_steps(self._schema(header), header, body, index, self._state.trackers)
-            case AbortStatement():
-                abort_statement(self._schema(header), body)
-            case BeginCorrection():
-                return begin_correction(self._schema(header), header, body)
-            case StageRows() if not is_duplicate:
-                stage_rows(self._schema(header), header, body)
-            case StepWritten():
-                finish_step(self._schema(header), body)
-            case ForgetCorrections() if not is_duplicate:
-                forget_corrections(self._schema(header))
-            case RestoreCorrection() if not is_duplicate:
-                restore_correction(self._schema(header), header, body)
-            case OpenReceipt():
-                return open_receipt(self._schema(header), header, body)
-            case FindReceipts():
-                return find_receipts(self._schema(header), body)
-            case SettleReceipts():
-                settle_receipts(self._schema(header), body)
-            case RunStep():
-                run_step(self._schema(header), header, body, index, self._state.trackers)
-        return "done"
-
-    def _apply_cleanup(self, index: int, header: EntryHeader, body: EntryBody, is_duplicate: bool) -> Any:
-        del is_duplicate
-        match body:
-            case BeginCleanup():
-                begin_cleanup(self._schema(header), body)
-            case MarkShards():
-                mark_shards(self._state, header.database_id, body)
-            case CloseShards():
-                return close_shards(self._state, self.store, index, header.database_id, body)
-            case RemoveDevices():
-                return remove_devices(self._schema(header), body, index)
-            case EndCleanup():
-                return end_cleanup(self._schema(header), body)
-        return "done"
-
-    def _drop_database(self, index: int, header: EntryHeader, body: DropDatabaseEntry, is_duplicate: bool) -> Any:
-        del is_duplicate
-        self.handoff.drop_database(self._state, index, header.database_id, body.meta_index)
-        self.last_drop = index
-        self.last_deletions.pop(header.database_id, None)
-        return "done"
-
-    def _apply_move(self, index: int, header: EntryHeader, body: EntryBody, is_duplicate: bool) -> Any:
-        """Apply an entry about slot moves."""
-        del header, is_duplicate
-        handoff, state = self.handoff, self._state
-        if isinstance(body, OwnSlots | Fence | DropSlots):
-            self.links.close_buffers()
-        match body:
-            case OwnSlots():
-                return handoff.own(state, index, body)
-            case Fence():
-                handoff.fence(state, body)
-            case ImportPart():
-                handoff.import_part(state, index, body)
-            case MoveReady():
-                handoff.ready(state, body)
-            case DropSlots():
-                return handoff.drop(state, index, body)
-            case DiscardImport():
-                handoff.discard(state, body)
-            case Dissolve():
-                handoff.dissolve(state, body)
-        return "done"
-
-    def _expire(self, index: int, header: EntryHeader, body: Expire, is_duplicate: bool) -> Any:
-        self._state.check_exists(header.database_id)
-        before = self.links.capped(header.database_id, body.before, body.spared)
-        if is_duplicate or before == INT64_MIN:
-            return "done"
-        self.last_deletions[header.database_id] = index
-        self._state.trackers.record_expiry(header.database_id, before)
-        for (database_id, shard_key), shard in sorted(self._state.shards.items()):
-            slot = self._state.slots[shard.slot]
-            if database_id == header.database_id and not slot.fence:  # the next owner of a fenced slot expires it
-                self.store.expire(ShardId(database_id, shard_key), slot.epoch, index, before)
-        return "done"
-
-    def _expire_paths(self, index: int, header: EntryHeader, body: ExpirePaths, is_duplicate: bool) -> Any:
-        self._state.check_exists(header.database_id)
-        self.last_deletions[header.database_id] = index
-        before = self.links.capped(header.database_id, body.before, body.spared)
-        for shard_key in () if is_duplicate else body.partitions:
-            shard = self._state.shards.get((header.database_id, shard_key))
-            if shard is not None and not (slot := self._state.slots[shard.slot]).fence:
-                shard_id = ShardId(header.database_id, shard_key)
-                self.store.delete(shard_id, slot.epoch, index, body.pattern, INT64_MIN, before - 1)
-        return "done"
-
-    def _claim_changes(self, index: int, header: EntryHeader, body: ClaimChanges, is_duplicate: bool) -> Any:
-        del index
-        state = self._state
-        state.check_exists(header.database_id)
-        if not is_duplicate:
-            state.trackers.claim(header.database_id, body.source, header.request, state.stored_databases())
-        return msgspec.to_builtins(self.tracker(header.database_id))
-
-    def _release_changes(self, index: int, header: EntryHeader, body: ReleaseChanges, is_duplicate: bool) -> Any:
-        del index, is_duplicate
-        self._state.trackers.release(header.database_id, body)
-        return "done"
-
-    def _apply_link(self, index: int, header: EntryHeader, body: EntryBody, is_duplicate: bool) -> Any:
-        state = self._state
-        match body:
-            case ClaimLinkChanges():
-                if is_duplicate:
-                    claim = self.links.claimed(body, header.request, index)
-                else:
-                    claim = state.trackers.claim_for_link(body, header.request, index, state.stored_databases())
-                return msgspec.to_builtins(
-                    msgspec.structs.replace(claim, is_receiving=self.is_receiving), str_keys=True
-                )
-            case ReleaseLinkChanges():
-                self.links.release(body)
-            case ForgetLinkTrackers():
-                state.trackers.forget_links(body.trackers)
-        return "done"
+    def _context(self, index: int, header: EntryHeader, is_duplicate: bool = False) -> EntryContext:
+        return EntryContext(self._state, self.store, self.handoff, self._erasures, header, index, is_duplicate)
 
     # --- before a proposal --------------------------------------------------------------------------------------------
 
@@ -918,11 +567,11 @@ class DataGroup:
         NotReady, Retiring, StaleRequest, or another CallerError.
         """
         if len(payload) > ENTRY_BYTES_MAX:
-            raise _invalid_entry(f"an entry of {len(payload)} bytes is larger than {ENTRY_BYTES_MAX}")
+            raise invalid_entry(f"an entry of {len(payload)} bytes is larger than {ENTRY_BYTES_MAX}")
         try:
             kind, header = decode_header(payload)
         except CorruptData as error:
-            raise _invalid_entry(str(error)) from None
+            raise invalid_entry(str(error)) from None
         request = header.request
         if request.node:
             admission = self._state.requests.admit(request)
@@ -930,8 +579,8 @@ class DataGroup:
                 return
             if admission is not Admission.NEW:
                 raise StaleRequest(admission_error(request, admission).message)
-        elif kind in _NEEDS_REQUEST:
-            raise _invalid_entry(f"an entry of kind {kind.name} has no request id")
+        elif kind in NEED_REQUEST:
+            raise invalid_entry(f"an entry of kind {kind.name} has no request id")
         if kind in INSERTS:
             self._validate_points(kind, header, payload, built)
         elif kind is EntryKind.CHANGE_ROWS:
@@ -955,70 +604,21 @@ class DataGroup:
             elif not all(isinstance(block, RowBlock) for blocks in built for block in blocks):
                 return  # `apply` decodes tablets from the entry, so that memtables share their bytes with the log
         except CorruptData as error:
-            raise _invalid_entry(str(error)) from None
+            raise invalid_entry(str(error)) from None
         if len(payload) <= DECODED_BYTES_MAX:
             self._decoded.put(id(payload), (payload, headers, built))
 
-    def _validate_body(self, header: EntryHeader, body: EntryBody) -> None:
-        state = self._state
-        if self._validate_move(body) or isinstance(body, DropDatabaseEntry) or body.kind in _LINK_KINDS:
-            return
-        state.check_exists(header.database_id)
-        if isinstance(body, Expire | ExpirePaths | ClaimChanges | ReleaseChanges):
-            return
-        if isinstance(body, MarkShards | CloseShards):
-            check_shards(state, header.database_id, body)
-            return
-        state.check_slot(header.slot, header.slot_epoch)
-        self.check_synced(header.slot, header.slot_epoch)
-        if isinstance(body, OpenShard | DeleteInShard):
-            shard = state.shards.get((header.database_id, header.shard_key))
-            if (
-                shard is not None
-                and shard.generation == (body if isinstance(body, OpenShard) else body.opening).generation
-            ):
-                state.check_same_slot(header.slot, shard.slot)
-            return
-        if isinstance(body, _CreationBody):
-            database = self._schema_by_log(header.database_id, header.slot, header.slot_epoch)
-            if database is not None:
-                _check_same_path(database, body)
-                if isinstance(body, EnsureSets):
-                    check_sets_not_retiring(database, body.requests())
-                else:
-                    check_retiring(database, body.series)
-            return
-        database = self._schema(header)
-        if isinstance(body, AlterSeries):
-            database.check_not_retiring(split_path(body.path))
-        elif isinstance(body, ListPartition):
-            check_listing(database, header)
-        elif isinstance(body, DeleteIntent):
-            check_intent(database, header.database_id, body)
-        elif isinstance(body, StageRows):
-            check_staging(database, body)
-
-    def _validate_move(self, body: EntryBody) -> bool:
-        """Validate an entry about slot moves. Return False if the entry is of another kind."""
-        handoff, state = self.handoff, self._state
-        match body:
-            case OwnSlots():
-                handoff.check_own(state, body)
-            case Fence():
-                handoff.check_fence(state, body)
-            case ImportPart():
-                handoff.check_import(state, body)
-            case MoveReady():
-                handoff.check_ready(state, body)
-            case DropSlots():
-                handoff.check_drop(state, body)
-            case Dissolve():
-                handoff.check_dissolve(state, body)
-            case DiscardImport():
-                pass
-            case _:
-                return False
-        return True
+    def _validate_body(self, header: EntryHeader, body: EntryBody[object]) -> None:
+        entry = self._context(self.applied + 1, header)
+        if body.scope >= EntryScope.DATABASE:
+            self._state.check_exists(header.database_id)
+        if body.scope >= EntryScope.SLOT:
+            self._state.check_slot(header.slot, header.slot_epoch)
+            self.check_synced(header.slot, header.slot_epoch)
+        if body.scope >= EntryScope.SCHEMA:
+            entry.schema()
+        if (check_body := HANDLERS[body.kind].check) is not None:
+            check_body(entry, body)
 
     # --- checkpoints --------------------------------------------------------------------------------------------------
 
@@ -1145,24 +745,15 @@ class DataGroup:
         return {database_id: database.tree for database_id, database in self._state.databases.items()}
 
 
-def _check_same_path(database: DatabaseState, body: _CreationBody) -> None:
-    if database.tree.database != body.database:
-        raise _invalid_entry(f"the storage group is {database.tree.database}, not {body.database}")
-
-
-def _invalid_entry(message: str) -> CallerError:
-    return CallerError(Status.EXECUTE_STATEMENT_ERROR, message)
-
-
 def _decode_change_or_refuse(payload: bytes, *, strict: bool) -> tuple[RowChange, list[Block]]:
     try:
         return decode_change(payload, HEADER_BYTES, strict=strict)
     except CorruptData as error:
-        raise _invalid_entry(str(error)) from None
+        raise invalid_entry(str(error)) from None
 
 
-def _decode_or_refuse(kind: EntryKind, payload: bytes) -> EntryBody:
+def _decode_or_refuse(kind: EntryKind, payload: bytes) -> EntryBody[object]:
     try:
         return decode_body(kind, payload)
     except CorruptData as error:
-        raise _invalid_entry(str(error)) from None
+        raise invalid_entry(str(error)) from None

@@ -19,6 +19,7 @@ from iotdb_cluster.common.packing import pack, unpack
 from iotdb_cluster.common.request_ids import RequestWindow
 from iotdb_cluster.data.change_tracking import ChangeTrackers
 from iotdb_cluster.data.moves import (
+    ChangedSlots,
     DiscardImport,
     Dissolve,
     DropSlots,
@@ -154,8 +155,8 @@ class Handoff:
             dropped[slot] = SlotState(epoch, body.meta_index, owned=False)
         return dropped
 
-    def drop(self, state: DataGroupState, index: int, body: DropSlots) -> dict[str, int]:
-        """Drop moved slots with their shards and schemas. Return {"slots": number dropped}."""
+    def drop(self, state: DataGroupState, index: int, body: DropSlots) -> ChangedSlots:
+        """Drop moved slots with their shards and schemas."""
         dropped = self.check_drop(state, body)
         state.slots.update(dropped)
         for key in sorted(key for key, shard in state.shards.items() if shard.slot in dropped):
@@ -165,7 +166,7 @@ class Handoff:
             database_id for database_id, database in state.databases.items() if database.slot in dropped
         ]:
             del state.databases[database_id]
-        return {"slots": len(dropped)}
+        return ChangedSlots(len(dropped))
 
     # --- the target ---------------------------------------------------------------------------------------------------
 
@@ -260,15 +261,15 @@ class Handoff:
             if move == body.move and not len(overlap) == len(slots) == len(acquired):
                 raise CallerError(Status.INTERNAL_SERVER_ERROR, f"these are not the {len(slots)} slots of move {move}")
 
-    def own(self, state: DataGroupState, index: int, body: OwnSlots) -> dict[str, int]:
-        """Take ownership of slots, ignoring outdated decisions. Return {"slots": number with a new epoch}."""
+    def own(self, state: DataGroupState, index: int, body: OwnSlots) -> ChangedSlots:
+        """Take ownership of slots, ignoring outdated decisions."""
         acquired = self.check_own(state, body)
         imported = state.imports.pop(body.move, None) if acquired and body.move else None
         decoded = None if imported is None else self._take_decoded(body.move, imported)
         state.slots.update(acquired)
         if imported is not None and decoded is not None:
             self.take_over(state, index, body.move, imported, decoded)
-        return {"slots": len(acquired)}
+        return ChangedSlots(len(acquired))
 
     def _take_decoded(self, move: int, imported: MoveImport) -> _DecodedExport:
         export, decoded = self.decoded_exports.pop(move, (-1, None))

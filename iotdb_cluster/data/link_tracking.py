@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Annotated, Any, ClassVar, Final, TypeAlias
+from typing import Annotated, Any, ClassVar, Final, TypeAlias, assert_never
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -17,8 +17,17 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, MIB
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, coarsen, intersect, subtract, unite
-from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, Time
+from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope, Time
 from iotdb_cluster.data.changed_ranges import RANGES_MAX, merge_ranges, occupied_cells, with_rows
+from iotdb_cluster.data.changes import (
+    AttributesSet,
+    DataChange,
+    DevicesChanged,
+    PointsExpired,
+    RangeDeleted,
+    RowsDeleted,
+    RowsWritten,
+)
 from iotdb_cluster.data.link_buffers import RowBuffer
 from iotdb_cluster.data.link_selections import (
     Selection,
@@ -113,19 +122,6 @@ NO_CHANGES: Final = TableChanges()
 UNKNOWN_HISTORY: Final = TableChanges(history=ALL_TIME, attribute_history=True)
 
 
-class ClaimLinkChanges(EntryBody, frozen=True):
-    """An entry that creates the missing trackers of these tables, and claims their pending changes.
-
-    `cell` is `CELL_MS` in the cluster's precision. The link and the tables existed at the meta index `meta_index`.
-    """
-
-    kind: ClassVar = EntryKind.CLAIM_LINK_CHANGES
-    link: Count
-    tables: tuple[TrackedTable, ...]
-    cell: Annotated[int, msgspec.Meta(ge=1, le=INT64_MAX)]
-    meta_index: Count
-
-
 class GroupClaim(msgspec.Struct, frozen=True):
     """The result of the claim `id` at a log index of one group. Tables without changes are left out.
 
@@ -144,20 +140,39 @@ class GroupClaim(msgspec.Struct, frozen=True):
     is_continuous: bool = False
 
 
-class ReleaseLinkChanges(EntryBody, frozen=True, omit_defaults=True):
+class ClaimLinkChanges(EntryBody[GroupClaim], frozen=True):
+    """An entry that creates the missing trackers of these tables, and claims their pending changes.
+
+    `cell` is `CELL_MS` in the cluster's precision. The link and the tables existed at the meta index `meta_index`.
+    """
+
+    kind: ClassVar = EntryKind.CLAIM_LINK_CHANGES
+    scope: ClassVar = EntryScope.GROUP
+    needs_request: ClassVar = True
+    link: Count
+    tables: tuple[TrackedTable, ...]
+    cell: Annotated[int, msgspec.Meta(ge=1, le=INT64_MAX)]
+    meta_index: Count
+
+
+class ReleaseLinkChanges(EntryBody[None], frozen=True, omit_defaults=True):
     """An entry that reduces a claim to the `kept` changes, by table id, unless a later claim has replaced it."""
 
     kind: ClassVar = EntryKind.RELEASE_LINK_CHANGES
+    scope: ClassVar = EntryScope.GROUP
+    needs_request: ClassVar = False
     link: Count
     claim: ClaimId
     kept: tuple[tuple[int, TableChanges], ...]
     kept_selections: tuple[tuple[int, tuple[str, ...]], ...] = ()  # their ids; `kept` has none
 
 
-class ForgetLinkTrackers(EntryBody, frozen=True):
+class ForgetLinkTrackers(EntryBody[None], frozen=True):
     """An entry that removes the trackers of dropped links and tables."""
 
     kind: ClassVar = EntryKind.FORGET_LINK_TRACKERS
+    scope: ClassVar = EntryScope.GROUP
+    needs_request: ClassVar = False
     trackers: tuple[TrackerKey, ...]
 
 
@@ -264,18 +279,43 @@ class GroupLinks:
 
     # --- changes ------------------------------------------------------------------------------------------------------
 
-    def record_insert(self, database_id: int, index: int, entry_bytes: int, blocks: Sequence[Block]) -> None:
-        """Record and buffer the rows that the entry at a log index has inserted or updated."""
-        for tracker in self.watching.get(database_id, ()):
+    def record(self, database_id: int, change: DataChange) -> None:
+        """Record a change of a database for its links. Entries call `ChangeTrackers.record`, which calls this."""
+        trackers = self.watching.get(database_id)
+        if trackers is None:
+            return
+        match change:
+            case RowsWritten():
+                self._record_rows(trackers, database_id, change)
+                if change.nulls_remove:
+                    self._record_correction(trackers, change.blocks, deletes=False)
+            case RowsDeleted():
+                self._record_correction(trackers, change.blocks, deletes=True)
+            case RangeDeleted():
+                self._record_delete(trackers, change)
+            case AttributesSet():
+                self._record_attributes(trackers, change.values)
+            case DevicesChanged():
+                if change.added:
+                    self._record_devices(trackers, change.added, change.deleted)
+            case PointsExpired():
+                pass  # the center has its own TTL
+            case _:
+                assert_never(change)
+
+    def _record_rows(self, trackers: list[LinkTracker], database_id: int, change: RowsWritten) -> None:
+        """Record and buffer inserted or updated rows."""
+        blocks = change.blocks
+        for tracker in trackers:
             tracker.add_rows(blocks)
             if self._records_writes(tracker) and (written := list(written_cells(blocks, tracker.outdated_before))):
                 self._select(tracker, written)
             if tracker.source.is_buffered and (buffer := self.buffers.get(tracker.link)) is not None:
-                buffer.append(index, entry_bytes, database_id, blocks)
+                buffer.append(change.index, change.entry_bytes, database_id, blocks)
 
-    def record_correction(self, database_id: int, blocks: Sequence[Block], *, deletes: bool) -> None:
+    def _record_correction(self, trackers: list[LinkTracker], blocks: Sequence[Block], *, deletes: bool) -> None:
         """Record the rows that a correction has deleted, or else the values that it has set to null."""
-        for tracker in self.watching.get(database_id, ()):
+        for tracker in trackers:
             if tracker.records_selections and self._has_room(tracker, removes=True):
                 self._select(tracker, removed_cells(blocks, deletes=deletes))
                 continue
@@ -283,16 +323,16 @@ class GroupLinks:
                 cells = occupied_cells(removed, int(removed.min()), int(removed.max()), tracker.cell)
                 tracker.pending |= TableChanges(deleted=cells)
 
-    def record_delete(self, database_id: int, patterns: Sequence[PathPattern], low: int, high: int) -> None:
-        for tracker in self.watching.get(database_id, ()):
+    def _record_delete(self, trackers: list[LinkTracker], change: RangeDeleted) -> None:
+        for tracker in trackers:
             if tracker.records_selections:
-                self._select(tracker, [deleted_series(patterns, low, high)])
+                self._select(tracker, [deleted_series(change.patterns, change.low, change.high)])
             else:
-                tracker.pending |= TableChanges(deleted=((low, high),))
+                tracker.pending |= TableChanges(deleted=((change.low, change.high),))
 
-    def record_attributes(self, database_id: int, values: Mapping[str, Mapping[str, str | None]]) -> None:
+    def _record_attributes(self, trackers: list[LinkTracker], values: Mapping[str, Mapping[str, str | None]]) -> None:
         """Record the new values of attributes, which are given by key and device."""
-        for tracker in self.watching.get(database_id, ()):
+        for tracker in trackers:
             removes = any(None in by_device.values() for by_device in values.values())
             tracker.pending |= TableChanges(attributes=bool(values), attributes_removed=removes)
             if removes and tracker.records_selections:
@@ -300,12 +340,12 @@ class GroupLinks:
             if self._records_writes(tracker):
                 self._select(tracker, changed_attributes(values, removes=False))
 
-    def record_devices(self, database_id: int, added: int, deleted: Sequence[PathPattern] = ()) -> None:
+    def _record_devices(self, trackers: list[LinkTracker], added: int, deleted: Sequence[PathPattern]) -> None:
         """Record a change in the number of devices, other than by cleanup. `deleted` are the patterns of a delete.
 
         The center keeps the attributes of a deleted device, so they have to be removed if it returns without them.
         """
-        for tracker in self.watching.get(database_id, ()) if added else ():
+        for tracker in trackers:
             tracker.has_deleted_devices |= added < 0
             if deleted and tracker.records_selections and tracker.source.is_buffered:  # tree views have no attributes
                 tracker.add_deleted_devices([deleted_devices(deleted)])

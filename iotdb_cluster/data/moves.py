@@ -13,7 +13,7 @@ import msgspec
 
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, SLOTS
-from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, ListBody
+from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope, ListBody
 
 Slot: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=SLOTS - 1)]
 SlotRuns: TypeAlias = tuple[tuple[Slot, Slot, Annotated[int, msgspec.Meta(ge=1, le=2**32 - 1)]], ...]
@@ -36,7 +36,13 @@ def slots_in(runs: SlotRuns) -> dict[int, int]:
     return {slot: epoch for first, last, epoch in runs for slot in range(first, last + 1)}
 
 
-class OwnSlots(ListBody, frozen=True):
+class ChangedSlots(msgspec.Struct, frozen=True):
+    """The number of slots that a decision has given to a group or taken from it."""
+
+    slots: int
+
+
+class OwnSlots(ListBody[ChangedSlots], frozen=True):
     """An entry that makes this group the owner of slots, following meta's decision at `meta_index`.
 
     `move` is the move whose imported state the slots take. It is 0, and omitted from the JSON, for slots that start
@@ -44,6 +50,8 @@ class OwnSlots(ListBody, frozen=True):
     """
 
     kind: ClassVar = EntryKind.OWN
+    scope: ClassVar = EntryScope.GROUP
+    needs_request: ClassVar = False
     slots: SlotRuns
     meta_index: Count
     move: Count = 0
@@ -52,22 +60,26 @@ class OwnSlots(ListBody, frozen=True):
         return super().to_json()[: 3 if self.move else 2]
 
 
-class Fence(ListBody, frozen=True):
+class Fence(ListBody[None], frozen=True):
     """An entry that makes the source refuse reads and writes of slots until meta has decided their move."""
 
     kind: ClassVar = EntryKind.FENCE
+    scope: ClassVar = EntryScope.GROUP
+    needs_request: ClassVar = False
     move: MoveId
     slots: SlotRuns
     meta_index: Count
 
 
-class ImportPart(ListBody, frozen=True):
+class ImportPart(ListBody[None], frozen=True):
     """An entry with one part of the source's export for a slot move. `part` counts from 0 up to `parts`.
 
     `export`, a hash of the complete export, distinguishes it from others. The data follow the JSON as a buffer.
     """
 
     kind: ClassVar = EntryKind.IMPORT
+    scope: ClassVar = EntryScope.GROUP
+    needs_request: ClassVar = False
     move: MoveId
     slots: SlotRuns
     export: Count
@@ -85,34 +97,42 @@ class ImportPart(ListBody, frozen=True):
         return msgspec.structs.replace(self, data=bytes(buffers[0]))
 
 
-class MoveReady(ListBody, frozen=True):
+class MoveReady(ListBody[None], frozen=True):
     """An entry that records that a majority of the target's voters has stored a move's files.
 
     `checksum` covers their manifests.
     """
 
     kind: ClassVar = EntryKind.READY
+    scope: ClassVar = EntryScope.GROUP
+    needs_request: ClassVar = False
     move: MoveId
     checksum: Count
 
 
-class DropSlots(ListBody, frozen=True):
+class DropSlots(ListBody[ChangedSlots], frozen=True):
     """An entry that deletes fenced slots with all their data, after meta has assigned them to the target."""
 
     kind: ClassVar = EntryKind.DROP_SLOTS
+    scope: ClassVar = EntryScope.GROUP
+    needs_request: ClassVar = False
     slots: SlotRuns
     meta_index: Count
 
 
-class DiscardImport(EntryBody, frozen=True):
+class DiscardImport(EntryBody[None], frozen=True):
     """An entry that discards the imported state of a cancelled move."""
 
     kind: ClassVar = EntryKind.DISCARD
+    scope: ClassVar = EntryScope.GROUP
+    needs_request: ClassVar = False
     move: MoveId
 
 
-class Dissolve(EntryBody, frozen=True):
+class Dissolve(EntryBody[None], frozen=True):
     """An entry that ends a group that owns no slots, so that it accepts none in the future."""
 
     kind: ClassVar = EntryKind.DISSOLVE
+    scope: ClassVar = EntryScope.GROUP
+    needs_request: ClassVar = False
     meta_index: Count

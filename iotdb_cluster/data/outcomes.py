@@ -28,6 +28,11 @@ class EntryResult:
 DONE = EntryResult("done")  # applied, now or earlier under the same request id
 
 
+def invalid_entry(message: str) -> CallerError:
+    """Return the refusal of an entry that is malformed."""
+    return CallerError(Status.EXECUTE_STATEMENT_ERROR, message)
+
+
 class NotReady(CallerError):
     """The group cannot accept the entry yet. Retry with the same request id.
 

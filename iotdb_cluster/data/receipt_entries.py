@@ -9,7 +9,7 @@ from typing import ClassVar
 
 import msgspec
 
-from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind
+from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope
 
 
 class BatchProgress(msgspec.Struct, frozen=True):
@@ -40,27 +40,33 @@ class Receipt(msgspec.Struct, frozen=True):
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET  # before this statement; kept even if that is aborted
 
 
-class OpenReceipt(EntryBody, frozen=True):
+class OpenReceipt(EntryBody[list[Receipt]], frozen=True):
     """An entry that gives a queued statement a receipt. Its result is the committed receipts with the same key.
 
     The refusal of a resent statement `replaces` the receipt with that token, because the refusal may be lost too.
     """
 
     kind: ClassVar = EntryKind.OPEN_RECEIPT
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = True
     receipt: Receipt
     replaces: Count = 0
 
 
-class FindReceipts(EntryBody, frozen=True):
+class FindReceipts(EntryBody[list[Receipt]], frozen=True):
     """An entry whose result is the receipts of the batches with a key. Since cluster level 9."""
 
     kind: ClassVar = EntryKind.FIND_RECEIPTS
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = False
     batch: str
 
 
-class SettleReceipts(EntryBody, frozen=True):
+class SettleReceipts(EntryBody[None], frozen=True):
     """An entry that marks the results of some receipts as `sent`, and removes other receipts. Both are tokens."""
 
     kind: ClassVar = EntryKind.SETTLE_RECEIPTS
+    scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = False
     sent: tuple[Count, ...] = ()
     removed: tuple[Count, ...] = ()

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-import msgspec
 from msgspec import structs
 
 from iotdb_cluster.common.limits import RECEIPTS_MAX
 from iotdb_cluster.data.entries import EntryHeader
-from iotdb_cluster.data.receipt_entries import FindReceipts, OpenReceipt, SettleReceipts
+from iotdb_cluster.data.receipt_entries import FindReceipts, OpenReceipt, Receipt, SettleReceipts
 from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.data.statements import own_statement
 
 
-def open_receipt(state: DatabaseState, header: EntryHeader, body: OpenReceipt) -> Any:
+def open_receipt(state: DatabaseState, header: EntryHeader, body: OpenReceipt) -> list[Receipt]:
     """Store a statement's receipt, and return the other committed ones with its key. Raises CallerError."""
     receipts, new = state.receipts, body.receipt
     own_statement(state, header, new.number)
@@ -25,13 +22,11 @@ def open_receipt(state: DatabaseState, header: EntryHeader, body: OpenReceipt) -
         oldest = min(receipts.values(), key=lambda receipt: (not receipt.is_sent, receipt.number))
         del receipts[oldest.token]
     earlier = [item for item in receipts.values() if item.key == new.key and item.token != new.token]
-    return msgspec.to_builtins([receipt for receipt in earlier if receipt.is_committed])
+    return [receipt for receipt in earlier if receipt.is_committed]
 
 
-def find_receipts(state: DatabaseState, body: FindReceipts) -> Any:
-    return msgspec.to_builtins(
-        [item for item in state.receipts.values() if item.batch and item.batch.key == body.batch]
-    )
+def find_receipts(state: DatabaseState, body: FindReceipts) -> list[Receipt]:
+    return [item for item in state.receipts.values() if item.batch and item.batch.key == body.batch]
 
 
 def settle_receipts(state: DatabaseState, body: SettleReceipts) -> None:

@@ -1,13 +1,12 @@
 """Applies the entries for a database's schema slot: series, the directory of shards, and deletes.
 
-Each function takes the database's state and a decoded body, and returns the value for the `EntryResult`. If it raises
+Each function takes the database's state and a decoded body, and returns the entry's outcome. If it raises
 CallerError, it has changed nothing.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -27,6 +26,14 @@ from iotdb_cluster.data.entries import (
     SetAttributes,
 )
 from iotdb_cluster.data.outcomes import NotReady
+from iotdb_cluster.data.schema_outcomes import (
+    CreatedSeries,
+    EnsuredSeries,
+    RemovedSeries,
+    SeriesFailure,
+    ShardListing,
+    StartedDelete,
+)
 from iotdb_cluster.data.state import DatabaseState, DataGroupState, Intent, ListedShard, retired_shard
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.schema import (
@@ -56,8 +63,8 @@ def check_retiring(state: DatabaseState, specs: tuple[SeriesSpec, ...]) -> None:
         state.check_not_retiring(nodes if series is None else split_path(series.path))
 
 
-def ensure(state: DatabaseState, body: EnsureSeries, index: int, is_duplicate: bool) -> dict[str, Any]:
-    """Create the missing series and describe all of them (see `describe_series`). A duplicate entry creates nothing.
+def ensure(state: DatabaseState, body: EnsureSeries, index: int, is_duplicate: bool) -> EnsuredSeries:
+    """Create the missing series and describe all of them. A duplicate entry creates nothing.
 
     A duplicate must also wait for deletes, or it would report the old series under the new schema epoch.
     """
@@ -69,25 +76,20 @@ def ensure(state: DatabaseState, body: EnsureSeries, index: int, is_duplicate: b
         outcomes = state.tree.ensure_series(body.series)
         if len(state.tree) != before:
             state.changed = index
-    return describe_series(state, outcomes)
+    return _describe_series(state, outcomes)
 
 
-def describe_series(state: DatabaseState, outcomes: Sequence[Series | CallerError]) -> dict[str, Any]:
-    """Build the result of ENSURE_SERIES.
-
-    "epoch" is the schema epoch, "series" has the type or [code, message] of each series, and "measurements" maps the
-    index of each series that was named by an alias to its real measurement.
-    """
-    results: list[int | list[Any]] = []
-    renamed: dict[str, str] = {}
+def _describe_series(state: DatabaseState, outcomes: Sequence[Series | CallerError]) -> EnsuredSeries:
+    results: list[int | SeriesFailure] = []
+    renamed: dict[int, str] = {}
     for index, series in enumerate(outcomes):
         if isinstance(series, CallerError):
-            results.append([int(series.code), series.message])
+            results.append((int(series.code), series.message))
             continue
         results.append(int(series.type))
         if series.by_alias:
-            renamed[str(index)] = series.measurement
-    return {"epoch": state.epoch, "series": results, "measurements": renamed}
+            renamed[index] = series.measurement
+    return EnsuredSeries(state.epoch, results, renamed)
 
 
 def _find_series(state: DatabaseState, path: str) -> Series | CallerError:
@@ -97,13 +99,13 @@ def _find_series(state: DatabaseState, path: str) -> Series | CallerError:
         return error
 
 
-def create(state: DatabaseState, body: CreateSeriesEntry, index: int, is_duplicate: bool) -> dict[str, Any]:
-    """Create series, and return {"epoch": schema epoch, "series": None or [code, message] for each}.
+def create(state: DatabaseState, body: CreateSeriesEntry, index: int, is_duplicate: bool) -> CreatedSeries:
+    """Create series, each of which may fail on its own.
 
     The first outcomes are not stored: a repeated entry reports success for every series that exists.
     """
     check_retiring(state, body.series)
-    results: list[list[Any] | None] = []
+    results: list[SeriesFailure | None] = []
     for spec in body.series:
         results.append(None)
         try:
@@ -113,17 +115,16 @@ def create(state: DatabaseState, body: CreateSeriesEntry, index: int, is_duplica
             elif state.tree.get(spec.path) is None:
                 raise OutcomeUnknown(f"{spec.path} was not created, or has been deleted since")
         except CallerError as error:
-            results[-1] = [int(error.code), error.message]
-    return {"epoch": state.epoch, "series": results}
+            results[-1] = (int(error.code), error.message)
+    return CreatedSeries(state.epoch, results)
 
 
-def alter(state: DatabaseState, body: AlterSeries, index: int) -> str:
+def alter(state: DatabaseState, body: AlterSeries, index: int) -> None:
     """Alter a series. Raises CallerError 304 if it does not exist, and 303 or 411 if the change is invalid."""
     series = state.tree.get(body.path)
     state.check_not_retiring(split_path(body.path if series is None else series.path))
     state.tree.alter(body.path, body.change)
     state.changed = index
-    return "done"
 
 
 def set_attributes(state: DatabaseState, body: SetAttributes, index: int, is_duplicate: bool) -> list[str]:
@@ -144,15 +145,11 @@ def check_listing(state: DatabaseState, header: EntryHeader) -> None:
         raise NotReady(f"the empty time partition {key_partition(header.shard_key)} is being retired")
 
 
-def list_partition(state: DatabaseState, header: EntryHeader, body: ListPartition) -> dict[str, Any]:
-    """Add a shard to the directory if it is new, and return the "floor" and "last_intent" with which to open it.
+def list_partition(state: DatabaseState, header: EntryHeader, body: ListPartition) -> ShardListing:
+    """Add a shard to the directory if it is new, and return the values with which to open it.
 
     The floor rises with each DELETE TIMESERIES. So if all copies of a shard are lost and it is opened again, it refuses
     writes that were resolved before the delete.
-
-    In a partition with several buckets, the shard's "slot" is added. For bucket 0 there is also the layout, "buckets"
-    and "fill", and if the entry has devices the "roster" in hex. Other buckets get the layout as the pair "layout".
-    After a database's first cleanup, "generation" and "cleanup" are added; see `OpenShard`.
     """
     key, sharding = header.shard_key, state.sharding
     check_listing(state, header)
@@ -166,19 +163,19 @@ def list_partition(state: DatabaseState, header: EntryHeader, body: ListPartitio
     if body.recovered is not None:  # a shard ignores deletes up to its last intent, and refuses epochs below its floor
         floor, last_intent = body.recovered
         state.epoch, state.last_intent = max(state.epoch, floor), max(state.last_intent, last_intent)
-    response: dict[str, Any] = {"floor": listed.floor, "last_intent": listed.last_intent}
+    listing = ShardListing(listed.floor, listed.last_intent, cleanup=state.last_cleanup)
     if state.last_cleanup:
-        response |= {"generation": listed.generation, "cleanup": state.last_cleanup}
+        listing.generation = listed.generation
     if key_bucket(key):
-        return response | {"slot": listed.slot, "layout": sharding.layout_to_record(key)}
+        return replace(listing, slot=listed.slot, layout=sharding.layout_to_record(key))
     DataGroupState.check_same_slot(body.slot, listed.slot)
     if key in sharding.layouts:
-        buckets, fill = sharding.layouts[key]
-        response |= {"slot": listed.slot, "buckets": buckets, "fill": fill}
+        listing.slot = listed.slot
+        listing.buckets, listing.fill = sharding.layouts[key]
         if body.devices:
-            sharding.enroll(body.devices, buckets * fill)
-            response["roster"] = sharding.first_devices.hex()
-    return response
+            sharding.enroll(body.devices, listing.buckets * listing.fill)
+            listing.first_devices = sharding.first_devices.hex()
+    return listing
 
 
 def _add_shard(state: DatabaseState, header: EntryHeader, body: ListPartition) -> ListedShard:
@@ -240,8 +237,8 @@ def check_intent(state: DatabaseState, database_id: int, body: DeleteIntent) -> 
     return shard_keys
 
 
-def add_intent(state: DatabaseState, header: EntryHeader, body: DeleteIntent) -> dict[str, int]:
-    """Start a delete and return {"intent": its number}. The delete is acknowledged when the intent is retired."""
+def add_intent(state: DatabaseState, header: EntryHeader, body: DeleteIntent) -> StartedDelete:
+    """Start a delete, which is acknowledged when its intent is retired."""
     shard_keys = check_intent(state, header.database_id, body)
     choice = SeriesFilter(template=body.template)
     if body.template is not None and any(state.tree.has_rejected(pattern, choice) for pattern in body.patterns):
@@ -259,7 +256,7 @@ def add_intent(state: DatabaseState, header: EntryHeader, body: DeleteIntent) ->
     if body.intent is IntentKind.TIMESERIES:
         state.epoch = number
     state.add_intent(Intent(number, body, previous_intents, header.request[:3]))
-    return {"intent": number}
+    return StartedDelete(number)
 
 
 def _resolve_aliases(state: DatabaseState, patterns: Sequence[PathPattern]) -> tuple[PathPattern, ...]:
@@ -272,25 +269,22 @@ def _resolve_aliases(state: DatabaseState, patterns: Sequence[PathPattern]) -> t
     return tuple(real)
 
 
-def repeated_intent(state: DatabaseState, request: RequestId) -> dict[str, int]:
+def repeated_intent(state: DatabaseState, request: RequestId) -> StartedDelete:
     """Return the result of a duplicate delete request: the number of its intent, or 0 if that is retired."""
     for intent in state.intents.values():
         if intent.request == request[:3]:
-            return {"intent": intent.number}
-    return {"intent": 0}
+            return StartedDelete(intent.number)
+    return StartedDelete(0)
 
 
-def retire(state: DatabaseState, body: DeleteRetire, index: int) -> dict[str, int]:
-    """Remove a delete's series from the schema, and end the intent if this is its last step.
-
-    Returns {"series": number removed}, which is 0 if the intent was already retired.
-    """
+def retire(state: DatabaseState, body: DeleteRetire, index: int) -> RemovedSeries:
+    """Remove a delete's series from the schema, and end the intent if this is its last step."""
     if body.number > state.last_intent:
         raise CallerError(Status.INTERNAL_SERVER_ERROR, f"delete {body.number} was never started")
     intent = state.remove_intent(body.number) if body.high is None else state.intents.get(body.number)
     if intent is None or intent.delete.intent is not IntentKind.TIMESERIES:
-        return {"series": 0}
+        return RemovedSeries(0)
     removed = sum(state.tree.delete(pattern, (body.low, body.high)) for pattern in intent.delete.patterns)
     if removed:
         state.changed = index
-    return {"series": removed}
+    return RemovedSeries(removed)

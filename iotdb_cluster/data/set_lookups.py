@@ -3,37 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeAlias
-
-import msgspec
+from typing import TypeAlias
 
 from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.data.entries import EnsureSets
+from iotdb_cluster.data.schema_outcomes import (
+    SetLookup,
+    SetSchema,
+)
 from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.schema import MeasurementSet, SchemaTree, devices_reached, split_device, split_path
 
 SetRequest: TypeAlias = tuple[Sequence[str], Sequence[str]]  # measurements or aliases, and the devices to look them up
-
-
-class SetSchema(msgspec.Struct, frozen=True, array_like=True):
-    """The types and aliases of the requested series that exist in one device."""
-
-    types: tuple[tuple[str, int], ...] = ()  # (requested name, `ClientType`)
-    aliases: tuple[tuple[str, str], ...] = ()  # (requested alias, measurement)
-    aligned: bool | None = None  # None: the device has no series at all, or it is not known
-
-
-class SetLookup(msgspec.Struct, frozen=True):
-    """The result of looking up series in many devices: device j of request i has `sets[indexes[i][j]]`.
-
-    It is valid for schema epoch `epoch`.
-    """
-
-    epoch: int
-    sets: list[SetSchema]
-    indexes: list[list[int]]
-    series_paths: list[str] = msgspec.field(default_factory=list)  # requested devices whose own path names a series
-    created: bool = False  # the missing series were created right after this look-up
 
 
 _NO_SERIES = SetSchema()
@@ -52,10 +33,10 @@ def look_up_sets(state: DatabaseState, requests: Sequence[SetRequest]) -> SetLoo
     return SetLookup(state.epoch, *_describe_sets(state.tree, requests), series_paths)
 
 
-def ensure_sets(state: DatabaseState, body: EnsureSets, index: int, is_duplicate: bool) -> Any:
+def ensure_sets(state: DatabaseState, body: EnsureSets, index: int, is_duplicate: bool) -> SetLookup:
     """Create the missing series of many devices, unless the log entry is a duplicate.
 
-    Return the series that existed beforehand, as a `SetLookup` in JSON form.
+    Return the series that existed beforehand.
 
     A duplicate must also wait for deletes, or it would report the old series under the new schema epoch.
     """
@@ -68,7 +49,7 @@ def ensure_sets(state: DatabaseState, body: EnsureSets, index: int, is_duplicate
             state.tree.ensure_set(measurements, devices)
         if len(state.tree) != before:
             state.changed = index
-    return msgspec.to_builtins(lookup)
+    return lookup
 
 
 def _describe_sets(tree: SchemaTree, requests: Sequence[SetRequest]) -> tuple[list[SetSchema], list[list[int]]]:

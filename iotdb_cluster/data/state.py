@@ -321,6 +321,11 @@ class DataGroupState:
     cleanups: dict[int, int] = field(default_factory=dict)  # by database: the last cleanup seen by this group
     trackers: ChangeTrackers = field(default_factory=ChangeTrackers, compare=False)
 
+    @property
+    def is_receiving(self) -> bool:
+        """Whether meta may have given this group slots that it has not taken over yet."""
+        return any(imported.ready is not None for imported in self.imports.values())
+
     def stored_databases(self) -> Iterator[int]:
         """Yield the ids of the databases that have a schema or a shard in this group, with repetitions."""
         yield from self.databases
@@ -354,6 +359,15 @@ class DataGroupState:
         """Raise CallerError if the group has ended."""
         if self.dissolved:
             raise CallerError(Status.INTERNAL_SERVER_ERROR, "the group is dissolved and accepts no slots")
+
+    def schema_of(self, database_id: int, slot: int, slot_epoch: int) -> DatabaseState | None:
+        """Return a database's schema state, checking the slot only against this group's log and not against meta."""
+        self.check_exists(database_id)
+        self.check_slot(slot, slot_epoch)
+        state = self.databases.get(database_id)
+        if state is not None:
+            self.check_same_slot(slot, state.slot)
+        return state
 
     def shard_of(self, header: EntryHeader) -> ShardState:
         """Return the open shard that a header addresses. Raises CallerError 322, Moved or NotReady."""

@@ -8,6 +8,9 @@ from __future__ import annotations
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import OPEN_STATEMENTS_MAX
 from iotdb_cluster.data.change_tracking import ChangeTrackers
+from iotdb_cluster.data.changes import (
+    AttributesSet,
+)
 from iotdb_cluster.data.entries import AbortStatement, EntryHeader, RunStep, StageSteps
 from iotdb_cluster.data.schema_slot import add_intent
 from iotdb_cluster.data.state import DatabaseState
@@ -88,11 +91,10 @@ def _execute_step(
         for device, changes in step.devices.items():
             for key, (_, new) in changes.items():
                 values.setdefault(key, {})[device] = new
-        trackers.record_attributes(header.database_id, dict.fromkeys(values, step.devices))
-        trackers.links.record_attributes(header.database_id, values)
+        trackers.record(header.database_id, AttributesSet(values, dict.fromkeys(values, step.devices)))
         return 0
     try:
-        return add_intent(state, header, step)["intent"]
+        return add_intent(state, header, step).intent
     except CallerError as error:
         if error.code != Status.TIMESERIES_NOT_EXIST:
             raise

@@ -36,6 +36,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data import (
     group as group_module,
 )
+from iotdb_cluster.data.bodies import EntryKind
 from iotdb_cluster.data.deletes import DeleteAction, DeleteProgress, due_actions
 from iotdb_cluster.data.entries import (
     DeleteIntent,
@@ -49,6 +50,7 @@ from iotdb_cluster.data.entries import (
     encode_insert,
 )
 from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.handlers import HANDLERS, EntryContext
 from iotdb_cluster.data.moves import OwnSlots
 from iotdb_cluster.data.outcomes import EntryResult, NotReady, Retiring
 from iotdb_cluster.data.state import DatabaseState
@@ -594,13 +596,13 @@ def _always_new(self: RequestWindow, request: RequestId) -> Admission:
     return Admission.NEW
 
 
-def _unnumbered(self: DataGroup, index: int, header: EntryHeader, body: Any, repeat: bool) -> Any:
-    shard = self.open_if_closed(index, header, body.opening)
-    shard.last_intent = 0
-    return _delete_shard(self, index, header, body.__class__(body.number, 0, body.delete, body.opening), repeat)
+def _unnumbered(entry: EntryContext, body: Any) -> Any:
+    HANDLERS[EntryKind.OPEN_SHARD].apply(entry, body.opening)
+    entry.state.shards[entry.shard_id].last_intent = 0
+    return _DELETE.apply(entry, body.__class__(body.number, 0, body.delete, body.opening))
 
 
-_delete_shard = DataGroup.delete_in_shard
+_DELETE = HANDLERS[EntryKind.DELETE_SHARD]
 
 
 def _retire_at_once(self: DeleteProgress, database: int, intent: Any) -> list[int]:
@@ -615,7 +617,7 @@ def _no_record(self: RequestWindow, request: RequestId) -> None:
 PARTS: dict[str, Callable[[], Any]] = {
     "floor": lambda: mock.patch.object(group_module, "check_floor", _no_floor),
     "request-ids": lambda: mock.patch.object(RequestWindow, "record", _no_record),
-    "intent-numbers": lambda: mock.patch.object(DataGroup, "delete_in_shard", _unnumbered),
+    "intent-numbers": lambda: mock.patch.dict(HANDLERS, {EntryKind.DELETE_SHARD: _DELETE._replace(apply=_unnumbered)}),
     "retiring": lambda: mock.patch.object(DatabaseState, "check_not_retiring", _no_floor),
     "shards-first": lambda: mock.patch.object(DeleteProgress, "missing", _retire_at_once),
 }

@@ -16,6 +16,9 @@ from iotdb_cluster.data.change_tracking import (
     TrackedSource,
 )
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
+from iotdb_cluster.data.changes import (
+    RangeDeleted,
+)
 
 SOURCE_ID, VIEW_ID = 5, 7
 SOURCE = TrackedSource((SOURCE_ID,), ("1",), 10, 3, "")
@@ -52,7 +55,7 @@ def test_tracker_becomes_coarser_instead_of_growing() -> None:
 
 def test_delayed_release_does_not_affect_a_later_claim() -> None:
     trackers = tracking()
-    trackers.record_delete(SOURCE_ID, (), 0, 9)
+    trackers.record(SOURCE_ID, RangeDeleted((), 0, 9))
     trackers.claim(VIEW_ID, SOURCE, RequestId(2, 1, 1, 1), ())
     trackers.release(VIEW_ID, ReleaseChanges((1, 1, 1), ALL_TIME, ()))
     assert trackers.by_view[VIEW_ID].claimed == ((0, 9),)

@@ -10,7 +10,7 @@ from iotdb_cluster.data.checkpoints import load_newest
 from iotdb_cluster.data.entries import CreateSeriesEntry, DeleteIntent, EnsureSets, IntentKind, encode
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.outcomes import Retiring
-from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
+from iotdb_cluster.data.schema_outcomes import SetLookup, SetSchema
 from iotdb_cluster.schema import PathPattern, SeriesSpec, declaration_of
 from tests.data.test_group import DATABASE_ID, SLOT, Log
 

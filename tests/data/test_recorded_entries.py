@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import numpy as np
 
 from iotdb_cluster.common.blocks import Block, Tablet, shape_of
@@ -29,7 +30,7 @@ from iotdb_cluster.data import correction_entries as corrections
 from iotdb_cluster.data import entries, moves
 from iotdb_cluster.data import link_tracking as links
 from iotdb_cluster.data import receipt_entries as receipts
-from iotdb_cluster.data.bodies import EntryKind
+from iotdb_cluster.data.bodies import BODY_TYPES, EntryKind
 from iotdb_cluster.data.entries import EntryHeader
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.schema import PathPattern, SeriesChange, SeriesSpec
@@ -198,6 +199,18 @@ def test_entries_have_their_recorded_bytes_and_outcomes() -> None:
 
 def test_every_kind_of_entry_is_recorded() -> None:
     assert {line.split()[0] for line in RECORDED.read_text("utf-8").splitlines()} == set(EntryKind.__members__)
+
+
+def test_recorded_outcomes_have_their_declared_types() -> None:
+    checked = set()
+    for line in RECORDED.read_text("utf-8").splitlines():
+        kind = EntryKind[line.split()[0]]
+        text = line.rpartition(" -> ")[2].rpartition(" ")[0]
+        if kind in BODY_TYPES and not text[0].isupper():  # a refusal begins with the name of its class
+            outcome = BODY_TYPES[kind].read_outcome(json.loads(text))
+            assert json.loads(msgspec.json.encode("done" if outcome is None else outcome)) == json.loads(text)
+            checked.add(kind)
+    assert checked == set(BODY_TYPES)
 
 
 if __name__ == "__main__":

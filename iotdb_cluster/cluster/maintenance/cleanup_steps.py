@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, compress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 
@@ -16,7 +16,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.shard_keys import key_partition
-from iotdb_cluster.data.bodies import EntryBody
+from iotdb_cluster.data.bodies import EntryBody, Outcome_co
 from iotdb_cluster.data.cleanup_entries import (
     HASH,
     BeginCleanup,
@@ -94,14 +94,15 @@ class DatabaseCleanup:
             raise NotReady(f"the schema of database {self._database_id} was moved or dropped")
         return state
 
-    async def _propose_at_schema_slot(self, body: EntryBody) -> Any:
+    async def _propose_at_schema_slot(self, body: EntryBody[Outcome_co]) -> Outcome_co:
         slot = self.state.slot
         epoch = self._node.machines[self._group].data.slot_epoch(slot)
         return await self.propose(self._group, body, slot, epoch)
 
-    async def propose(self, group: int, body: EntryBody, slot: int = 0, epoch: int = 0) -> Any:
+    async def propose(self, group: int, body: EntryBody[Outcome_co], slot: int = 0, epoch: int = 0) -> Outcome_co:
         entry = encode(EntryHeader(NO_REQUEST, self._database_id, slot, epoch), body)
-        return await self._node.proposals.propose_when_ready(lambda: group, entry, self._node.deadline(STEP_TIMEOUT_MS))
+        deadline = self._node.deadline(STEP_TIMEOUT_MS)
+        return body.read_outcome(await self._node.proposals.propose_when_ready(lambda: group, entry, deadline))
 
     def _requests(self, keys: Iterable[int]) -> Iterator[ShardsRequest]:
         """Yield requests that cover the given shards, each for one owner and at most `SHARDS_PER_STEP` shards."""
@@ -143,7 +144,7 @@ class DatabaseCleanup:
                 logger.info("database %d keeps shards that cannot be read now: %s", self._database_id, error.message)
                 empty, self.is_incomplete = [], True
             closed += await self.propose(request.group, CloseShards(cleanup.number, shards, tuple(empty)))
-        return int(await self._propose_at_schema_slot(EndCleanup(cleanup.number, tuple(closed))))
+        return await self._propose_at_schema_slot(EndCleanup(cleanup.number, tuple(closed)))
 
     async def _without_points(self, hashes: Array, timeout_ms: Callable[[], float], in_flight: int = 1) -> Array:
         """Filter device hashes, keeping the devices that have no points in any shard."""
@@ -181,7 +182,7 @@ class DatabaseCleanup:
 
         async def remove(batch: list[str]) -> int:
             devices = tuple(compress(batch, contains_each(hashes, hash_devices(batch))))
-            return int(await self._propose_at_schema_slot(RemoveDevices(begin.number, devices, policy.with_attributes)))
+            return await self._propose_at_schema_slot(RemoveDevices(begin.number, devices, policy.with_attributes))
 
         async for together in paced_batches(batches, LOCKED_STEPS_IN_FLIGHT):
             if lock_deadline.passed:

@@ -164,7 +164,7 @@ class ShardRecovery:
                 shard_devices.append(ShardDevices(layout, key_bucket(key), hashes))
         return await self._node.world.workers.run(recover_first_devices, first_devices, shard_devices, pool=Pool.LONG)
 
-    async def _propose(self, database: DatabaseRecord, key: int, body: EntryBody, generation: int = 0) -> None:
+    async def _propose(self, database: DatabaseRecord, key: int, body: EntryBody[object], generation: int = 0) -> None:
         slot = self._node.meta.state.slot_map.schema_slot_of(database.path)
         owner, epoch = self._node.meta.state.owner_of_slot(slot)
         entry = ProposedEntry(

@@ -14,10 +14,18 @@ from iotdb_cluster.common.errors import CallerError, NotLeader, OutcomeUnknown, 
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.data.bodies import EntryKind
-from iotdb_cluster.data.entries import INSERTS, ListPartition, decode_body, decode_header, has_points, shard_headers
+from iotdb_cluster.data.entries import (
+    INSERTS,
+    USE_DIRECTORY,
+    ListPartition,
+    decode_body,
+    decode_header,
+    has_points,
+    shard_headers,
+)
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.outcomes import NotReady, Retiring
-from iotdb_cluster.data.set_lookups import SetLookup
+from iotdb_cluster.data.schema_outcomes import SetLookup
 from iotdb_cluster.runtime.group_commit import GroupCommit, Round
 from iotdb_cluster.runtime.turns import next_turn
 
@@ -192,8 +200,7 @@ class WriteServing:
         if not rolled_back and not unreported:
             return
         kind, header = decode_header(payload)
-        uses_directory = kind in (EntryKind.LIST_PARTITION, EntryKind.DELETE_INTENT, EntryKind.RUN_STEP)
-        if uses_directory and (unreported or header.slot in rolled_back):
+        if kind in USE_DIRECTORY and (unreported or header.slot in rolled_back):
             body = decode_body(kind, payload)
             if not isinstance(body, ListPartition) or body.recovered is None:
                 raise NotReady(

@@ -18,7 +18,7 @@ from iotdb_cluster.common.nodetool import CheckupReport, Removal, ReplicaReport
 from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.data.correction_entries import PartialCorrection
-from iotdb_cluster.data.set_lookups import SetLookup
+from iotdb_cluster.data.schema_outcomes import SetLookup
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.partition.domains import Domain

@@ -16,7 +16,6 @@ from msgspec import UNSET, structs
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import TRACE_BATCHES, ResultFate, TraceBatches, TracedBatch
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
-from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.coordinator.corrections.batch_attempts import BatchAttempt
 from iotdb_cluster.coordinator.corrections.issued_receipts import TRACE_TIMEOUT_MS, IssuedReceipt
 from iotdb_cluster.coordinator.corrections.resends import ResendGuard
@@ -242,14 +241,12 @@ class BatchGuard:
         receipts = {}
         for storage in tables:
             try:
-                found = await self._catalog.propose_at_schema_slot(
+                receipts[storage] = await self._catalog.propose_at_schema_slot(
                     storage, FindReceipts(key), self._node.write_deadline()
                 )
             except CallerError as error:
                 if error.code != Status.TIMESERIES_NOT_EXIST:  # a table that has never had a row has no receipts
                     raise
-            else:
-                receipts[storage] = convert_json(found, list[Receipt])
         return receipts
 
     async def _trace(self, attempt: BatchAttempt, arrival_ms: float) -> list[TracedBatch]:

@@ -13,7 +13,6 @@ from iotdb_cluster.cluster.replicas import NodeContext, confirm_databases
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB, STATEMENT_SHOWN_CHARS_MAX
-from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.corrections.statement_queue import (
     STAGED_BYTES_MAX,
@@ -30,6 +29,7 @@ from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess, denial_message
 from iotdb_cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.coordinator.views.health import time_text
+from iotdb_cluster.data.bodies import EntryBody, Outcome_co
 from iotdb_cluster.data.correction_entries import (
     BeginCorrection,
     CorrectionSource,
@@ -180,7 +180,7 @@ class CorrectionParts:
         authorize: Callable[[], None],
     ) -> None:
         self._node = node
-        self._propose = partial(catalog.propose_at_schema_slot, storage)
+        self._catalog = catalog
         self._storage = storage
         self._number = number
         self._table = table
@@ -193,10 +193,13 @@ class CorrectionParts:
     def deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms + self._open_steps * STEP_WAIT_MS)
 
+    async def _propose(self, body: EntryBody[Outcome_co], deadline: Deadline) -> Outcome_co:
+        return await self._catalog.propose_at_schema_slot(self._storage, body, deadline)
+
     async def begin(self, source: CorrectionSource, changes: SchemaChanges) -> CorrectionStart:
         """Record the correction, and wait for the table's open deletes."""
         deadline = self._node.write_deadline()
-        start = convert_json(await self._propose(BeginCorrection(self._number, source), deadline), CorrectionStart)
+        start = await self._propose(BeginCorrection(self._number, source), deadline)
         for intent in start.intents:
             await changes.wait_until_retired(self._storage, intent, deadline)
         return start

@@ -15,7 +15,6 @@ from msgspec import UNSET, structs
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import TRACE_RESULTS, ResultFate, TraceResults
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
-from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.coordinator.corrections.batch_attempts import BatchAttempt, BatchAttempts
 from iotdb_cluster.coordinator.corrections.issued_receipts import (
     RECONNECT_MS_MAX,
@@ -145,10 +144,9 @@ class ResendGuard:
     async def _open(self, attempt: _Attempt, body: OpenReceipt) -> list[Receipt]:
         deadline = self._node.write_deadline()
         try:
-            response = await self._catalog.propose_at_schema_slot(attempt.storage, body, deadline)
+            return await self._catalog.propose_at_schema_slot(attempt.storage, body, deadline)
         except CallerError as error:
             raise not_executed(error.message) from None
-        return convert_json(response, list[Receipt])
 
     async def _fates(self, receipts: Sequence[Receipt], age_ms: float) -> dict[int, ResultFate]:
         """Return the fate of each receipt's result, by token. If its coordinator cannot tell, the log decides."""

@@ -119,7 +119,7 @@ class StatementQueue:
 
     async def _begin(self, storage: DatabaseRef, deadline: Deadline) -> list[int]:
         try:
-            return list(await self._catalog.propose_at_schema_slot(storage, BeginStatement(), deadline))
+            return await self._catalog.propose_at_schema_slot(storage, BeginStatement(), deadline)
         except CallerError as error:
             if error.code != Status.TIMESERIES_NOT_EXIST:
                 raise not_executed(error.message) from None

@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Mapping, Sequence
 
-from msgspec import convert
 from msgspec.structs import replace
 
 from iotdb_cluster.cluster.maintenance import SourceTtls, erased_cutoffs
@@ -27,7 +26,7 @@ from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.data.blocks import decode_blocks
-from iotdb_cluster.data.bodies import EntryBody
+from iotdb_cluster.data.bodies import EntryBody, Outcome_co
 from iotdb_cluster.data.entries import EntryHeader, encode
 from iotdb_cluster.data.link_buffers import BufferedRows as BufferedRows
 from iotdb_cluster.data.link_tracking import (
@@ -72,8 +71,8 @@ class LinkTrackers:
         body = ClaimLinkChanges(self._link, tuple(tables), cell, node.meta.index)
         groups = [group.id for group in node.meta.state.groups]
         claims = {}
-        for group, result in zip(groups, await gather_all(self._propose(group, body) for group in groups), strict=True):
-            claim, last = convert(result, GroupClaim, str_keys=True), self._last_claims.get(group)
+        for group, claim in zip(groups, await gather_all(self._propose(group, body) for group in groups), strict=True):
+            last = self._last_claims.get(group)
             claims[group] = replace(claim, is_continuous=claim.previous == (last,))
         self._last_claims = {group: claim.id for group, claim in claims.items()}
         return claims
@@ -96,9 +95,10 @@ class LinkTrackers:
         times = tuple((table, replace(kept[table], selections=())) for table in tables)
         return ReleaseLinkChanges(self._link, claim.id, times, tuple(selections))
 
-    async def _propose(self, group: int, body: EntryBody) -> object:
+    async def _propose(self, group: int, body: EntryBody[Outcome_co]) -> Outcome_co:
         entry = ProposedEntry(lambda request: encode(EntryHeader(request), body))
-        return await self._node.proposals.propose_once(lambda: group, entry, self._node.deadline(CALL_TIMEOUT_MS))
+        deadline = self._node.deadline(CALL_TIMEOUT_MS)
+        return body.read_outcome(await self._node.proposals.propose_once(lambda: group, entry, deadline))
 
     async def buffered(self, group: int, after: int | None, keep_ms: float) -> BufferedRows:
         """Return a group's rows after a log index, or a gap, as for None. The rows up to that index are freed."""

@@ -8,7 +8,6 @@ from typing import Any, NamedTuple, TypeVar
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, messages
 from iotdb_cluster.common.errors import CallerError, Moved, Status
-from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef, SchemaLookup
 from iotdb_cluster.coordinator.schema.set_requests import (
@@ -18,9 +17,9 @@ from iotdb_cluster.coordinator.schema.set_requests import (
     lookup_after_creation,
     split_into_entries,
 )
-from iotdb_cluster.data.bodies import EntryBody
+from iotdb_cluster.data.bodies import EntryBody, Outcome_co
 from iotdb_cluster.data.entries import EnsureSets, EntryHeader, encode
-from iotdb_cluster.data.set_lookups import SetLookup
+from iotdb_cluster.data.schema_outcomes import SetLookup
 from iotdb_cluster.meta import DatabaseRecord, commands
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.schema import Glob, PathPattern, Series, database_for, split_path
@@ -188,14 +187,11 @@ class SchemaCatalog:
         self, database: DatabaseRef, entry: Sequence[SetCreation], deadline: Deadline, *, waits: bool = True
     ) -> SetLookup:
         """Propose one log entry that creates missing series. `entry` must come from `split_into_entries`."""
-        return convert_json(
-            await self.propose_at_schema_slot(database, EnsureSets.of(database.path, entry), deadline, waits=waits),
-            SetLookup,
-        )
+        return await self.propose_at_schema_slot(database, EnsureSets.of(database.path, entry), deadline, waits=waits)
 
     async def propose_at_schema_slot(
-        self, database: DatabaseRef, body: EntryBody, deadline: Deadline, *, waits: bool = True
-    ) -> Any:
+        self, database: DatabaseRef, body: EntryBody[Outcome_co], deadline: Deadline, *, waits: bool = True
+    ) -> Outcome_co:
         """Propose an entry at a database's schema slot and return its result.
 
         Without `waits`, this may raise `Retiring` or `NotReady`.
@@ -209,7 +205,7 @@ class SchemaCatalog:
             )
             return await self._node.proposals.propose_once(lambda: location.group, entry, deadline)
 
-        return await self.retry_on_move(propose, deadline)  # `Moved` is final for a request id
+        return body.read_outcome(await self.retry_on_move(propose, deadline))  # `Moved` is final for a request id
 
 
 def database_ref(database: DatabaseRecord) -> DatabaseRef:

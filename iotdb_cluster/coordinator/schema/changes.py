@@ -484,13 +484,13 @@ class SchemaChanges:
     async def delete_in(self, database: DatabaseRef, intent: DeleteIntent, deadline: Deadline) -> bool:
         """Execute a delete in one database; return whether any series matched."""
         try:
-            value = await self._catalog.propose_at_schema_slot(database, intent, deadline)
+            started = await self._catalog.propose_at_schema_slot(database, intent, deadline)
         except CallerError as error:
             if type(error) is CallerError and error.code == Status.TIMESERIES_NOT_EXIST:
                 return False
             raise
-        if value["intent"]:
-            await self.wait_until_retired(database, int(value["intent"]), deadline)
+        if started.intent:
+            await self.wait_until_retired(database, started.intent, deadline)
         return True
 
     async def wait_until_retired(self, database: DatabaseRef, number: int, deadline: Deadline) -> None:

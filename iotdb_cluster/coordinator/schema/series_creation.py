@@ -16,7 +16,7 @@ from iotdb_cluster.coordinator.schema.set_requests import (
     split_into_entries,
 )
 from iotdb_cluster.data.entries import CreateSeriesEntry
-from iotdb_cluster.data.set_lookups import SetLookup
+from iotdb_cluster.data.schema_outcomes import SetLookup
 from iotdb_cluster.schema import SeriesDeclaration, SeriesSpec, check_spec, declaration_of, split_device
 
 SPECS_PER_STEP = 2_000  # series that are grouped into sets without yielding the event loop
@@ -109,7 +109,7 @@ async def _create_each(
     for entry in _spec_entries(specs):
         body = CreateSeriesEntry(database.path, entry)
         try:
-            failures = (await catalog.propose_at_schema_slot(database, body, deadline))["series"]
+            failures = (await catalog.propose_at_schema_slot(database, body, deadline)).series
             outcomes += [
                 None if failure is None else CallerError(Status(failure[0]), failure[1]) for failure in failures
             ]

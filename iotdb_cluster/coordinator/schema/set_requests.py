@@ -9,7 +9,8 @@ from typing import TypeAlias
 from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.schema.resolved_series import WRITE_FAILED, SchemaLookup
-from iotdb_cluster.data.set_lookups import SetLookup, SetRequest, SetSchema
+from iotdb_cluster.data.schema_outcomes import SetLookup, SetSchema
+from iotdb_cluster.data.set_lookups import SetRequest
 from iotdb_cluster.schema import SeriesDeclaration, path_does_not_exist
 
 # Limits of one entry, so that validating and applying it takes a few milliseconds.

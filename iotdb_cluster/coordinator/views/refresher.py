@@ -13,7 +13,6 @@ from iotdb_cluster.cluster.transport import READ_TRACKER, ProposedEntry, ReadTra
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
-from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, intersect, subtract, unite
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
@@ -24,7 +23,7 @@ from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.coordinator.views.suspects import clear_empty_suspects, clear_suspects
 from iotdb_cluster.coordinator.write.ttl import OutOfTtl
-from iotdb_cluster.data.bodies import EntryBody
+from iotdb_cluster.data.bodies import EntryBody, Outcome_co
 from iotdb_cluster.data.change_tracking import ChangeTracker, ClaimChanges, ReleaseChanges, TrackedSource
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.data.entries import EntryHeader, encode
@@ -63,7 +62,7 @@ class TrackerClient:
         """Claim the pending changes, and return the resulting trackers by group."""
         groups = [group.id for group in self._node.meta.state.groups]
         trackers = await gather_all(self._propose(group, ClaimChanges(source)) for group in groups)
-        return dict(zip(groups, convert_json(trackers, list[ChangeTracker]), strict=True))
+        return dict(zip(groups, trackers, strict=True))
 
     async def release(
         self, claims: Mapping[int, ChangeTracker], refreshed: Intervals, device_ranges: Intervals
@@ -75,9 +74,10 @@ class TrackerClient:
             if self._node.meta.state.group(group) is not None
         )
 
-    async def _propose(self, group: int, body: EntryBody) -> object:
+    async def _propose(self, group: int, body: EntryBody[Outcome_co]) -> Outcome_co:
         entry = ProposedEntry(lambda request: encode(EntryHeader(request, self._view), body))
-        return await self._node.proposals.propose_once(lambda: group, entry, self._node.deadline(CALL_TIMEOUT_MS))
+        deadline = self._node.deadline(CALL_TIMEOUT_MS)
+        return body.read_outcome(await self._node.proposals.propose_once(lambda: group, entry, deadline))
 
 
 @dataclass(slots=True)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import chain
-from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cache import Cache
@@ -12,6 +11,9 @@ from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX, FIRST_DEVICES_MAX, key_bucket, key_partition, shard_key
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.write.parts import WritePart
+from iotdb_cluster.data.schema_outcomes import (
+    ShardListing,
+)
 from iotdb_cluster.data.splitting import Batch
 from iotdb_cluster.partition.buckets import (
     UNDIVIDED,
@@ -56,14 +58,14 @@ class ShardLayouts:
         """Return the part of a database's list of first devices that is cached."""
         return self._first_devices.get(database.id) or _EMPTY
 
-    def record(self, database: DatabaseRef, partition: int, listed: Any) -> None:
+    def record(self, database: DatabaseRef, partition: int, listed: ShardListing) -> None:
         """Cache a time partition's bucket layout and its database's first devices.
 
         `listed` is the schema slot's response to adding the partition's bucket 0 to the shard directory.
         """
-        layout = BucketLayout(listed["buckets"], listed["fill"]) if "buckets" in listed else UNDIVIDED
-        self._layouts.put((database.id, partition), (layout, listed.get("generation", 0)))
-        packed = bytes.fromhex(listed.get("roster", ""))
+        layout = BucketLayout(listed.buckets, listed.fill)
+        self._layouts.put((database.id, partition), (layout, listed.generation or 0))
+        packed = bytes.fromhex(listed.first_devices)
         if len(packed) > 4 * len(self.first_devices(database)):
             first_devices = FirstDevices(packed)
             self._first_devices.put(database.id, first_devices, _LIST_BYTES + _DEVICE_BYTES * len(first_devices))

@@ -17,6 +17,9 @@ from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.write.parts import PartOutcomes, WritePart
 from iotdb_cluster.coordinator.write.shard_layouts import ShardLayouts, split_by_bucket, unenrolled_devices
 from iotdb_cluster.data.entries import EntryHeader, ListPartition, OpenShard, encode
+from iotdb_cluster.data.schema_outcomes import (
+    ShardListing,
+)
 from iotdb_cluster.data.state import retired_shard
 from iotdb_cluster.dialects.write_outcomes import exceeds_limit
 from iotdb_cluster.partition.buckets import UNDIVIDED, bucket_hashes
@@ -37,6 +40,10 @@ _Outcomes: TypeAlias = dict[ShardRef, Any]  # the response to each shard's entry
 class _OpenShard(NamedTuple):
     slot: int
     generation: int
+
+    @classmethod
+    def of(cls, listing: ShardListing) -> _OpenShard:
+        return cls(_UNDIVIDED_SLOT if listing.slot is None else listing.slot, listing.generation or 0)
 
 
 class ShardOpener:
@@ -168,10 +175,10 @@ class ShardOpener:
         outcomes = {shard: listed[shard] for shard in shards}
 
         def entry(shard: ShardRef) -> tuple[int, bytes]:
-            (database, key), response = shard, listed[shard]
-            location = self._location(database, key, response.get("slot", _UNDIVIDED_SLOT))
+            database, key = shard
+            location = self._location(database, key, _OpenShard.of(listed[shard]).slot)
             header = EntryHeader(NO_REQUEST, database.id, location.slot, location.epoch, 0, key)
-            return location.group, encode(header, OpenShard.from_json(response))
+            return location.group, encode(header, OpenShard.of(listed[shard]))
 
         async def propose_one(shard: ShardRef) -> Any:
             owner, opening = entry(shard)
@@ -182,10 +189,7 @@ class ShardOpener:
             if isinstance(outcome, CallerError):
                 outcomes[database, key] = outcome
             else:
-                response = listed[database, key]
-                outcomes[database, key] = _OpenShard(
-                    response.get("slot", _UNDIVIDED_SLOT), response.get("generation", 0)
-                )
+                outcomes[database, key] = _OpenShard.of(listed[database, key])
                 self._open.put((database.id, key), outcomes[database, key])
         return outcomes
 
@@ -216,8 +220,10 @@ class ShardOpener:
 
         outcomes = await self._propose_all(list(listings), entry, propose_one, deadline)
         for (database, key), outcome in outcomes.items():
-            if not isinstance(outcome, CallerError) and not key_bucket(key):
-                self.layouts.record(database, key, outcome)
+            if not isinstance(outcome, CallerError):
+                listing = outcomes[database, key] = ListPartition.read_outcome(outcome)
+                if not key_bucket(key):
+                    self.layouts.record(database, key, listing)
         return outcomes
 
     async def _propose_all(

@@ -35,7 +35,7 @@ from iotdb_cluster.data.change_tracking import ChangeTracker, TrackedSource
 from iotdb_cluster.data.link_tracking import TableChanges, TrackedTable
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 from iotdb_cluster.data.receipt_entries import BatchProgress
-from iotdb_cluster.data.set_lookups import SetLookup, SetSchema
+from iotdb_cluster.data.schema_outcomes import SetLookup, SetSchema
 from iotdb_cluster.query.metadata.schema_reads import FindSeries
 from iotdb_cluster.rpc.published_messages import RejectedTopic, RuleCounts
 from iotdb_cluster.rpc.rejected_writes import RejectedKind
