@@ -1,5 +1,6 @@
 """Each rule of the optimizer reads less for the queries that it is meant for, and none changes a result."""
 
+import inspect
 import operator
 import random
 import re
@@ -200,12 +201,14 @@ def in_dialects(db, text):
         )
 
 
-def rows_read(run, text, rules=RULES):
-    rules = tuple(
-        rule for rule in rules if rule is not push_neighbors
-    )  # its fragments return fewer rows than they read
+def rows_returned(run, text, rules):
     _, lines = run(f"EXPLAIN ANALYZE {text}", rules=rules)
     return [int(line.removeprefix("  Rows read: ")) for (line,) in lines if "Rows read" in line]
+
+
+def rows_read(run, text, rules=RULES):
+    # The fragments of this rule return fewer rows than they read.
+    return rows_returned(run, text, tuple(rule for rule in rules if rule is not push_neighbors))
 
 
 def check_same_result(run, text, rules):
@@ -225,6 +228,41 @@ def test_a_rule_reads_less_and_keeps_the_result(db, name, query):
         assert sum(rows_read(run, text, others)) > sum(READS[name][query])
         check_same_result(run, text, others)
         check_same_result(run, text, ())
+
+
+def planned(db, text, rules):
+    options = TableQueryOptions(ParseContext(UTC, db.now, "ms"), "db")
+    return translate(options.workspace(options.dialect.split(text)), db.table, rules)
+
+
+def searches_clock_changes(query):
+    return "CASE WHEN" in query.scans[0].fragment.sql
+
+
+# What a plan gains from each rule that saves other work than returning rows to the coordinator.
+GAINS = {
+    "drop_unused_columns": lambda query: all(len(scan.columns) == 1 for scan in query.scans),
+    "unroll_calendar_windows": searches_clock_changes,
+    "join_lookups": lambda query: "ASOF" in query.sql,
+    "tally_similar_rows": lambda query: query.scans[0].form.tally is not None,
+    "unroll_zone_offsets": searches_clock_changes,
+    "run_by_devices": lambda query: query.staged is not None,
+    "filter_without_engine": lambda query: query.scans[0].form.row_filter is not None,
+    "bypass_engine": lambda query: query.direct is not None,
+}
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_a_rule_improves_the_query_in_its_docstring(db, rule):
+    text = inspect.getdoc(rule).rpartition("\n\n")[2]
+    assert text.startswith("    SELECT "), "end the docstring with an indented query"
+    others = tuple(other for other in RULES if other is not rule)
+    assert check_same_result(db.query, text, others)
+    if has_gain := GAINS.get(rule.__name__):
+        assert has_gain(planned(db, text, RULES))
+        assert not has_gain(planned(db, text, others))
+    else:
+        assert sum(rows_returned(db.query, text, RULES)) < sum(rows_returned(db.query, text, others))
 
 
 @pytest.mark.slow
@@ -355,8 +393,7 @@ def test_a_filtered_lookup_at_a_shifted_time_is_still_a_join(db):
 
 def probed_scans(db, text):
     """Return the scans that each probe of a query reads, by its target and column."""
-    options = TableQueryOptions(ParseContext(UTC, 0, "ms"), "db")
-    probes = translate(options.workspace(options.dialect.split(text)), db.table).probes
+    probes = planned(db, text, RULES).probes
     return {(probe.target, probe.column): sorted(probe.inputs) for probe in probes}
 
 

@@ -7,7 +7,12 @@ from iotdb_cluster.table_sql.plan.query import QueryPlan
 
 
 def drop_unused_columns(plan: QueryPlan) -> None:
-    """Drop the computed columns that nothing reads, so that the scans need not supply their operands."""
+    """Drop the computed columns that nothing reads, so that the scans need not supply their operands.
+
+    Neither `kw` nor `code` is read:
+
+        SELECT meter FROM (SELECT meter, kw FROM readings UNION ALL SELECT meter, code FROM alarms) u
+    """
     used = {name for value in plan.results for name in value.sql.columns}
     recursive = set()  # unions whose own right side reads their columns
     for node in plan.top_down():

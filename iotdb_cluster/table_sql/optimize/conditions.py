@@ -41,7 +41,12 @@ _JOIN_KINDS = {(kind.keeps_left, kind.keeps_right): kind for kind in JoinKind if
 
 
 def push_conditions(plan: QueryPlan) -> None:
-    """Narrow each scan by the conditions that reach it, and drop those of filters that the scans apply exactly."""
+    """Narrow each scan by the conditions that reach it, and drop those of filters that the scans apply exactly.
+
+    Only one meter is read of each table:
+
+        SELECT * FROM (SELECT meter, kw FROM readings UNION ALL SELECT meter, code FROM alarms) u WHERE meter = 'm1'
+    """
     for node in plan.bottom_up():
         node.replace_inputs(_without_pushed_conditions)
         if isinstance(node, Join):
@@ -62,7 +67,12 @@ def _last_time(spans: Intervals) -> int:
 
 
 def simplify_outer_joins(plan: QueryPlan) -> None:
-    """Stop an outer join from returning unmatched rows that a later condition discards, so that conditions pass it."""
+    """Stop an outer join from returning unmatched rows that a later condition discards, so that conditions pass it.
+
+    This join becomes an inner one, and only one site is read:
+
+        SELECT code, kw FROM alarms a LEFT JOIN readings r ON r.time > a.time WHERE r.site = 's1'
+    """
     nodes = list(plan.top_down())
     if not any(isinstance(node, Join) and (node.kind.keeps_left or node.kind.keeps_right) for node in nodes):
         return
@@ -77,7 +87,12 @@ def simplify_outer_joins(plan: QueryPlan) -> None:
 
 
 def preselect_devices(plan: QueryPlan) -> None:
-    """Try the conditions on tags and attributes that can fail on the device list too, before any rows are read."""
+    """Try the conditions on tags and attributes that can fail on the device list too, before any rows are read.
+
+    If this cast succeeds for all meters, only the matching ones are read:
+
+        SELECT kw FROM readings WHERE CAST(substr(meter, 2) AS INTEGER) < 2
+    """
     for node in plan.top_down():
         tests = [(node, each) for each in node.scan.filters] if isinstance(node, TableRead) else tested_inputs(node)
         for tested, condition in tests:
@@ -91,7 +106,12 @@ def preselect_devices(plan: QueryPlan) -> None:
 
 
 def share_join_keys(plan: QueryPlan) -> None:
-    """Give a scan the time range or the tag values of another, if their columns must be equal."""
+    """Give a scan the time range or the tag values of another, if their columns must be equal.
+
+    The condition on the alarms also selects the readings:
+
+        SELECT code, kw FROM alarms a JOIN readings r ON r.meter = a.meter WHERE a.meter = 'm1'
+    """
     links = []
     for node in plan.top_down():
         for tested, condition in tested_inputs(node):

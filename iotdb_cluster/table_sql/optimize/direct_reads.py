@@ -91,7 +91,12 @@ class _NoOperatorError(Exception):
 
 
 def filter_without_engine(plan: QueryPlan) -> None:
-    """Let the data groups apply a filter without DuckDB, if it only compares columns with constants."""
+    """Let the data groups apply a filter without DuckDB, if it only compares columns with constants.
+
+    The values are compared as they are read:
+
+        SELECT time, kw FROM readings WHERE kw > 9
+    """
     for scan in plan.scans():
         match scan.form:
             case AllRows(is_unordered=True) if not scan.filters:
@@ -101,7 +106,12 @@ def filter_without_engine(plan: QueryPlan) -> None:
 
 
 def bypass_engine(plan: QueryPlan) -> None:
-    """Choose physical operators if the query only filters, projects, sorts or limits the rows or states of a scan."""
+    """Choose physical operators if the query only filters, projects, sorts or limits the rows or states of a scan.
+
+    Starting a DuckDB query would cost more than reading these few rows:
+
+        SELECT time, kw FROM readings WHERE meter = 'm1' ORDER BY time
+    """
     chain = [plan.root]
     while isinstance(chain[-1], UnaryNode) and len(chain) < NODES_MAX:
         chain.append(chain[-1].input)

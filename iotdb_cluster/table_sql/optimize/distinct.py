@@ -14,7 +14,12 @@ from iotdb_cluster.tables.catalog import Category
 
 
 def push_distinct(plan: QueryPlan) -> None:
-    """Read one row of each device for a DISTINCT of labels, and turn any other over a table into a GROUP BY."""
+    """Read one row of each device for a DISTINCT of labels, and turn any other over a table into a GROUP BY.
+
+    One row of each meter shows that its site has data:
+
+        SELECT DISTINCT site FROM readings
+    """
     for node in plan.top_down():
         if not isinstance(node, Select) or not node.is_distinct:
             continue

@@ -19,6 +19,10 @@ def decide_existence_by_end_rows(plan: QueryPlan) -> None:
     """Read one row of each device for EXISTS, NOT EXISTS, and a left join of which only unmatched rows are kept.
 
     If the condition is that no later row of the same table exists, only each device's last row can satisfy it.
+
+    The last row of a meter tells whether it has reported since an alarm:
+
+        SELECT code FROM alarms a WHERE EXISTS (SELECT 1 FROM readings r WHERE r.meter = a.meter AND r.time > a.time)
     """
     for node in plan.top_down():
         if isinstance(node, Filter):

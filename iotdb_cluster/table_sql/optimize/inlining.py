@@ -44,7 +44,12 @@ EXPANDED_CHARS_MAX = 4_000  # likewise with every repetition of the columns that
 
 
 def inline_subqueries(plan: QueryPlan) -> None:
-    """Replace a subquery that only filters a table and computes columns, or selects from a join, with its input."""
+    """Replace a subquery that only filters a table and computes columns, or selects from a join, with its input.
+
+    Stored summaries can then answer this query, as if it named the table directly:
+
+        SELECT site, avg(x) FROM (SELECT site, kw AS x FROM readings) s GROUP BY site
+    """
     nodes = plan.bottom_up()
     readers = {source: node for node in nodes for source in node.inputs()}
     substitution = _Substitution({})

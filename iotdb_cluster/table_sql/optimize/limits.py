@@ -31,7 +31,12 @@ TOP_ROWS_MAX = tunable(10_000, tests=(3,))  # a larger LIMIT is not applied by f
 
 
 def push_limits(plan: QueryPlan) -> None:
-    """Read only the rows or windows of a table that can be among those that a LIMIT returns."""
+    """Read only the rows or windows of a table that can be among those that a LIMIT returns.
+
+    Reading starts at the newest row, and stops after two:
+
+        SELECT kw FROM readings WHERE meter = 'm1' ORDER BY time DESC LIMIT 2
+    """
     for node in plan.top_down():
         if not isinstance(node, Select) or node.limit is None or node.is_distinct:
             continue

@@ -38,7 +38,12 @@ def _rounded(bins: Bins, low: int, high: int, now: int) -> tuple[int, int, int]:
 
 
 def unroll_calendar_windows(plan: QueryPlan) -> None:
-    """Compute the calendar windows among group keys in the form that is fastest for the scan's time range."""
+    """Compute the calendar windows among group keys in the form that is fastest for the scan's time range.
+
+    Between two clock changes, a division gives each row's day:
+
+        SELECT date_trunc('day', time, 'Europe/Berlin'), avg(kw * kw) FROM readings GROUP BY 1
+    """
     windows = {label: bins for label, bins in plan.time_keys.bins.items() if not bins.width}
     for node in plan.top_down() if windows else ():
         if not isinstance(node, Aggregate) or node.step is not AggregateStep.ALL:
@@ -59,7 +64,12 @@ def unroll_calendar_windows(plan: QueryPlan) -> None:
 
 
 def unroll_zone_offsets(plan: QueryPlan) -> None:
-    """Let fragments search a few clock changes for a row's local time, instead of calling DuckDB's slow conversion."""
+    """Let fragments search a few clock changes for a row's local time, instead of calling DuckDB's slow conversion.
+
+    Each row's hour is found by adding Berlin's offset at its time:
+
+        SELECT kw FROM readings WHERE hour(time AT TIME ZONE 'Europe/Berlin') < 6
+    """
     named = (calendar for _, calendar in plan.time_keys.local_times.values())
     for calendar in dict.fromkeys([plan.calendar, *plan.view_calendars, *named]):
         for scan in plan.scans() if fixed_offset(calendar.zone) is None else ():

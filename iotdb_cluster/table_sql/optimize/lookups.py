@@ -70,6 +70,12 @@ def join_lookups(plan: QueryPlan) -> None:
     """Turn `time <= outer_time ORDER BY time DESC LIMIT 1` into an ASOF join, in LATERAL and in any subquery.
 
     DuckDB would pair each outer row with all earlier rows before it takes the first.
+
+    Each alarm is paired with one reading:
+
+        SELECT code,
+          (SELECT kw FROM readings r WHERE r.meter = a.meter AND r.time <= a.time ORDER BY r.time DESC LIMIT 1)
+        FROM alarms a
     """
     nodes = list(plan.top_down())
     if any(isinstance(node, Recursion) for node in nodes):  # DuckDB has no ASOF join in a recursive CTE

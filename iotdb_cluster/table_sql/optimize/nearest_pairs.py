@@ -45,10 +45,15 @@ class _Choice(NamedTuple):
 
 
 def read_nearest_pairs(plan: QueryPlan) -> None:
-    """Read only each device's last rows, or its last before each partner's time, if all earlier pairs lose.
+    """Look up the nearest rows of a joined table instead of its history, if the query keeps only the newest matches.
 
-    They lose to a LIMIT, a low rank, or aggregates such as `max(time)`. The same holds for the first rows, and for the
-    tables of a union.
+    A LIMIT, a low rank or an aggregate such as `max(time)` discards the other matches. It then suffices to read each
+    device's last rows, or its last before the time of each row on the other side. The same holds for the oldest
+    matches, and for the tables of a union.
+
+    One reading is looked up for each alarm:
+
+        SELECT code, max(r.time) FROM alarms a JOIN readings r ON r.meter = a.meter AND r.time < a.time GROUP BY code
     """
     ranks = highest_ranks(plan)
     for node in plan.top_down():

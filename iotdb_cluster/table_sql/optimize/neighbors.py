@@ -40,7 +40,12 @@ NEIGHBOR_COLUMNS_MAX = tunable(64, tests=(1,))
 
 
 def push_neighbors(plan: QueryPlan) -> None:
-    """Move functions of a few neighboring rows into a fragment, with the aggregation or the filter above them."""
+    """Move functions of a few neighboring rows into a fragment, with the aggregation or the filter above them.
+
+    The rows are stored in time order, so the data groups add up these steps without sorting:
+
+        SELECT meter, sum(counter_diff(kw)) FROM readings GROUP BY meter
+    """
     for node in plan.top_down():
         with suppress(NeedsSortError):  # nothing has been changed
             if isinstance(node, Aggregate) and node.step is AggregateStep.ALL:

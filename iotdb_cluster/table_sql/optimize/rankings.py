@@ -16,7 +16,12 @@ from iotdb_cluster.table_sql.plan.table_rows import first_varying_key, table_row
 
 
 def read_end_rows(plan: QueryPlan) -> None:
-    """Read only the first or last rows of each device, if a condition keeps only low ranks in the order of time."""
+    """Read only the first or last rows of each device, if a condition keeps only low ranks in the order of time.
+
+    Three rows of each meter are read:
+
+        SELECT * FROM readings QUALIFY row_number() OVER (PARTITION BY meter ORDER BY time) <= 3
+    """
     for window, highest in highest_ranks(plan).items():
         _limit_ranks(plan, window, highest)
 
@@ -63,7 +68,12 @@ def _limit_ranks(plan: QueryPlan, window: Window, highest: int) -> None:
 
 
 def read_leading_rows(plan: QueryPlan) -> None:
-    """Read one row of each device for `DISTINCT first_value(x) OVER ...` and for `time = max(time) OVER ...`."""
+    """Read one row of each device for `DISTINCT first_value(x) OVER ...` and for `time = max(time) OVER ...`.
+
+    Only the first row of each meter is read:
+
+        SELECT DISTINCT meter, first_value(kw) OVER (PARTITION BY meter ORDER BY time) FROM readings
+    """
     for node in plan.top_down():
         if not (isinstance(node, Filter) or (isinstance(node, Select) and node.is_distinct)):
             continue

@@ -35,7 +35,12 @@ ORDINARY_MICROS_MAX = 6 * 10**16  # about 1,900 years before or after 1970
 
 
 def aggregate_in_fragments(plan: QueryPlan) -> None:
-    """Let the data groups filter and aggregate the rows of a table, and merge their results."""
+    """Let the data groups filter and aggregate the rows of a table, and merge their results.
+
+    The coordinator receives sums and counts instead of the rows:
+
+        SELECT site, avg(kw * kw) FROM readings WHERE kw > 2 GROUP BY site
+    """
     for node in plan.top_down():
         if isinstance(node, Aggregate) and (rows := table_rows(node.input)) is not None:
             push_reduction(plan, node, rows)
@@ -165,6 +170,10 @@ def aggregate_before_joins(plan: QueryPlan) -> None:
     """Let a table return partial aggregates if it is joined only by tags and attributes.
 
     The join then repeats or drops each of them just as it would all the rows that it stands for.
+
+    Each alarm is joined with one sum of its meter, not with every reading:
+
+        SELECT code, sum(kw) FROM alarms JOIN readings USING (meter) GROUP BY code
     """
     for node in plan.top_down():
         if not isinstance(node, Aggregate) or table_rows(node.input) is not None:
@@ -220,6 +229,10 @@ def count_values(plan: QueryPlan) -> None:
     """Let the data groups count each value of a percentile whose groups are not divided by a tag or attribute.
 
     Sensors have a limited resolution, so a large group repeats its values. If it does not, the fragment is declined.
+
+    The coordinator receives the distinct values with their counts:
+
+        SELECT median(kw) FROM readings
     """
     for node in plan.top_down():
         if not isinstance(node, Aggregate) or node.step is not AggregateStep.ALL:

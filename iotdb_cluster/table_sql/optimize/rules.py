@@ -1,6 +1,9 @@
 """The optimizer: its rules, in the order in which they run.
 
 A rule changes a plan in place and must preserve its result. Every subset of the rules gives a valid plan.
+
+Each rule's docstring ends with a query that it improves, which tests/table_sql/test_rules.py runs. The queries read a
+large table `readings (site TAG, meter TAG, kw DOUBLE)` and a small one, `alarms (meter TAG, code INT32)`.
 """
 
 from __future__ import annotations

@@ -46,7 +46,12 @@ class _Comparison(NamedTuple):
 
 
 def probe_small_sides(plan: QueryPlan) -> None:
-    """Bound the times and devices of each scan by the values with which they are compared, where those come first."""
+    """Bound the times and devices of each scan by the values with which they are compared, where those come first.
+
+    The alarms are read first, and then only the readings of their meters:
+
+        SELECT kw FROM readings WHERE meter IN (SELECT meter FROM alarms WHERE code > 1)
+    """
     reached = (
         (comparison, scan, name)
         for comparison in _comparisons(plan)

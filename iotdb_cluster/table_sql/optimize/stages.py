@@ -43,7 +43,12 @@ class _Key(NamedTuple):
 
 
 def run_by_devices(plan: QueryPlan) -> None:
-    """Make a stage of each largest subtree whose sorts and joins stay within the devices that share some labels."""
+    """Make a stage of each largest subtree whose sorts and joins stay within the devices that share some labels.
+
+    A large table is sorted a few meters at a time, which needs less memory:
+
+        SELECT meter, time, rank() OVER (PARTITION BY meter ORDER BY kw) FROM readings
+    """
     nodes = list(subtree(plan.root))
     if not any(_sorts(node) or isinstance(node, Join) for node in nodes):
         return

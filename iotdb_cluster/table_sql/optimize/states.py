@@ -23,7 +23,12 @@ FILTERED_WINDOW_SECONDS_MIN = 3_600  # a filter by shorter windows is applied to
 
 
 def aggregate_from_states(plan: QueryPlan) -> None:
-    """Make a scan return aggregation states or latest values, which need few or no rows, if they suffice."""
+    """Make a scan return aggregation states or latest values, which need few or no rows, if they suffice.
+
+    The stored sums and counts can answer this query:
+
+        SELECT site, avg(kw) FROM readings GROUP BY site
+    """
     for node in plan.top_down():
         if isinstance(node, Aggregate) and (rows := table_rows(node.input)) is not None:
             (_filter_states if rows.scan.filters else push_states)(plan, node, rows)

@@ -46,7 +46,12 @@ class _NoTallyError(Exception):
 
 
 def tally_similar_rows(plan: QueryPlan) -> None:
-    """Give a grouped fragment a second query over classes of rows, if it only counts, adds and finds extremes."""
+    """Give a grouped fragment a second query over classes of rows, if it only counts, adds and finds extremes.
+
+    DuckDB gets one weighted row for each outcome of the comparison, instead of all rows:
+
+        SELECT kw > 5, count(*), sum(kw) FROM readings GROUP BY 1
+    """
     for node in plan.top_down():
         if not isinstance(node, Aggregate) or node.step is not AggregateStep.MERGE:
             continue

@@ -19,7 +19,12 @@ EXACT_BOUNDS_MAX = tunable(8, tests=(1,))  # in one query; each runs a small que
 
 
 def resolve_time_bounds(plan: QueryPlan) -> None:
-    """Replace a comparison of a table's time with a single value by an exact probe, so that no condition remains."""
+    """Replace a comparison of a table's time with a single value by an exact probe, so that no condition remains.
+
+    The subquery runs first, and stored summaries can then give the mean of its time range:
+
+        SELECT avg(kw) FROM readings WHERE time > (SELECT max(time) FROM alarms)
+    """
     if not plan.fallbacks.resolves_bounds:
         return
     changed = set()
