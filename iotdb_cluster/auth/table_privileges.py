@@ -14,7 +14,7 @@ class TablePrivilege(StrEnum):
     DROP = "DROP"
     ALTER = "ALTER"
     SELECT = "SELECT"
-    INSERT = "INSERT"  # also allows UPDATE
+    INSERT = "INSERT"  # also allows UPDATE of attributes and, with SELECT or DELETE, of fields
     DELETE = "DELETE"
 
 

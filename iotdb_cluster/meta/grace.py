@@ -49,20 +49,16 @@ class ClockHold(NamedTuple):
 
 
 class ExpiryGrace:
-    """The TTL changes and clock steps that hide points, but may not erase them yet.
-
-    `trusted_ms` is the time of the last `advance`, without the steps in `steps`; None while nothing depends on it.
-    `sequence` changes with it. The dictionaries are by database id. `erased` has the points that expiry may have
-    erased, as in `TtlPolicy.at`. `revealed` has the log index at which a tree database's points last reappeared.
-    """
+    """The TTL changes and clock steps that hide points, but may not erase them yet."""
 
     def __init__(self) -> None:
-        self.sequence = 0
+        self.sequence = 0  # changes with `trusted_ms`
+        # The time of the last `advance`, without the clock's `steps`. It is None while nothing depends on it.
         self.trusted_ms: int | None = None
         self.steps: list[ClockHold] = []
-        self.holds: dict[int, list[TtlHold]] = {}
-        self.erased: dict[int, TtlPolicy] = {}
-        self.revealed: dict[int, int] = {}
+        self.holds: dict[int, list[TtlHold]] = {}  # by database id, like the next two
+        self.erased: dict[int, TtlPolicy] = {}  # the points that expiry may have erased, as in `TtlPolicy.at`
+        self.revealed: dict[int, int] = {}  # the log index at which a tree database's points last reappeared
         self._rule_hold: TtlHold | None = None  # the last change to a rule that future databases inherit
         self._upgraded: list[int] = []  # databases whose earlier erasures are unknown
 

@@ -86,10 +86,7 @@ class ReadIndex:
 
 
 class RaftCore:
-    """The Raft state of one replica, shared by all roles.
-
-    `messages` may be sent at once, `after_append` only when everything appended before is durable.
-    """
+    """The Raft state of one replica, shared by all roles."""
 
     __slots__ = (
         "after_append",
@@ -126,29 +123,29 @@ class RaftCore:
         self.config = config
         self.id = config.id
         self.log = RaftLog(config.log, config.committed_bytes_per_ready_max, config.committed_entries_per_ready_max)
-        self.term = 0
-        self.vote = NO_NODE
+        self.term = 0  # never decreases
+        self.vote = NO_NODE  # in this term; it must be durable before the candidate learns of it
         self.role = Role.FOLLOWER
-        self.leader = NO_NODE
+        self.leader = NO_NODE  # of this term, if it is known
         self.transferee = NO_NODE  # the member to which leadership is being transferred
         self.transfer_started = False  # a transfer has begun in this term
         self.promised_ticks = config.initial_promise_ticks  # ticks for which it refuses votes, in any term or role
-        self.messages: list[Message] = []
-        self.after_append: list[Message] = []
+        self.messages: list[Message] = []  # may be sent at once
+        self.after_append: list[Message] = []  # may be sent only when everything appended before is durable
         self.read_states: list[ReadState] = []
         self.read_index = ReadIndex()
         self.awaits_entries: set[int] = set()  # members whose next entries are being read from the disk
         self.pending_reads: list[Message] = []  # came before the first commit of the leader's term
         self.pending_conf_index = 0  # index of the newest configuration entry that may be unapplied
         self.restored_index = config.configured  # the configuration includes changes up to this index
-        self.uncommitted_bytes = 0
-        self.election_elapsed = 0
-        self.heartbeat_elapsed = 0
-        self.election_timeout = 0
+        self.uncommitted_bytes = 0  # payload that this leader has appended and not yet applied; it limits proposals
+        self.election_elapsed = 0  # ticks since the leader was heard; on the leader, since it checked its quorum
+        self.heartbeat_elapsed = 0  # ticks since this leader's last heartbeat
+        self.election_timeout = 0  # the `election_elapsed` at which it campaigns; drawn at random to avoid ties
         self.delay_ticks = 0  # how long it takes to collect votes; `config.election_tick` includes twice that
-        self.votes: dict[int, bool] = {}
+        self.votes: dict[int, bool] = {}  # the first response of each voter in the current campaign
         self.configuration = Configuration()
-        self.progress: dict[int, Progress] = {}
+        self.progress: dict[int, Progress] = {}  # by member, including this replica
         self.other_ids: tuple[int, ...] = ()  # the keys of `progress` without this replica
         hard, state = config.log.initial_state()
         self._set_members(restore(state, self._new_member))

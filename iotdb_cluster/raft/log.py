@@ -54,18 +54,19 @@ class RaftLog:
     def __init__(self, view: LogView, applying_bytes_max: int, applying_entries_max: int) -> None:
         self.view = view
         self.offset = self.offset_in_progress = view.last_index() + 1
+        # The tail, as three lists of equal length.
         self._terms: list[int] = []
         self._kinds: list[int] = []
         self._data: list[bytes] = []
         self._fast_index = self._fast_term = 0  # index and term of the last entry, if it came by the fast path
         self._fast: dict[int, Entries] = {}  # such entries by index, until they are applied or others are appended
         self.snapshot: RaftSnapshot | None = None  # received, not installed yet
-        self.snapshot_in_progress = False
+        self.snapshot_in_progress = False  # `snapshot` was handed out, and must not be handed out again
         self.committed = self.applying = self.applied = view.first_index() - 1
         self.applying_bytes_max = applying_bytes_max
         self.applying_entries_max = applying_entries_max  # in one run
-        self.applying_bytes = 0
-        self.applying_paused = False
+        self.applying_bytes = 0  # of the entries after `applied`, up to `applying`
+        self.applying_paused = False  # a limit was reached, so no entries are handed out until some are applied
         self.reading = False  # the next entries to apply are being read from the disk
 
     # --- first and last entry ---------------------------------------------------------------------------------------

@@ -150,7 +150,10 @@ def _decode_v2(head: Any, buffers: list[memoryview]) -> DecodedSchema:
         set_of,
         labels_of,
         (
-            {intern(item[0]): interned_declaration(*item[1:]) for item in _SET.decode(line)}
+            {
+                intern(name): interned_declaration(data_type, encoding, compressor, alias, properties)
+                for name, data_type, encoding, compressor, alias, properties in _SET.decode(line)
+            }
             for line in sets.splitlines()
         ),
         map(_decode_labels, labels.splitlines()),

@@ -49,12 +49,15 @@ _COUNT = struct.Struct(">I")
 _APPEND = struct.Struct(">IIQQQQQQI")
 _ACK = struct.Struct(">IIQQQQ")
 _NORMAL = EntryType.NORMAL
-_TERM = itemgetter(4)  # the term of an AppendRow or AckRow
 
 # group, generation, target replica, leader's replica, term, log term, index, commit, bytes of the payload
 AppendRow: TypeAlias = tuple[int, int, int, int, int, int, int, int, int]
 # group, generation, target replica, acknowledging replica, term, index
 AckRow: TypeAlias = tuple[int, int, int, int, int, int]
+# The positions of fields in both. They are plain tuples because each replicated write creates several.
+_GROUP, _GENERATION, TARGET_REPLICA, _SOURCE_REPLICA = range(4)
+_TERM = itemgetter(4)
+_PAYLOAD_BYTES = 8  # only in an AppendRow
 
 
 class Deferral:
@@ -152,7 +155,7 @@ class Appends:
         if begin > len(data):
             raise CorruptData(f"a message of {entries} single entries has {len(data)} bytes")
         rows = list(_APPEND.iter_unpack(data[_COUNT.size : begin]))
-        ends = list(accumulate([row[8] for row in rows], initial=begin))
+        ends = list(accumulate([row[_PAYLOAD_BYTES] for row in rows], initial=begin))
         if ends[-1] != len(data) or not all(map(_TERM, rows)):
             raise CorruptData(f"{entries} single entries of {len(data)} bytes end at {ends[-1]}, or one has no term")
         return cls(rows, [bytes(data[a:b]) for a, b in pairwise(ends)])
@@ -362,12 +365,12 @@ class FastPath:
 
         Returns None if the target replica is not on this node or the source replica is not on `node`.
         """
-        group = self._groups.get(row[0])
+        group = self._groups.get(row[_GROUP])
         if (
             group is None
-            or group.replica != row[2]
-            or group.generation != row[1]
-            or not self.is_replica_on_node(group, row[3], node)
+            or group.replica != row[TARGET_REPLICA]
+            or group.generation != row[_GENERATION]
+            or not self.is_replica_on_node(group, row[_SOURCE_REPLICA], node)
         ):
             return None
         if group.ticked != self._timers.ticks:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from enum import Enum
 from typing import NamedTuple, TypeAlias
 
-from iotdb_cluster.cluster.multiraft.fast_path import AckRow, Acks, AppendRow, Appends
+from iotdb_cluster.cluster.multiraft.fast_path import TARGET_REPLICA, AckRow, Acks, AppendRow, Appends
 from iotdb_cluster.cluster.multiraft.group import RaftGroup
 from iotdb_cluster.cluster.multiraft.heartbeats import (
     CoalescedHeartbeat,
@@ -157,7 +157,7 @@ class PeerOutbox:
         _add(self._parts.setdefault((node, channel), [self._header]), message)
 
     def _add_entries(self, node: int, channel: Channel, pending: _PendingRows) -> None:
-        members = [(group, row[2]) for group, row in zip(pending.groups, pending.rows, strict=True)]
+        members = [(group, row[TARGET_REPLICA]) for group, row in zip(pending.groups, pending.rows, strict=True)]
         self._entries.setdefault((node, channel), []).extend(members)
         pieces = Appends(pending.rows, pending.payloads).parts()
         header = _MESSAGE.pack(_KIND_NUMBERS[Appends], 0, 0, sum(map(len, pieces)))

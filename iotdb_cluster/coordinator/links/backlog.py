@@ -60,22 +60,23 @@ class TableBacklog:
         self._link_progress = link_progress
         self.declared = declared
         self.progress = link_progress.table(declared.table.id)
+        # Work stays in these four until it is done, because a claim is reduced to what `outstanding` finds in them.
         self._changed = SliceQueue()
-        self._history = SliceQueue()
+        self._history = SliceQueue()  # times whose comparison only adds what the center lacks
         self._removal = Removal(node, connection, comparer, declared, self.progress, self._source_removals)
         self._overwrites = Overwrites(node, comparer, declared)
         # An earlier connection may have released attributes before the center had their devices.
         self._attributes = _UNKNOWN_ATTRIBUTES
-        self._compared_attributes = TableChanges()
-        self._attribute_slices = SliceQueue()
-        self._attributes_began_ms = 0.0
-        self._attributes_due_ms = 0.0
-        self._early_attributes_ms = 0.0
-        self._were_attributes_equal = True
-        self._may_have_new_devices = False
-        self._unproven_claims = 0
-        self._steps = 0
-        self._failures = 0
+        self._compared_attributes = TableChanges()  # taken from `_attributes`, and claimed until the comparison ends
+        self._attribute_slices = SliceQueue()  # what remains of that comparison
+        self._attributes_began_ms = 0.0  # its start; this and the other times are monotonic
+        self._attributes_due_ms = 0.0  # the earliest start of the next one
+        self._early_attributes_ms = 0.0  # the same while rows remain to be compared
+        self._were_attributes_equal = True  # in all slices of the latest comparison
+        self._may_have_new_devices = False  # rows were written since a comparison found unequal attributes
+        self._unproven_claims = 0  # the next claims whose rows must be compared even if they were buffered
+        self._steps = 0  # choices between kinds of work, counted so that the less urgent ones get turns
+        self._failures = 0  # in a row
         self.retry_ms = 0.0
 
     def _source_removals(self) -> list[Removal]:

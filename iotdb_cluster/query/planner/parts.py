@@ -1,4 +1,4 @@
-"""Plans results that consist of consecutive *parts*: one per device, or one per combination of tag values.
+"""Plans results that consist of consecutive *result parts*: one per device, or one per combination of tag values.
 
 A part reads its own series. Result columns for which it has no series are null in its rows.
 """

@@ -38,8 +38,9 @@ def encode_directory(
     `names` is the result of `encode_names`. `devices` and `counts` are the device number and the row count of each
     entry. Group i has `sizes[i]` entries.
     """
-    section = bytearray(names[0])
-    name_count = layout.DIRECTORY_NAMES.unpack_from(names[1])[1]
+    name_blocks, names_record = names
+    section = bytearray(name_blocks)
+    _, name_count, _ = layout.DIRECTORY_NAMES.unpack_from(names_record)
     bounds = offsets_of(np.array(sizes, np.int64))
     firsts, lasts = devices[bounds[:-1]], devices[bounds[1:] - 1]
     is_regular = np.minimum.reduceat(counts, bounds[:-1]) == np.maximum.reduceat(counts, bounds[:-1])
@@ -48,7 +49,7 @@ def encode_directory(
         groups = np.arange(len(sizes)).repeat(sizes)
         arrays[1:] = groups * name_count + devices, np.sort(devices * len(sizes) + groups)
     records = map(layout.DIRECTORY_GROUP.pack, firsts.tolist(), lasts.tolist(), is_regular.tolist())
-    index = b"".join([names[1], *records, *(append_integers(section, values) for values in arrays)])
+    index = b"".join([names_record, *records, *(append_integers(section, values) for values in arrays)])
     return bytes(section), index
 
 

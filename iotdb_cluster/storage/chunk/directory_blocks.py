@@ -24,8 +24,22 @@ SEPARATE_READS_MAX = tunable(2, tests=(0, 1_000))  # per block; more values are 
 COMPRESSION_LEVEL = 0  # higher levels gain little on blocks this small
 ENTRY_BYTES = 400  # memory of a cache entry besides its content
 
-BlockRecord = tuple[int, ...]  # the fields of `layout.DIRECTORY_BLOCK`
 CorruptionHandler = Callable[[CorruptData], None]
+
+
+class BlockRecord(NamedTuple):
+    """The place and encoding of a block, stored as `layout.DIRECTORY_BLOCK`."""
+
+    offset: int  # from the start of the directory
+    length: int  # of the stored bytes, which `crc` covers
+    crc: int
+    plain_length: int
+    codec: int
+
+    @classmethod
+    def at(cls, records: bytes, number: int) -> BlockRecord:
+        """Parse one of several consecutive records."""
+        return cls._make(layout.DIRECTORY_BLOCK.unpack_from(records, number * layout.DIRECTORY_BLOCK.size))
 
 
 def append_block(section: bytearray, plain: bytes) -> bytes:
@@ -48,13 +62,13 @@ class BlockReader(NamedTuple):
     on_corruption: CorruptionHandler | None
 
     def read(self, record: BlockRecord) -> bytes:
-        offset, length, crc, size, codec = record
+        offset, length, crc, plain_length, codec = record
         try:
             if isinstance(self.section, bytes):
                 data = self.section[offset : offset + length]
             else:
                 data = self.pages.read(self.section + offset, length, crc, "the device directory")
-            return decode_bytes(codec, CODEC_VERSION, data, size)
+            return decode_bytes(codec, CODEC_VERSION, data, plain_length)
         except CorruptData as error:
             self._report(error)
             raise
@@ -128,7 +142,7 @@ class AscendingIntegers(NamedTuple):
         def load() -> tuple[Array, int]:
             interruption_point()
             count = min(self.block_length, self.length - number * self.block_length) - 1
-            data = reader.read(layout.DIRECTORY_BLOCK.unpack_from(self.records, number * layout.DIRECTORY_BLOCK.size))
+            data = reader.read(BlockRecord.at(self.records, number))
             width = next((width for width in (1, 2, 4, 8) if width * count == len(data)), None)
             if width is None or np.count_nonzero(steps := np.frombuffer(data, f"<u{width}")) < count:
                 raise reader.corruption(f"has an invalid block of {self.name}")

@@ -52,9 +52,7 @@ class NamesRecord(NamedTuple):
     @classmethod
     def parse(cls, fields: FieldReader) -> NamesRecord:
         digest, length, block_length = layout.DIRECTORY_NAMES.unpack(fields.take(layout.DIRECTORY_NAMES.size))
-        return cls(
-            digest, length, block_length, layout.DIRECTORY_BLOCK.unpack(fields.take(layout.DIRECTORY_BLOCK.size))
-        )
+        return cls(digest, length, block_length, BlockRecord.at(fields.take(layout.DIRECTORY_BLOCK.size), 0))
 
 
 class _BlockTable(NamedTuple):
@@ -105,8 +103,7 @@ class StoredNames(BlockedNames):
 
     def lines(self, number: int) -> bytes:
         """Return the names of a block in the encoding of `to_lines`."""
-        offset = number * layout.DIRECTORY_BLOCK.size
-        return self._reader.read(layout.DIRECTORY_BLOCK.unpack_from(self._table.records, offset))
+        return self._reader.read(BlockRecord.at(self._table.records, number))
 
     def lines_of_range(self, begin: int, end: int) -> Iterator[bytes]:
         """Yield the lines of the names `begin:end` in pieces."""

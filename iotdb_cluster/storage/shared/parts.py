@@ -2,7 +2,7 @@
 
 Sparse data has a few rows per device and week, so a file for each shard would cost more than its content. A shared file
 is an ordinary chunk file with the rows of several shards of one database. Their time ranges are disjoint, so a shard's
-data in the file, its *part*, is identified by its first and last timestamp.
+data in the file, its *file part*, is identified by its first and last timestamp.
 """
 
 from __future__ import annotations

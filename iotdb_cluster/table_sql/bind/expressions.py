@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Protocol
 from sqlglot import exp
 
 from iotdb_cluster.runtime.cancellation import interruption_point
-from iotdb_cluster.table_sql.bind.arrays.expansion import RowSet
+from iotdb_cluster.table_sql.bind.arrays.expansion import SetCall
 from iotdb_cluster.table_sql.bind.constants import literal_of, literal_value
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
 from iotdb_cluster.table_sql.bind.listed_types import translate_over_views
@@ -109,7 +109,7 @@ class SelectState:
     group_columns: dict[Sql, AddedColumn] = field(default_factory=dict)
     window_calls: dict[Sql | RowPick, tuple[SqlValue, WindowColumn]] = field(default_factory=dict)
     subqueries: dict[Hashable, BoundSubquery] = field(default_factory=dict)  # so that equal subqueries get equal SQL
-    row_sets: dict[Hashable, RowSet] = field(default_factory=dict)  # the set-returning calls of the select list
+    row_sets: dict[Hashable, SetCall] = field(default_factory=dict)  # the set-returning calls of the select list
     numeric_keys: set[Sql] = field(default_factory=set)  # the SQL of the computed numerics in GROUP BY
     has_window: bool = False
 

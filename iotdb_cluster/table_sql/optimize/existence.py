@@ -12,7 +12,7 @@ from iotdb_cluster.table_sql.plan.nodes import Filter, Join, JoinKind, PlanNode,
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.table_sql.plan.scans import AllRows, ScanPlan
 from iotdb_cluster.table_sql.plan.subqueries import Subquery
-from iotdb_cluster.table_sql.plan.table_rows import TableRows
+from iotdb_cluster.table_sql.plan.table_rows import FilteredScan
 
 
 def decide_existence_by_end_rows(plan: QueryPlan) -> None:
@@ -40,7 +40,7 @@ def _reduce_subquery(plan: QueryPlan, node: Filter, condition: Condition) -> Non
     if not isinstance(root, Select) or root.order or root.is_distinct or root.offset or root.limit == 0:
         return
     if isinstance(matches := root.input, Filter) and (inner := _unfiltered_scan(matches.input)) is not None:
-        rows = TableRows(inner, matches.conditions)
+        rows = FilteredScan(inner, matches.conditions)
         if (newest := _deciding_end(rows)) is not None:
             root.limit = None
             matches.input = _end_rows(plan, inner, newest)
@@ -54,7 +54,7 @@ def _reduce_anti_join(plan: QueryPlan, join: Join, condition: Condition) -> None
     compared = {name for each in join.conditions for name in each.present_columns if name in inner.columns}
     if condition.null_test not in [(name, True) for name in (inner.time, *compared)]:
         return
-    rows = TableRows(inner, join.conditions)
+    rows = FilteredScan(inner, join.conditions)
     if (newest := _deciding_end(rows)) is not None:
         join.right = _end_rows(plan, inner, newest)
         join.left = _without_superseded_rows(plan, join.left, rows, newest)
@@ -66,7 +66,7 @@ def _unfiltered_scan(node: PlanNode) -> ScanPlan | None:
     return None
 
 
-def _deciding_end(rows: TableRows) -> bool | None:
+def _deciding_end(rows: FilteredScan) -> bool | None:
     """Return True if a device's last row matches whenever any does, False if its first does, and otherwise None."""
     sides: set[str] = set()
     for condition in rows.remaining:
@@ -81,10 +81,10 @@ def _deciding_end(rows: TableRows) -> bool | None:
 
 def _end_rows(plan: QueryPlan, scan: ScanPlan, newest: bool) -> PlanNode:
     """Make a scan return only the last or first row of each device, and return the node that has these rows."""
-    return read_end_row(plan, TableRead(scan), TableRows(scan, ()), newest=newest)
+    return read_end_row(plan, TableRead(scan), FilteredScan(scan, ()), newest=newest)
 
 
-def _without_superseded_rows(plan: QueryPlan, node: PlanNode, matches: TableRows, newest: bool) -> PlanNode:
+def _without_superseded_rows(plan: QueryPlan, node: PlanNode, matches: FilteredScan, newest: bool) -> PlanNode:
     """Reduce a table to its end rows, if every other row is matched by the end row of its own device."""
     inner = matches.scan
     outer = _unfiltered_scan(node)

@@ -24,7 +24,7 @@ from iotdb_cluster.table_sql.plan.scans import (
     TopRows,
     WindowStates,
 )
-from iotdb_cluster.table_sql.plan.table_rows import TableRows, first_varying_key, table_rows
+from iotdb_cluster.table_sql.plan.table_rows import FilteredScan, first_varying_key, table_rows
 from iotdb_cluster.tables.scans.fragments import TIME
 
 TOP_ROWS_MAX = tunable(10_000, tests=(3,))  # a larger LIMIT is not applied by fragments, which cannot spill
@@ -69,7 +69,7 @@ def _repeated_rows(node: PlanNode) -> PlanNode:
             return node
 
 
-def _limit_rows(plan: QueryPlan, node: Select, order: Sequence[OrderTerm], rows: TableRows, count: int) -> None:
+def _limit_rows(plan: QueryPlan, node: Select, order: Sequence[OrderTerm], rows: FilteredScan, count: int) -> None:
     scan = rows.scan
     key = first_varying_key(order, scan.is_per_device)
     if key is not None and not scan.is_time(key.name):

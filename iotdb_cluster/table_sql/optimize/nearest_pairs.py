@@ -27,7 +27,7 @@ from iotdb_cluster.table_sql.plan.nodes import (
 from iotdb_cluster.table_sql.plan.passages import matched_sides, source_column
 from iotdb_cluster.table_sql.plan.query import Lookup, QueryPlan
 from iotdb_cluster.table_sql.plan.scans import ROWS_EACH_MAX, AllRows, EndRows, NearestRows
-from iotdb_cluster.table_sql.plan.table_rows import TableRows, first_varying_key, joined_parts, table_rows
+from iotdb_cluster.table_sql.plan.table_rows import FilteredScan, first_varying_key, joined_parts, table_rows
 from iotdb_cluster.tables.catalog import Category, TableColumn
 
 _COMPUTED = TableColumn("", ClientType.STRING, Category.FIELD)
@@ -72,7 +72,7 @@ def _reduce_joined_tables(plan: QueryPlan, node: UnaryNode, ranks: Mapping[Windo
     parts = list(joined_parts(node.input))
     scans = (part.scan for part in parts if isinstance(part, TableRead) and isinstance(part.scan.form, AllRows))
     for scan in scans:
-        rows = TableRows(scan, (), frozenset(defined_columns(node.input) - scan.columns.keys()))
+        rows = FilteredScan(scan, (), frozenset(defined_columns(node.input) - scan.columns.keys()))
         choice = _choice(plan, node, ranks, rows)
         if choice is None or len(choice.fields) > 1 or choice.rows > ROWS_EACH_MAX:
             continue
@@ -102,13 +102,13 @@ def _reduce_branch(plan: QueryPlan, node: UnaryNode, ranks: Mapping[Window, int]
     renamed = scan.changed(columns=columns)
     if not any(map(renamed.is_time, columns)):
         return
-    choice = _choice(plan, node, ranks, TableRows(renamed, (), per_device))
+    choice = _choice(plan, node, ranks, FilteredScan(renamed, (), per_device))
     if choice is None or choice.rows > ROWS_EACH_MAX or (choice.fields and _COMPUTED in columns.values()):
         return
     scan.form = _end_rows(plan, choice)
 
 
-def _choice(plan: QueryPlan, node: UnaryNode, ranks: Mapping[Window, int], rows: TableRows) -> _Choice | None:
+def _choice(plan: QueryPlan, node: UnaryNode, ranks: Mapping[Window, int], rows: FilteredScan) -> _Choice | None:
     """Return the rows of a table that decide a node's result, or None if all may."""
     if isinstance(node, Aggregate):
         return _of_aggregate(plan, node, rows)
@@ -131,12 +131,12 @@ def _end_rows(plan: QueryPlan, choice: _Choice) -> EndRows | NearestRows:
     return NearestRows(fallback, [end], choice.newest, are_all=True, finds_values=bool(choice.fields))
 
 
-def _of_order(rows: TableRows, order: Sequence[OrderTerm], count: int) -> _Choice | None:
+def _of_order(rows: FilteredScan, order: Sequence[OrderTerm], count: int) -> _Choice | None:
     key = first_varying_key(order, lambda sql: not rows.varies_within_devices(sql))
     return _Choice(key.descending, count) if key is not None and rows.scan.is_time(key.name) else None
 
 
-def _of_aggregate(plan: QueryPlan, node: Aggregate, rows: TableRows) -> _Choice | None:
+def _of_aggregate(plan: QueryPlan, node: Aggregate, rows: FilteredScan) -> _Choice | None:
     if node.step is not AggregateStep.ALL or any(rows.varies_within_devices(key.sql) for key in node.keys.values()):
         return None
     ends = ends_read(plan, node, rows)
@@ -145,7 +145,7 @@ def _of_aggregate(plan: QueryPlan, node: Aggregate, rows: TableRows) -> _Choice 
     return _Choice("last" in ends, 1, fields) if len(ends) == 1 else None
 
 
-def _time_comparisons(plan: QueryPlan, parts: Sequence[PlanNode], rows: TableRows) -> list[str] | None:
+def _time_comparisons(plan: QueryPlan, parts: Sequence[PlanNode], rows: FilteredScan) -> list[str] | None:
     """Return the symbols with which conditions compare a table's time, or None if anything else reads its rows."""
     time = rows.scan.time
     symbols = []

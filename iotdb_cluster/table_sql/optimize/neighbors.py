@@ -29,7 +29,7 @@ from iotdb_cluster.table_sql.plan.nodes import (
 )
 from iotdb_cluster.table_sql.plan.query import Probe, QueryPlan
 from iotdb_cluster.table_sql.plan.scans import FRAGMENT_CHARS_MAX, AllRows, RowsWithNeighbors, ScanPlan
-from iotdb_cluster.table_sql.plan.table_rows import TableRows
+from iotdb_cluster.table_sql.plan.table_rows import FilteredScan
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.scans.fragments import NeighborColumn, NeighborFunction
 
@@ -58,7 +58,7 @@ def _push_aggregate(plan: QueryPlan, node: Aggregate) -> None:
     source = _inline_chain(plan, node)
     calls = [_inline_call(plan, source, node, call) for call in node.calls]
     key_sql = {name: source.inline(sql) for name, sql in node.key_sql.items()}
-    push_rewritten(plan, node, TableRows(source.scan, ()), key_sql, calls)
+    push_rewritten(plan, node, FilteredScan(source.scan, ()), key_sql, calls)
     if node.step is AggregateStep.MERGE:
         _drop_probes_below(plan, node, source.scan)
 

@@ -28,7 +28,7 @@ from iotdb_cluster.table_sql.plan.nodes import Aggregate, AggregateStep, TableRe
 from iotdb_cluster.table_sql.plan.passages import source_column
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.table_sql.plan.scans import FRAGMENT_CHARS_MAX, Reduction
-from iotdb_cluster.table_sql.plan.table_rows import TableRows, joined_parts, table_rows
+from iotdb_cluster.table_sql.plan.table_rows import FilteredScan, joined_parts, table_rows
 
 PARTIAL_COLUMNS_MAX = tunable(256, tests=(2,))
 ORDINARY_MICROS_MAX = 6 * 10**16  # about 1,900 years before or after 1970
@@ -48,7 +48,7 @@ def aggregate_in_fragments(plan: QueryPlan) -> None:
                 node.input = TableRead(rows.scan)
 
 
-def push_reduction(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
+def push_reduction(plan: QueryPlan, node: Aggregate, rows: FilteredScan) -> None:
     """Move the `remaining` conditions and a part of an aggregation into a fragment, if possible."""
     scan = rows.scan
     if node.step is not AggregateStep.ALL or node.windows or scan.name in plan.fallbacks.unreduced:
@@ -77,7 +77,7 @@ def push_reduction(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
     node.step = AggregateStep.MERGE
 
 
-def _split_key(plan: QueryPlan, rows: TableRows, splitter: _Splitter, key: SqlValue, written: Sql) -> Sql:
+def _split_key(plan: QueryPlan, rows: FilteredScan, splitter: _Splitter, key: SqlValue, written: Sql) -> Sql:
     """Group a fragment's rows by a key, which the query has `written` so, and return its SQL over the results."""
     if rows.is_per_device(key.sql):
         return key.sql
@@ -91,7 +91,7 @@ def _split_key(plan: QueryPlan, rows: TableRows, splitter: _Splitter, key: SqlVa
 
 
 def push_rewritten(
-    plan: QueryPlan, node: Aggregate, rows: TableRows, key_sql: Mapping[str, Sql], calls: Sequence[SqlAggregate]
+    plan: QueryPlan, node: Aggregate, rows: FilteredScan, key_sql: Mapping[str, Sql], calls: Sequence[SqlAggregate]
 ) -> None:
     """Split an aggregation, if possible, given equivalent keys and calls that read only the columns of a table."""
     rewritten = Aggregate(TableRead(rows.scan), node.keys, node.sets, calls)
@@ -179,7 +179,7 @@ def aggregate_before_joins(plan: QueryPlan) -> None:
         if not isinstance(node, Aggregate) or table_rows(node.input) is not None:
             continue
         for read in (part for part in joined_parts(node.input) if isinstance(part, TableRead) and part.scan.is_stored):
-            rows = TableRows(read.scan, (), frozenset(defined_columns(node.input) - read.scan.columns.keys()))
+            rows = FilteredScan(read.scan, (), frozenset(defined_columns(node.input) - read.scan.columns.keys()))
             expressions = (sql for below in plan.subqueries.walk(node.input) for sql in below.expressions())
             is_padded = source_column(node.input, read.scan.time) is None
             if is_padded and not _skips_padding(node, rows):
@@ -192,7 +192,7 @@ def aggregate_before_joins(plan: QueryPlan) -> None:
                 break
 
 
-def _reads_plain_columns(plan: QueryPlan, node: Aggregate, rows: TableRows) -> bool:
+def _reads_plain_columns(plan: QueryPlan, node: Aggregate, rows: FilteredScan) -> bool:
     """Return whether a fragment would compute nothing that could fail for a row that the join drops."""
     scan = rows.scan
     # Computing the window of an extreme time overflows.
@@ -207,13 +207,13 @@ def _reads_plain_columns(plan: QueryPlan, node: Aggregate, rows: TableRows) -> b
     )
 
 
-def _is_float_arithmetic(value: SqlValue, rows: TableRows) -> bool:
+def _is_float_arithmetic(value: SqlValue, rows: FilteredScan) -> bool:
     """Return whether a value is plain arithmetic on a table's DOUBLE fields, which gives infinity instead of errors."""
     doubles = {name for name, column in rows.scan.columns.items() if column.type is DOUBLE}
     return value.type is DOUBLE and value.is_repeatable and not value.sql.is_volatile and value.sql.reads_only(doubles)
 
 
-def _skips_padding(node: Aggregate, rows: TableRows) -> bool:
+def _skips_padding(node: Aggregate, rows: FilteredScan) -> bool:
     """Return whether the aggregates ignore a row that an outer join adds with nulls in place of the table's columns."""
     return all(
         ignores_repeats(call, rows)

@@ -16,7 +16,7 @@ from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import Aggregate, AggregateStep, Compute, Filter, PlanNode, TableRead
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.table_sql.plan.scans import LatestValues, ScanPlan, StateColumns, WindowStates
-from iotdb_cluster.table_sql.plan.table_rows import TableRows, table_rows
+from iotdb_cluster.table_sql.plan.table_rows import FilteredScan, table_rows
 from iotdb_cluster.tables.catalog import Category
 
 FILTERED_WINDOW_SECONDS_MIN = 3_600  # a filter by shorter windows is applied to the rows
@@ -34,7 +34,7 @@ def aggregate_from_states(plan: QueryPlan) -> None:
             (_filter_states if rows.scan.filters else push_states)(plan, node, rows)
 
 
-def _filter_states(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
+def _filter_states(plan: QueryPlan, node: Aggregate, rows: FilteredScan) -> None:
     """Aggregate from states if the row filters keep or drop whole windows, as a test of the local date does."""
     scan = rows.scan
     filters = scan.filters
@@ -50,7 +50,7 @@ def _filter_states(plan: QueryPlan, node: Aggregate, rows: TableRows) -> None:
         scan.filters = filters
 
 
-def push_states(plan: QueryPlan, node: Aggregate, rows: TableRows, tests: Sequence[Sql] = ()) -> None:
+def push_states(plan: QueryPlan, node: Aggregate, rows: FilteredScan, tests: Sequence[Sql] = ()) -> None:
     """Rewrite an aggregation over rows to one over states, if possible. Labels and the time keep their names.
 
     Like the keys, the `tests` will have the same value for all rows of a state.
@@ -85,7 +85,7 @@ def push_states(plan: QueryPlan, node: Aggregate, rows: TableRows, tests: Sequen
         node.key_sql = {name: label if sql == partials.key else sql for name, sql in node.key_sql.items()}
 
 
-def ends_read(plan: QueryPlan, node: Aggregate, rows: TableRows) -> set[str]:
+def ends_read(plan: QueryPlan, node: Aggregate, rows: FilteredScan) -> set[str]:
     """Return "first", "last" or both if an aggregation depends only on those values of a table, or else nothing."""
     partials = StateColumns(rows.scan.time)
     if node.windows or _States(plan.names, rows, partials, are_merged=True).aggregates(node.calls) is None:
@@ -94,7 +94,7 @@ def ends_read(plan: QueryPlan, node: Aggregate, rows: TableRows) -> set[str]:
     return ends if ends <= {"first", "last"} else set()
 
 
-def _windowed_plan(plan: QueryPlan, rows: TableRows, keys: Sequence[Sql]) -> WindowStates | None:
+def _windowed_plan(plan: QueryPlan, rows: FilteredScan, keys: Sequence[Sql]) -> WindowStates | None:
     """Return a plan with windows within which the keys are constant for each device, or None if there are none."""
     time = rows.scan.time
     bins = plan.time_keys.bins.get(keys[0]) if len(keys) == 1 else None
@@ -104,7 +104,7 @@ def _windowed_plan(plan: QueryPlan, rows: TableRows, keys: Sequence[Sql]) -> Win
     return WindowStates(time, bins=bins) if rows.is_per_device(rest) else None
 
 
-def _scan_forms_groups(node: Aggregate, rows: TableRows, form: StateColumns) -> bool:
+def _scan_forms_groups(node: Aggregate, rows: FilteredScan, form: StateColumns) -> bool:
     """Return whether the scan has one row for each window of each of the query's groups of devices."""
     scan, keys = rows.scan, {key.sql for key in node.keys.values()}
     if not keys or node.has_subtotals or rows.joined or any(ignores_repeats(call, rows) for call in node.calls):
@@ -118,7 +118,7 @@ def _scan_forms_groups(node: Aggregate, rows: TableRows, form: StateColumns) -> 
     return merges_devices and has_plain_keys and not reads_labels and not rows.remaining
 
 
-def read_end_row(plan: QueryPlan, node: PlanNode, rows: TableRows, *, newest: bool) -> PlanNode:
+def read_end_row(plan: QueryPlan, node: PlanNode, rows: FilteredScan, *, newest: bool) -> PlanNode:
     """Make a scan at or anywhere below `node` read only each device's last or first row. Return the node's replacement.
 
     This is possible without a row filter, or with IS NOT NULL on the only field that is read.
@@ -162,11 +162,11 @@ def unmerged_aggregates(plan: QueryPlan, scan: ScanPlan, node: Aggregate) -> dic
     if not isinstance(scan.form, StateColumns):
         return None
     partials = replace(scan.form, fields=dict(scan.form.fields), columns=dict(scan.form.columns))
-    columns = _States(plan.names, TableRows(scan, ()), partials, are_merged=False).aggregates(node.calls)
+    columns = _States(plan.names, FilteredScan(scan, ()), partials, are_merged=False).aggregates(node.calls)
     return columns if partials == scan.form else None
 
 
-def ignores_repeats(aggregate: SqlAggregate, rows: TableRows) -> bool:
+def ignores_repeats(aggregate: SqlAggregate, rows: FilteredScan) -> bool:
     """Return whether an aggregate has the same result over one row per device as over all rows."""
     return (aggregate.call.distinct or aggregate.function.ignores_repeats) and rows.is_per_device(aggregate.sql)
 
@@ -174,7 +174,7 @@ def ignores_repeats(aggregate: SqlAggregate, rows: TableRows) -> bool:
 class _States:
     """The `States` of one scan. Each column that an aggregate requests is added to `partials`."""
 
-    def __init__(self, names: ColumnNames, rows: TableRows, partials: StateColumns, *, are_merged: bool) -> None:
+    def __init__(self, names: ColumnNames, rows: FilteredScan, partials: StateColumns, *, are_merged: bool) -> None:
         self.are_merged = are_merged
         self._names = names
         self._rows = rows

@@ -248,32 +248,32 @@ ScanForm: TypeAlias = SystemRows | RowForm | Reduction | LatestValues | WindowSt
 class ScanPlan:
     """The scan for one table reference. It must apply the time range, `choices`, `device_tests` and `filters` exactly.
 
-    `columns` are by their names in the plan. `choices` are the possible values of tags and attributes, and
-    `device_tests` other conditions on them. A scan that `precedes_range` reads the rows before the time range of an
-    execution, instead of those within it. No rule sets `fragment`, which is generated from the `form` and `filters`.
-
-    The scan may leave out the rows outside the `spans`, which follow from the `range_tests`, and those outside any
-    `events`, which a probe lists.
+    Rules remove those conditions from the rest of the plan. In contrast, `spans`, `events`, `bounds` and `patterns`
+    are hints: the scan may leave out the rows outside them, but need not.
     """
 
-    number: int
+    number: int  # ascends in the order in which the query mentions its tables
     table: Table
-    columns: dict[str, TableColumn]
+    columns: dict[str, TableColumn]  # by their names in the plan
     form: ScanForm
+    # The inclusive time range, which is empty if low > high. See `late` before reading it in a rule.
     low: LateField[int] = LateField(lambda: INT64_MIN)  # noqa: RUF009
     high: LateField[int] = LateField(lambda: INT64_MAX)  # noqa: RUF009
-    range_tests: RangeTests = ()
+    range_tests: RangeTests = ()  # conditions on values that follow from the time, such as its local date
+    # The times that can satisfy the `range_tests`.
     spans: LateField[Intervals] = LateField(lambda: ALL_TIME)  # noqa: RUF009
-    events: EventWindows | None = None
-    precedes_range: bool = False
+    events: EventWindows | None = None  # set while the query runs, from the result of a probe
+    precedes_range: bool = False  # reads the rows before the time range of an execution, instead of those within it
+    # The values that a device may have, by tag or attribute.
     choices: LateField[Mapping[str, frozenset[str]]] = LateField(dict)  # noqa: RUF009
-    device_tests: list[DevicePredicate] = field(default_factory=list)
-    filters: list[Condition] = field(default_factory=list)
+    device_tests: list[DevicePredicate] = field(default_factory=list)  # other conditions on tags and attributes
+    filters: list[Condition] = field(default_factory=list)  # tested for each row
+    # The ranges of numeric fields and the texts of string fields that `filters` imply, with which pages are skipped.
     bounds: dict[str, Late[tuple[float, float]]] = field(default_factory=dict)
     patterns: dict[str, Late[TextPatterns]] = field(default_factory=dict)
     batch_labels: frozenset[str] = frozenset()  # by which a stage may divide the devices, even if nothing reads them
     required_labels: Sequence[str] = ()  # the scan is declined if any is null for one of its devices
-    fragment: Fragment | None = None
+    fragment: Fragment | None = None  # generated last, from `form` and `filters`; no rule sets it
 
     @property
     def name(self) -> str:

@@ -13,7 +13,7 @@ from iotdb_cluster.table_sql.plan.scans import ScanPlan
 
 
 @dataclass(frozen=True, slots=True)
-class TableRows:
+class FilteredScan:
     """The rows of a stored table that pass the conditions of its scan, and those `remaining` for the coordinator.
 
     `joined` are columns of other relations, with which either all or none of a device's rows are paired.
@@ -41,13 +41,13 @@ class TableRows:
         return sql.is_portable and all(self.scan.is_label(name) or name in self.joined for name in sql.columns)
 
 
-def table_rows(node: PlanNode) -> TableRows | None:
+def table_rows(node: PlanNode) -> FilteredScan | None:
     """Return the table and conditions of a node, unless it does more than read and filter a stored table."""
     conditions: list[Condition] = []
     while isinstance(node, Filter):
         conditions = [*node.conditions, *conditions]
         node = node.input
-    return TableRows(node.scan, conditions) if isinstance(node, TableRead) and node.scan.is_stored else None
+    return FilteredScan(node.scan, conditions) if isinstance(node, TableRead) and node.scan.is_stored else None
 
 
 def first_varying_key(order: Sequence[OrderTerm], is_per_device: Callable[[Sql], bool]) -> OrderTerm | None:

@@ -18,7 +18,7 @@ SET_ROWS_MAX = 10_000_000  # rows of one call
 _STRIDES = (65_536, 256, 1)
 
 
-class RowSet(NamedTuple):
+class SetCall(NamedTuple):
     """A call of a set-returning function, whose values become the column `column`.
 
     `size` returns SQL for the number of rows, given the operands as columns. `element` returns SQL for the value of a
@@ -32,7 +32,7 @@ class RowSet(NamedTuple):
 
 
 def expand_rows(
-    workspace: Workspace, source: PlanNode, sets: Sequence[RowSet], resolve: Callable[[Sql], Sql] = as_sql
+    workspace: Workspace, source: PlanNode, sets: Sequence[SetCall], resolve: Callable[[Sql], Sql] = as_sql
 ) -> tuple[Expand, Sql]:
     """Return a node that adds the sets' columns to the rows of `source`, and the column of each row's position.
 
@@ -66,6 +66,6 @@ def expand_rows(
     return node, position
 
 
-def array_rows(workspace: Workspace, array: SqlValue) -> RowSet:
+def array_rows(workspace: Workspace, array: SqlValue) -> SetCall:
     column = workspace.new_column(element_type(array, "unnest"))
-    return RowSet(column, [array], lambda a: Sql("len({})", a), lambda position, a: Sql("{}[{} + 1]", a, position))
+    return SetCall(column, [array], lambda a: Sql("len({})", a), lambda position, a: Sql("{}[{} + 1]", a, position))

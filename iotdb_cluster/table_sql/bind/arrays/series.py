@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from iotdb_cluster.table_sql.bind.arrays.expansion import RowSet, array_rows
+from iotdb_cluster.table_sql.bind.arrays.expansion import SetCall, array_rows
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.tree import Sql
@@ -40,7 +40,7 @@ _TIMES = (DATE, LOCAL_TIMESTAMP, *INSTANTS)
 _ZERO_STEP = "the step of generate_series must not be zero"
 
 
-def generate_series(workspace: Workspace, start: SqlValue, stop: SqlValue, step: SqlValue | None = None) -> RowSet:
+def generate_series(workspace: Workspace, start: SqlValue, stop: SqlValue, step: SqlValue | None = None) -> SetCall:
     rules = workspace.rules
     if step is not None and (step.type in (INTERVAL, DURATION) or start.type in _TIMES or stop.type in _TIMES):
         return _time_series(workspace, start, stop, step)
@@ -62,14 +62,14 @@ def _count(workspace: Workspace, values: Sequence[SqlValue], scale: int = 0) -> 
     return bind(body, span=Sql("{} - {}", stop, start), step=step)
 
 
-def _integer_series(workspace: Workspace, kind: Type, values: Sequence[SqlValue]) -> RowSet:
+def _integer_series(workspace: Workspace, kind: Type, values: Sequence[SqlValue]) -> SetCall:
     def element(position: Sql, start: SqlValue, _stop: SqlValue, step: SqlValue) -> Sql:
         return Sql("CAST({start} + CAST({position} AS HUGEINT) * {step} AS {})", start, position, step, SQL_TYPES[kind])
 
-    return RowSet(workspace.new_column(kind), values, lambda *operands: _count(workspace, operands), element)
+    return SetCall(workspace.new_column(kind), values, lambda *operands: _count(workspace, operands), element)
 
 
-def _decimal_series(workspace: Workspace, values: Sequence[SqlValue]) -> RowSet:
+def _decimal_series(workspace: Workspace, values: Sequence[SqlValue]) -> SetCall:
     rules = workspace.rules
     scale = max(value.type.scale for value in values if isinstance(value.type, DecimalType))
 
@@ -80,10 +80,10 @@ def _decimal_series(workspace: Workspace, values: Sequence[SqlValue]) -> RowSet:
             "CASE WHEN {} = 0 THEN {} ELSE {} END", position, rules.cast(start, NUMERIC), rules.cast(later, NUMERIC)
         )
 
-    return RowSet(workspace.new_column(NUMERIC), values, lambda *operands: _count(workspace, operands, scale), element)
+    return SetCall(workspace.new_column(NUMERIC), values, lambda *operands: _count(workspace, operands, scale), element)
 
 
-def _time_series(workspace: Workspace, start: SqlValue, stop: SqlValue, step: SqlValue) -> RowSet:
+def _time_series(workspace: Workspace, start: SqlValue, stop: SqlValue, step: SqlValue) -> SetCall:
     rules, calendar, kinds = workspace.rules, workspace.calendar, {start.type, stop.type}
     kind: Type = MICRO_TIMESTAMP if calendar.conventions.computes_in_micros else TIMESTAMP
     if LOCAL_TIMESTAMP in kinds and kinds.isdisjoint(INSTANTS):
@@ -110,7 +110,9 @@ def _time_series(workspace: Workspace, start: SqlValue, stop: SqlValue, step: Sq
     return _integer_series(workspace, kind, [start, stop, constant(ticks, INT64)])
 
 
-def _calendar_series(workspace: Workspace, start: SqlValue, stop: SqlValue, step: SqlValue, *, ascends: bool) -> RowSet:
+def _calendar_series(
+    workspace: Workspace, start: SqlValue, stop: SqlValue, step: SqlValue, *, ascends: bool
+) -> SetCall:
     """Add the step repeatedly, like PostgreSQL: a monthly series from January 31 stays on the 28th after February."""
     rules, time = workspace.rules, workspace.new_column(start.type)
     following = rules.cast(rules.arithmetic("+", time, step), start.type).sql

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from sqlglot import exp
 
-from iotdb_cluster.table_sql.bind.arrays.expansion import RowSet, array_rows, expand_rows
+from iotdb_cluster.table_sql.bind.arrays.expansion import SetCall, array_rows, expand_rows
 from iotdb_cluster.table_sql.bind.arrays.series import generate_series
 from iotdb_cluster.table_sql.bind.expressions import BoundFunction, SqlCompiler, bound_function
 from iotdb_cluster.table_sql.bind.scopes import Relation, RelationField, Workspace
@@ -25,7 +25,7 @@ from iotdb_cluster.tables.errors import semantic_error
 class SetFunction:
     """The binder of a function that returns rows. `build` takes the workspace and the arguments."""
 
-    build: Callable[..., RowSet]
+    build: Callable[..., SetCall]
     is_per_argument: bool  # in FROM, each argument gives a column of its own
     column_name: str = ""  # in FROM; by default the alias or the name of the function
 
@@ -41,23 +41,23 @@ class SetFunction:
         key = node.name.lower(), *(operand.sql for operand in rows.operands)
         return compiler.select_state.row_sets.setdefault(key, rows).column
 
-    def rows(self, compiler: SqlCompiler, name: str, arguments: Sequence[exp.Expr]) -> RowSet:
+    def rows(self, compiler: SqlCompiler, name: str, arguments: Sequence[exp.Expr]) -> SetCall:
         inner = replace(compiler, clause=f"an argument of {name}")
         # Only the step of a series may be a duration in months.
         values = [*map(inner.value, arguments[:2]), *map(inner.value_or_months, arguments[2:])]
         return self.build(compiler.workspace, *values)
 
 
-def set_function(signature: str, build: Callable[..., RowSet], column_name: str = "") -> BoundFunction:
+def set_function(signature: str, build: Callable[..., SetCall], column_name: str = "") -> BoundFunction:
     """Define a function that returns rows."""
     return bound_function(signature, SetFunction(build, "..." in signature, column_name), subject="Rows")
 
 
-def _subscripts(workspace: Workspace, array: SqlValue, dimension: SqlValue) -> RowSet:
+def _subscripts(workspace: Workspace, array: SqlValue, dimension: SqlValue) -> SetCall:
     return generate_series(workspace, constant(1, INT32), array_length(workspace.rules, array, dimension))
 
 
-def _string_to_table(workspace: Workspace, *arguments: SqlValue) -> RowSet:
+def _string_to_table(workspace: Workspace, *arguments: SqlValue) -> SetCall:
     return array_rows(workspace, string_to_array(workspace.rules, *arguments))
 
 
@@ -75,7 +75,7 @@ def function_relation(compiler: SqlCompiler, node: exp.Expr) -> Relation | None:
     binder = function.binder if isinstance(function, BoundFunction) else None
     if not isinstance(binder, SetFunction):
         value = compiler.value(call)
-        sets = [RowSet(workspace.new_column(value.type), [value], lambda _: Sql("1"), lambda _, result: result.sql)]
+        sets = [SetCall(workspace.new_column(value.type), [value], lambda _: Sql("1"), lambda _, result: result.sql)]
     elif binder.is_per_argument:
         sets = [binder.rows(compiler, name, [array]) for array in call.expressions]
     else:

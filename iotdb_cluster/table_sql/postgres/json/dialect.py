@@ -10,7 +10,7 @@ from typing import Any
 
 from sqlglot import exp
 
-from iotdb_cluster.table_sql.bind.arrays.expansion import RowSet, array_rows
+from iotdb_cluster.table_sql.bind.arrays.expansion import SetCall, array_rows
 from iotdb_cluster.table_sql.bind.arrays.set_functions import set_function
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, value_function
@@ -210,7 +210,7 @@ def _read(
     return build(rules, _document(rules, document, kind), *keys)
 
 
-def _expand(build: Callable[..., SqlValue], kind: Type, workspace: Workspace, document: SqlValue) -> RowSet:
+def _expand(build: Callable[..., SqlValue], kind: Type, workspace: Workspace, document: SqlValue) -> SetCall:
     return array_rows(workspace, build(workspace.rules, _document(workspace.rules, document, kind)))
 
 

@@ -11,7 +11,7 @@ from sqlglot import exp
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME
-from iotdb_cluster.table_sql.bind.arrays.expansion import RowSet, array_rows
+from iotdb_cluster.table_sql.bind.arrays.expansion import SetCall, array_rows
 from iotdb_cluster.table_sql.bind.arrays.set_functions import set_function
 from iotdb_cluster.table_sql.bind.expressions import BoundFunction, SqlCompiler, bound_function, value_function
 from iotdb_cluster.table_sql.bind.scopes import Workspace
@@ -102,7 +102,7 @@ def _type_of(_rules: TypeRules, value: SqlValue) -> SqlValue:
     return constant(kind.oid, QueryType.REGTYPE)
 
 
-def _expand_array(workspace: Workspace, array: SqlValue) -> RowSet:
+def _expand_array(workspace: Workspace, array: SqlValue) -> SetCall:
     """Translate _pg_expandarray, which pairs each column number `x` of a key with its position `n`."""
     if element_type(array) is not INT16:
         raise unsupported("_pg_expandarray of this type")
@@ -113,7 +113,7 @@ def _expand_array(workspace: Workspace, array: SqlValue) -> RowSet:
     return array_rows(workspace, array)._replace(column=workspace.new_column(INDEXED_ELEMENT), element=element)
 
 
-def _partition_ancestors(workspace: Workspace, relation: SqlValue) -> RowSet:
+def _partition_ancestors(workspace: Workspace, relation: SqlValue) -> SetCall:
     """Return no rows, because no table is a partition."""
     return array_rows(workspace, constant((), ArrayType(workspace.rules.cast(relation, QueryType.REGCLASS).type)))
 
