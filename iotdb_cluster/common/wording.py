@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-_UNITS_MS = (("days", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1_000))
+from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
+
+_UNITS_MS = (("days", DAY_MS), ("h", HOUR_MS), ("min", 60_000), ("s", 1_000))
 
 _SIZE_UNITS = ("KiB", "MiB", "GiB", "TiB")
 

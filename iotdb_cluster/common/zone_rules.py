@@ -21,11 +21,12 @@ from zoneinfo import ZoneInfo
 import tzdata
 
 from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.time_units import DAY_S
 
 FOREIGN_REGIONS_MAX = 256
 LOCALTIME = "localtime"  # the operating system's name for the machine's region
 LOCALTIME_FILE = Path("/etc/localtime")
-_COMPARED_TIMES_S = range(0, 56 * 365 * 86_400, 45 * 86_400)  # in the past, on which versions of the rules agree
+_COMPARED_TIMES_S = range(0, 56 * 365 * DAY_S, 45 * DAY_S)  # in the past, on which versions of the rules agree
 
 
 @cache

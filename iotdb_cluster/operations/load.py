@@ -14,6 +14,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import HOTTEST_DEVICES
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.meta import DatabaseRecord, NodeRecord, NodeState
 from iotdb_cluster.runtime.world import Pool
@@ -21,7 +22,6 @@ from iotdb_cluster.storage import FileInfo, ShardId
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.display import DisplayNames
 
-DAY_MS = 86_400_000
 PROBE_MS = 1_000  # a node that does not respond within this time is shown as off
 _UNREACHABLE = (Status.NO_CONNECTION, Status.TIME_OUT)
 

@@ -10,13 +10,14 @@ import msgspec
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome
 
 TOPICS_MAX = 200  # the topic that was rejected longest ago is forgotten
 RULES_MAX = 2_000  # including dropped rules; the oldest counts are forgotten
 SAMPLE_BYTES_MAX = 8 * KIB
 TEXT_CHARS_MAX = 400
-KEPT_MS = 86_400_000
+KEPT_MS = DAY_MS
 
 
 class RejectedTopic(NamedTuple):

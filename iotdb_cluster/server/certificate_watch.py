@@ -11,13 +11,14 @@ import logging
 
 from iotdb_cluster.cluster.config import BadConfiguration
 from iotdb_cluster.cluster.config.credentials import Credentials, LoadedTls, describe_renewal
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.runtime.world import Pool, World
 from iotdb_cluster.server.credentials import current_digests, load_again
 
 logger = logging.getLogger("iotdb_cluster.node")
 
 CHECK_INTERVAL_S = 1.0
-REMINDER_MS = 86_400_000  # an unchanged warning is logged again after this time
+REMINDER_MS = DAY_MS  # an unchanged warning is logged again after this time
 
 
 class CertificateWatch:

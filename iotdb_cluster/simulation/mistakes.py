@@ -19,6 +19,7 @@ from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.maintenance.grace_timer import ADVANCE_MS
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
@@ -27,7 +28,6 @@ from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_pass
 from iotdb_cluster.simulation.tables.sessions import FinishedRequest, SimulatedTableSession
 from iotdb_cluster.simulation.world import WALL_START_MS, Simulation
 
-DAY_MS: Final = 86_400_000
 GRACE_MS: Final = 120_000
 STAGE_MS: Final = 600_000
 ROUNDS: Final = 4

@@ -10,15 +10,15 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import EXPRESSION_DEPTH_MAX, INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import PER_MS, PER_SECOND
+from iotdb_cluster.common.time_units import DAY_NS, DAY_S
 from iotdb_cluster.sql.ast.statements import Duration
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_DAY_NS = 86_400_000_000_000
 _UNIT_NS = {
-    "y": 365 * _DAY_NS,
-    "mo": 30 * _DAY_NS,
-    "w": 7 * _DAY_NS,
-    "d": _DAY_NS,
+    "y": 365 * DAY_NS,
+    "mo": 30 * DAY_NS,
+    "w": 7 * DAY_NS,
+    "d": DAY_NS,
     "h": 3_600_000_000_000,
     "m": 60_000_000_000,
     "s": 1_000_000_000,
@@ -135,7 +135,7 @@ def time_of(text: str, context: ParseContext, *, lenient: bool = False) -> int:
         # A local time that a clock change skips or repeats gets the offset from before the change.
         offset = local.replace(tzinfo=context.zone).utcoffset() or timedelta()
     since_epoch = local - _EPOCH - offset
-    seconds = since_epoch.days * 86_400 + since_epoch.seconds
+    seconds = since_epoch.days * DAY_S + since_epoch.seconds
     per_second = PER_SECOND[context.precision]
     timestamp = seconds * per_second
     if fraction is not None:

@@ -19,8 +19,9 @@ from pathlib import Path
 import pytest
 
 from iotdb_cluster.cluster.config import NodeAddress, Settings
-from iotdb_cluster.cluster.config.credentials import DAY_S, Credentials
+from iotdb_cluster.cluster.config.credentials import Credentials
 from iotdb_cluster.common.limits import MAINTENANCE_THREADS
+from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.runtime.certificates import parse_certificates
 from iotdb_cluster.runtime.world import World, real_world
 from iotdb_cluster.server.certificate_watch import CertificateWatch

@@ -24,10 +24,11 @@ from iotdb_cluster.backup.repository.stores import OBJECTS
 from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.nodetool import PruneResult
+from iotdb_cluster.common.time_units import DAY_MS
 
 logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.pruning")
 
-PENDING_MS_MAX = 30 * 86_400_000  # an older pending snapshot belongs to a backup that died during its commit
+PENDING_MS_MAX = 30 * DAY_MS  # an older pending snapshot belongs to a backup that died during its commit
 
 
 class Retention(NamedTuple):

@@ -22,6 +22,7 @@ from iotdb_cluster.cli.client.dialect_fallback import DialectFallback
 from iotdb_cluster.cli.import_export.connection_options import connection_options, connector
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.dialects import CURRENT_DIALECT, DIALECTS_BY_NAME
 from iotdb_cluster.rpc.zones import zone_info
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     from iotdb_cluster.tables.catalog import Category
 
 FETCH_ROWS = 50_000
-TIMEOUT_MS = 24 * 3_600_000  # large exports can run for hours
+TIMEOUT_MS = DAY_MS  # large exports can run for hours
 
 
 def _warn(text: str) -> None:

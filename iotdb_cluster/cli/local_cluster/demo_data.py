@@ -5,11 +5,11 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
+from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
+
 DATABASE = "root.demo"
 DEVICES = tuple(f"{DATABASE}.{name}" for name in ("press1", "press2", "press3"))
 SERIES = {"temperature": ("DOUBLE", "°C"), "pressure": ("DOUBLE", "bar"), "running": ("BOOLEAN", "")}  # type, unit
-HOUR_MS = 3_600_000
-DAY_MS = 24 * HOUR_MS
 STEP_MS = 30_000
 ROWS_PER_DEVICE = DAY_MS // STEP_MS
 

@@ -17,6 +17,7 @@ from iotdb_cluster.cluster.transport.peers import security_of
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.addresses import format_host_ports, normalize_host, parse_host_ports
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from iotdb_cluster.runtime.world import World, real_world
 from iotdb_cluster.server.arguments import parse_arguments, read_settings
@@ -40,7 +41,7 @@ REQUEST_TIMEOUT_MS = 5_000
 POLL_S = 0.5
 STALLED_S = 2.0  # after this long without progress, show what the removal is waiting for
 SILENCE_S_MAX = 60.0  # give up if no member responds for this long
-DEFAULT_TIMEOUT_S = 86_400.0
+DEFAULT_TIMEOUT_S = float(DAY_S)
 
 
 @dataclass(slots=True)

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, tzinfo
 
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.common.zone_rules import offset_text
 
 DIGITS = {"ms": 3, "us": 6, "ns": 9}
@@ -15,7 +16,6 @@ _ISO = ("default", "iso8601")
 _NUMBERS = ("long", "number", "timestamp")
 _PIECE = re.compile(r"'((?:[^']|'')*)'|([A-Za-z])\2*|[^A-Za-z']+")
 _ERA_DAYS = 146_097  # days in 400 Gregorian years
-_SECONDS_PER_DAY = 86_400
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ def _zone_offset(zone: tzinfo, second: int) -> int:
 def _to_local_time(time: int, precision: str, zone: tzinfo) -> _LocalTime:
     second, fraction = divmod(time, PER_SECOND[precision])
     offset = _zone_offset(zone, second)
-    days, second_of_day = divmod(second + offset, _SECONDS_PER_DAY)
+    days, second_of_day = divmod(second + offset, DAY_S)
     era, rest = divmod(days, _ERA_DAYS)  # the remainder is within the range of `date`
     day = date.fromordinal(date(1970, 1, 1).toordinal() + rest)
     return _LocalTime(day.year + 400 * era, day.month, day.day, second_of_day, fraction, offset, precision)

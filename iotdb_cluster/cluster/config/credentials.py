@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.runtime.certificates import Certificate, format_time
 from iotdb_cluster.runtime.tls import Tls
 
-DAY_S = 86_400
 EXPIRY_WARNING_S = 30 * DAY_S
 
 

@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.config.credentials import Credentials
 from iotdb_cluster.common import limits
 from iotdb_cluster.common.addresses import parse_host_ports
 from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.meta import UNIT_KEY, NodeAddress
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.schema.inference import InferenceRules
@@ -92,7 +93,7 @@ class Settings:
     partition_shards: int = 0  # 0: chosen from the size of the cluster
     shard_min_devices: int = 64
     cleanup_interval_ms: int = 10_000
-    ttl_grace_ms: int = 86_400_000
+    ttl_grace_ms: int = DAY_MS
     expired_device_removal: str = "tags_only"
     auto_create_schema: bool = True
     storage_group_level: int = 1

@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.transport.messages import DELETIONS, GroupRequest, La
 from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 from iotdb_cluster.data.cleanup_entries import contains_each
 from iotdb_cluster.meta import DatabaseRecord, TtlRules
 from iotdb_cluster.runtime.turns import TurnBudget
@@ -20,13 +21,13 @@ from iotdb_cluster.runtime.turns import TurnBudget
 logger = logging.getLogger(__name__)
 
 RESUME_MS = 1_000  # interval between checks for interrupted cleanups
-FULL_SEARCH_MS = 3_600_000  # failed writes can leave empty shards and devices without any deletion
+FULL_SEARCH_MS = HOUR_MS  # failed writes can leave empty shards and devices without any deletion
 DATABASES_PER_TURN = 500
 PAUSE_FACTOR = 10  # fruitless searches of a database take at most about a tenth of the time
 LOCKED_DEVICES_MAX = 100_000  # devices that one cleanup locks
 # A removal makes coordinators resolve all devices again, so a smaller share waits for the next full search.
 EXPIRED_SHARE_MIN = 0.01
-SERIES_GRACE_MS_MAX = 86_400_000  # a declared series may wait for its first point for its TTL, but at most this long
+SERIES_GRACE_MS_MAX = DAY_MS  # a declared series may wait for its first point for its TTL, but at most this long
 
 _Database: TypeAlias = tuple[int, int]  # data group and database id
 

@@ -20,6 +20,7 @@ from iotdb_cluster.cluster.maintenance.scrub_progress import (
 )
 from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, ReplicaComparison
 from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.storage import ShardId
 
@@ -32,7 +33,6 @@ SHARDS_PER_COMPARISON = 32
 OVERDUE_INTERVALS = 2
 UNREPAIRED_MAX = 1_000
 FINDINGS_MAX = 20
-_DAY_MS = 86_400_000
 
 
 class Scrubber:
@@ -63,7 +63,7 @@ class Scrubber:
         """Yield findings for overdue passes, remaining damage and recent repairs."""
         progress, now_ms = self.progress, self._node.world.clock.wall_ms()
         if self.is_overdue:
-            days = (now_ms - (progress.completed_ms or progress.created_ms)) / _DAY_MS
+            days = (now_ms - (progress.completed_ms or progress.created_ms)) / DAY_MS
             remedy = "keep the node running, and raise scrub_throughput_mb_per_sec if a pass takes too long"
             yield Finding(
                 True, f"scrubbing is overdue: its files have not all been verified for {days:.1f} days", remedy

@@ -20,6 +20,7 @@ from iotdb_cluster.common.link_records import Link
 from iotdb_cluster.common.precision import PER_MS, from_ms
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.data.entries import Expire, ExpirePaths
 from iotdb_cluster.data.link_tracking import SparedRows, TableChanges
 from iotdb_cluster.meta import DatabaseRecord, commands
@@ -30,7 +31,7 @@ from iotdb_cluster.tables.catalog import Table
 logger = logging.getLogger(__name__)
 
 HOLD_DAYS = 30  # rows are kept for this long after they expire, and after their link was last complete
-HOLD_MS = HOLD_DAYS * 86_400_000
+HOLD_MS = HOLD_DAYS * DAY_MS
 RESERVES_MIN = 2  # rows are not kept with less than this many disk reserves free, so that inserts are never refused
 PROPOSAL_MS = 5_000
 

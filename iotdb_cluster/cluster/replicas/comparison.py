@@ -34,6 +34,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Status, System
 from iotdb_cluster.common.findings import Finding, OutlierFinding
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.partition.slots import partition_bounds
@@ -57,7 +58,7 @@ LINK_CHECK_MS = 250
 LEADER_SEARCH_MS = 1_000  # a group without a leader serves no strong read either
 RECHECK_MS = 5_000  # interval between comparisons of suspect shards
 FINDINGS_MAX = 20
-REPAIR_SHOWN_MS = 86_400_000  # how long `doctor` mentions a shard that was repaired because it lacked points
+REPAIR_SHOWN_MS = DAY_MS  # how long `doctor` mentions a shard that was repaired because it lacked points
 _REMEDY = "find the node whose disk lost or restored files, and replace it; see docs/recovery.md, Replicas differ"
 _OUTLIER_REMEDY = (
     "it has probably lost a deletion: stop and replace it, unless the other nodes have lost files; see "

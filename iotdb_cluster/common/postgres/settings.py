@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import re
 
+from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
+
 DURATION_SETTINGS = ("idle_in_transaction_session_timeout", "idle_session_timeout", "lock_timeout", "statement_timeout")
-_UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1_000, "ms": 1}
+_UNITS_MS = {"d": DAY_MS, "h": HOUR_MS, "min": 60_000, "s": 1_000, "ms": 1}
 
 
 def parse_duration(text: str) -> int:

@@ -10,6 +10,7 @@ from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.link_records import ColumnBindings, Site
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.links.services import LinkServices
 from iotdb_cluster.coordinator.links.tables import TableRowStore
@@ -32,7 +33,7 @@ from iotdb_cluster.tables.errors import semantic_error
 logger = logging.getLogger(__name__)
 
 CHANGES_MAX = 64  # per declaration; the edge repeats it if more are needed
-CLOCK_LEAD_MS_MAX = 86_400_000  # by which an edge's clock can move a horizon beyond the center's
+CLOCK_LEAD_MS_MAX = DAY_MS  # by which an edge's clock can move a horizon beyond the center's
 EXACT_DOUBLE_MAX = 2**53
 
 

@@ -12,6 +12,7 @@ from operator import or_
 
 from iotdb_cluster.common.limits import INT64_MAX, MIB
 from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 from iotdb_cluster.coordinator.links.backlog import TableBacklog, declare_tables
 from iotdb_cluster.coordinator.links.bundles import Step
 from iotdb_cluster.coordinator.links.claims import Claims
@@ -40,14 +41,14 @@ UNSETTLED_ROUND_MS = 500  # the same while slots are moving, if a statement is w
 BUSY_INTERVAL_MS = 1_000  # longest interval between reads of the buffers during comparisons
 RESTING_CHECK_MS = 250  # while a table waits to repeat a step
 PROGRESS_RECORD_MS = 60_000
-RENEWAL_MS = 3_600_000  # between connections, so that a rollback of either end is noticed
+RENEWAL_MS = HOUR_MS  # between connections, so that a rollback of either end is noticed
 BUSY_RENEWAL_MS = 120_000  # the same while rows are sent, ...
 BUSY_RENEWAL_INTERVALS = 30  # ... unless this many intervals are longer
 PUBLISH_MS = 200  # between updates of the status during comparisons
 BUNDLED_BYTES_MAX = 2 * MIB  # of slices in memory, from which no more tables join a bundle
 BUNDLED_BYTES_PER_SENT = 4  # the same, as a multiple of the preferred size of a request
-VERIFICATION_MS = 86_400_000
-VERIFIED_SPAN_MS = 7 * 86_400_000
+VERIFICATION_MS = DAY_MS
+VERIFIED_SPAN_MS = 7 * DAY_MS
 
 
 class Sender:

@@ -14,6 +14,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, KIB, MIB
 from iotdb_cluster.common.link_records import Site, SiteTable
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.links.declarations import Declarations, mapping_of
 from iotdb_cluster.coordinator.links.services import LinkServices
@@ -43,7 +44,6 @@ COMPARISONS_RUNNING_MAX = 2
 COMPARISON_WAIT_MS = 500  # a longer wait would delay the site's new rows
 INLINE_ROWS_BYTES_MAX = 256 * KIB
 APPENDED_BYTES = 8 * MIB  # of decoded rows, from which they are written before more are decoded
-DAY_MS = 86_400_000
 
 CurrentSite: TypeAlias = Callable[[], Site]  # raises CallerError once the request's connection has been replaced
 

@@ -12,6 +12,7 @@ from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.common.link_addresses import check_address
 from iotdb_cluster.common.link_records import Link, LinkOptions, sql_name
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
@@ -29,7 +30,7 @@ from iotdb_cluster.tables.catalog import TIME_COLUMN
 from iotdb_cluster.tables.errors import semantic_error, unknown_database, unknown_table
 from iotdb_cluster.tables.writes.deletes import selected_times
 
-AWAIT_TIMEOUT_MS = 30 * 86_400_000  # of FLUSH and VERIFY, unless the client sets one; they may read years of data
+AWAIT_TIMEOUT_MS = 30 * DAY_MS  # of FLUSH and VERIFY, unless the client sets one; they may read years of data
 _OPERATION = "MONITOR_LINKS"
 
 

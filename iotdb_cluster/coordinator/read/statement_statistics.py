@@ -11,6 +11,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.cluster.transport.messages import StatementTotals
 from iotdb_cluster.common.password_masking import without_passwords
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.rpc.handler import Session
 
 SCANNED_CHARS_MAX = 4_000  # of a query, since this runs on the event loop
@@ -18,7 +19,7 @@ SHAPE_CHARS_MAX = 1_000
 
 SHAPES_MAX = 500  # per node
 DATABASE_CHARS_MAX = 256  # a REST request can name a database that does not exist
-UNUSED_MS_MAX = 7 * 86_400_000  # a shape is forgotten after this time without a call
+UNUSED_MS_MAX = 7 * DAY_MS  # a shape is forgotten after this time without a call
 COLLECT_TIMEOUT_MS = 1_000  # a node that does not respond within this time is left out
 
 

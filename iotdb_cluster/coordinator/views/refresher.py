@@ -15,6 +15,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, intersect, subtract, unite
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.tables.steps import range_steps
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_rollup
@@ -39,7 +40,7 @@ CALL_TIMEOUT_MS = 10_000
 PHASE_MS = 10_000  # of each refresh, for new changes, for the backlog, and for windows that failed before
 FAILED_WINDOWS_MAX = 8  # per phase
 SLICE_BYTES, SLICE_MS = 48 * MIB, 5_000  # the targets for the windows that are computed together
-SLICE_SPAN_MS_MAX = 7 * 86_400_000
+SLICE_SPAN_MS_MAX = 7 * DAY_MS
 SLICE_GROWTH = 8
 DELETES_RUNNING_MAX = 8  # concurrent deletes share their log syncs
 

@@ -6,11 +6,12 @@ from dataclasses import replace
 
 from iotdb_cluster.cluster.replicas import DISK_FULL_ADVICE, NodeContext
 from iotdb_cluster.cluster.transport import AWAIT_REFRESH, AwaitRefresh, RefreshFailure
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.tables.catalog import Table
 
-REFRESH_TIMEOUT_MS = 24 * 3_600_000  # unless the client sets one; a first fill can take much longer than any query
+REFRESH_TIMEOUT_MS = DAY_MS  # unless the client sets one; a first fill can take much longer than any query
 
 
 def refresh_order(node: NodeContext, view: Table) -> list[Table]:

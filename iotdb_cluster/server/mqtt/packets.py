@@ -7,6 +7,8 @@ from enum import Enum, IntEnum
 
 import msgspec
 
+from iotdb_cluster.common.time_units import DAY_S
+
 
 class Version(IntEnum):
     """The MQTT versions, by protocol level."""
@@ -79,7 +81,7 @@ _DUPLICATE = 0x08
 _RETAIN = 0x01
 _BRIDGE_BIT = 0x80  # Mosquitto sets it in the protocol level of a bridge, before MQTT 5
 BRIDGE_STATE_PREFIX = "$SYS/broker/connection/"  # of the topic on which a bridge announces that it is connected
-SESSION_EXPIRY_S_MAX = 30 * 86_400  # also that of persistent sessions before MQTT 5, which cannot choose one
+SESSION_EXPIRY_S_MAX = 30 * DAY_S  # also that of persistent sessions before MQTT 5, which cannot choose one
 
 
 class _PropertyType(Enum):

@@ -12,11 +12,11 @@ from functools import partial
 from iotdb_cluster.common.limits import POSTGRES_MESSAGE_BYTES_MAX
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.common.postgres.types import TYPES_BY_OID, PostgresType
+from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
 from iotdb_cluster.server.postgres.messages import BindMessage, FieldReader, decode_text, violation
 
-DAY_US = 86_400_000_000
 NUMERIC_DIGITS_MAX = 400  # on each side of the point; eight bytes could otherwise expand to 130,000 digits
 TEXT_CHARS_MAX = 4 * POSTGRES_MESSAGE_BYTES_MAX  # of an array, and of all parameters together
 _EPOCH = date(2000, 1, 1)

@@ -19,6 +19,7 @@ from unittest.mock import patch
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.coordinator.links import reconnection
 from iotdb_cluster.coordinator.links.linked_table import tracked_table
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome
@@ -27,7 +28,7 @@ from iotdb_cluster.simulation.file_loss import DiskImage
 from iotdb_cluster.simulation.links.clusters import SimulatedCluster, until
 from iotdb_cluster.simulation.links.model import EdgeTable
 from iotdb_cluster.simulation.links.wan import Fate, SimulatedWan
-from iotdb_cluster.simulation.links.workload import CENTER_DEVICE, HOUR_MS, MAIN_TABLE, TREE_VIEW, LinkWorkload
+from iotdb_cluster.simulation.links.workload import CENTER_DEVICE, MAIN_TABLE, TREE_VIEW, LinkWorkload
 from iotdb_cluster.simulation.nodes import warm_up_parsers
 from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_passwords
 from iotdb_cluster.simulation.world import WALL_START_MS, Simulation

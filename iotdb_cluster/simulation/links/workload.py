@@ -11,6 +11,7 @@ from typing import Final
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.simulation.links.clusters import Record, SimulatedCluster, until
 from iotdb_cluster.simulation.links.model import ROW, Cell, Delete, EdgeTable, TableModel
@@ -18,7 +19,6 @@ from iotdb_cluster.simulation.tables.sessions import ALREADY_APPLIED
 from iotdb_cluster.simulation.world import WALL_START_MS
 
 MINUTE_MS: Final = 60_000
-HOUR_MS: Final = 3_600_000
 AGES: Final = 5  # old rows have ages of up to this many hours; TTLs end between them
 DEVICES: Final = "abc"
 CENTER_DEVICE: Final = "z"  # has rows only at the center

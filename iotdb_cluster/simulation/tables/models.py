@@ -10,12 +10,12 @@ from contextlib import closing
 from datetime import UTC, datetime
 from itertools import combinations, count, product
 
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.simulation.history import Action, ClientOperation, DeleteCells, ReadCells, SeriesHistory, WriteCell
 from iotdb_cluster.simulation.linearizability import check_history
 from iotdb_cluster.simulation.tables.sessions import ALREADY_APPLIED, FinishedRequest, SimulatedTableSession
 
 DEVICES = ("a", "b", "c", "d", "e")
-DAY_MS = 86_400_000
 CENTURY_MS = 100 * 365 * DAY_MS  # no row expires under this TTL, but devices without rows do
 REFRESH_SHARE = 0.5  # of the reads of a materialized view
 HISTORY_SHARE = 0.4  # of these reads, the share that first freezes or recomputes windows

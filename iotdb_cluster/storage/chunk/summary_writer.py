@@ -8,6 +8,7 @@ import numpy as np
 from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Array, Column, Float64Array, Int64Array, TextColumn, native, offsets_of
+from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk import layout
@@ -25,7 +26,7 @@ SEGMENT_ROWS_MIN = tunable(90, tiny_pages=2, small_groups=1, statistics=2)
 # Fewer rows are scanned about as fast as summaries are decoded.
 GROUP_ROWS_MIN = tunable(16_384, tiny_pages=8, small_groups=16, statistics=1)
 # Each length divides the one before it. The days of nearly all time zones begin on the half hour.
-BUCKET_SECONDS = (86_400, 3_600, 1_800, 900, 300, 60, 10, 1)
+BUCKET_SECONDS = (DAY_S, 3_600, 1_800, 900, 300, 60, 10, 1)
 FINE_SECONDS_MAX = 900  # buckets up to this length help fewer queries, ...
 FINE_ROWS_FACTOR = tunable(6, tiny_pages=1, statistics=1)  # ... and need this many times as many rows
 BUCKET_DIVISOR = tunable(1, tiny_pages=100_000, statistics=4)  # tests shorten the buckets to suit their data

@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe, WindowGrid
@@ -22,12 +23,12 @@ from iotdb_cluster.tables.scans.interface import AggregateScan, BatchCursor, Row
 FIRST_ROWS = tunable(2_048, tests=(4,))  # minimum target of the first range; so few rows cost less than another request
 GROWTH_MIN, GROWTH_MAX = 2, 16
 LONG_GROWTH_MAX = 4  # growth of a range of more than a day, whose cost is dominated by its rows
-LEAP_SECONDS = 7 * 86_400  # least width of a range whose cost is bounded otherwise
+LEAP_SECONDS = 7 * DAY_S  # least width of a range whose cost is bounded otherwise
 LEAP_GROWTH_MAX = 8
 FEW_DEVICES = tunable(8, tests=(1,))  # the end rows of so few devices cost about as much as finding their times
 RANGE_WINDOWS_MAX = 100_000
 SMALL_INPUT = FragmentConditions(cost_max=1 << 17, shards_max=16)  # is read faster at once than in several ranges
-END_SPAN_S = 86_400  # of the first range in which the rows of each device are counted
+END_SPAN_S = DAY_S  # of the first range in which the rows of each device are counted
 END_SPAN_GROWTH = 8
 COUNTED_DEVICES_MIN = tunable(17, tests=(2,))  # fewer are read at once, which saves the requests that count their rows
 
@@ -164,7 +165,7 @@ class LimitedCursor:
         return min(60 * width, abs(int(edges[0]) - int(edges[rows - 1])) + 1) if rows <= len(edges) else 60 * width
 
     def _next_width(self) -> int:
-        growth = LONG_GROWTH_MAX if self._width > 86_400 * self._limit.per_second else GROWTH_MAX
+        growth = LONG_GROWTH_MAX if self._width > DAY_S * self._limit.per_second else GROWTH_MAX
         if self._may_leap:
             growth = LEAP_GROWTH_MAX
         if self._count:

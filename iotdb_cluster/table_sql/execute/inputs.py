@@ -12,6 +12,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation
@@ -29,7 +30,6 @@ from iotdb_cluster.table_sql.execute.neighbor_edges import NeighborCursor, plan_
 from iotdb_cluster.table_sql.execute.time_spans import SpanReader, skipping_spans
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe, WindowGrid
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
-from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US
 from iotdb_cluster.table_sql.parse.literals import QueryText
 from iotdb_cluster.table_sql.plan.scans import (
     AllRows,

@@ -12,11 +12,11 @@ from typing import Any, TypeVar
 import pyarrow as pa
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.time_units import SECOND_US
 from iotdb_cluster.query.requests import Concurrent, Steps
 from iotdb_cluster.table_sql.execute.engine import EngineConnection
 from iotdb_cluster.table_sql.execute.footprint import Footprint
 from iotdb_cluster.table_sql.execute.inputs import ClusterRead, DeclinedScansError, OpenInput, Reads, SparseWindowsError
-from iotdb_cluster.table_sql.expressions.temporal.units import SECOND_US
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.types import INSTANTS, TIMESTAMP, Type
 from iotdb_cluster.table_sql.plan.query import PROBED_VALUES_MAX, Lookup, Probe, WindowEnd

@@ -11,9 +11,10 @@ from typing import NamedTuple, TypeAlias
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, intersect, unite
+from iotdb_cluster.common.time_units import DAY_US, SECOND_US
 from iotdb_cluster.table_sql.expressions.nodes import traced_column, traced_operands
 from iotdb_cluster.table_sql.expressions.preimages import UNLIMITED, Edge, Range, Step, exact_number
-from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US, MONTH_DAYS, SECOND_US
+from iotdb_cluster.table_sql.expressions.temporal.units import MONTH_DAYS
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import DOUBLE, DecimalType, Interval, Type
 from iotdb_cluster.table_sql.expressions.variables import Late, derive, late_tuple

@@ -9,6 +9,7 @@ from datetime import date
 from typing import ClassVar
 
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.table_sql.errors import shorten
 from iotdb_cluster.table_sql.expressions import operators
@@ -172,7 +173,7 @@ def _result_type(symbol: str, left: Type, right: Type) -> Type:
 
 def _shift_date(symbol: str, day: SqlValue, shift: SqlValue, calendar: Calendar) -> SqlValue:
     """Add or subtract a number of days, or a duration of whole months and days."""
-    per_day = 86_400 * calendar.per_second if shift.type is DURATION else 1
+    per_day = DAY_S * calendar.per_second if shift.type is DURATION else 1
     if day.is_constant and shift.is_constant and not shift.months and not shift.constant % per_day:
         ordinal = _FOLDED[symbol](day.constant.toordinal(), shift.constant // per_day)
         if 1 <= ordinal <= date.max.toordinal():

@@ -8,9 +8,9 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta, tzinfo
 
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.time_units import SECOND_US
 from iotdb_cluster.sql.times import ParseContext, time_of
 from iotdb_cluster.table_sql.expressions.conventions import TABLE_CONVENTIONS, Conventions
-from iotdb_cluster.table_sql.expressions.temporal.units import SECOND_US
 from iotdb_cluster.table_sql.expressions.temporal.zone_calls import in_region
 from iotdb_cluster.table_sql.expressions.temporal.zones import Conversion, fixed_offset, instant_at
 from iotdb_cluster.table_sql.expressions.tree import Sql, SqlText, as_sql

@@ -6,11 +6,11 @@ import re
 from dataclasses import replace
 from datetime import UTC
 
+from iotdb_cluster.common.time_units import MINUTE_US, SECOND_US
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.calls import SqlCall
 from iotdb_cluster.table_sql.expressions.casts import cast
 from iotdb_cluster.table_sql.expressions.temporal.intervals import interval_text_sql
-from iotdb_cluster.table_sql.expressions.temporal.units import MINUTE_US, SECOND_US
 from iotdb_cluster.table_sql.expressions.times import Calendar, floor_div
 from iotdb_cluster.table_sql.expressions.tree import Literal, Sql, SqlText, joined
 from iotdb_cluster.table_sql.expressions.types import (

@@ -10,9 +10,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.table_sql.expressions.temporal.bins import UNROLLED_YEARS_MAX, Bins, search_sql
 from iotdb_cluster.table_sql.expressions.temporal.conversions import micros_of
-from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US
 from iotdb_cluster.table_sql.expressions.temporal.zones import clock_changes, fixed_offset, offset_at
 from iotdb_cluster.table_sql.expressions.times import Calendar, bigint
 from iotdb_cluster.table_sql.expressions.tree import Sql, joined

@@ -6,12 +6,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlCall
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.nodes import Not, NullTest, is_choice
 from iotdb_cluster.table_sql.expressions.picks import RowPick
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
-from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US
 from iotdb_cluster.table_sql.expressions.temporal.zones import clock_changes, offset_at
 from iotdb_cluster.table_sql.expressions.tree import EMPTY, ColumnRef, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import (

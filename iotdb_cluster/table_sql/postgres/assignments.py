@@ -17,13 +17,13 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.postgres.types import COLUMN_TYPES, TYPES_BY_NAME
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.time_units import DAY_NS
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.table_sql.errors import shorten
 from iotdb_cluster.table_sql.expressions.types import LOCAL_TIMESTAMP, MICRO_TIMESTAMP
 from iotdb_cluster.table_sql.postgres.numerics import NUMERIC_TEXT
 from iotdb_cluster.table_sql.postgres.text_input import (
     BLANKS,
-    DAY_MICROS,
     EPOCH_DATE,
     FALSE_WORDS,
     TRUE_WORDS,
@@ -45,7 +45,6 @@ FLOAT_TYPES = ("float4", "float8")
 NUMBER_TYPES = (*INTEGER_BITS, *FLOAT_TYPES, "numeric")
 TEXT_TYPES = ("text", "varchar", "bpchar", "name")
 TIME_TYPES = ("date", "timestamp", "timestamptz")
-DAY_NS = 1_000 * DAY_MICROS
 EXPONENT_MAX = 1_000  # of a number that is written out as text
 
 _PRINTABLE_TYPES = (*TEXT_TYPES, *INTEGER_BITS, "numeric", "bool", "date", "uuid", "json")

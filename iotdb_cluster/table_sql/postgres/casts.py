@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any
 
 from iotdb_cluster.common.postgres.doubles import MIDPOINT_RANGE
+from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.casts import INTEGER_TEXT
 from iotdb_cluster.table_sql.expressions.decimals import NUMERIC_DIGITS_MAX, calculate
@@ -71,7 +72,6 @@ from iotdb_cluster.table_sql.postgres.numerics import (
 )
 from iotdb_cluster.table_sql.postgres.text_input import (
     BLANKS,
-    DAY_MICROS,
     EPOCH_DATE,
     FALSE_WORDS,
     TRUE_WORDS,
@@ -202,12 +202,12 @@ def _time(value: SqlValue, target: Type, calendar: Calendar) -> SqlValue:
         kind, fold = LOCAL_TIMESTAMP, partial(wall_clock_of, zone=calendar.zone)
         sql = Sql("epoch_us({})", micros.local(sql))
     elif source is DATE:
-        kind, fold, sql = LOCAL_TIMESTAMP, lambda day: (day - EPOCH_DATE).days * DAY_MICROS, Sql("epoch_us({})", sql)
+        kind, fold, sql = LOCAL_TIMESTAMP, lambda day: (day - EPOCH_DATE).days * DAY_US, Sql("epoch_us({})", sql)
     elif target is DATE:
-        kind, fold = DATE, lambda time: EPOCH_DATE + timedelta(time // DAY_MICROS)
+        kind, fold = DATE, lambda time: EPOCH_DATE + timedelta(time // DAY_US)
         sql = Sql("CAST(make_timestamp({}) AS DATE)", sql)
     elif target is TIME_OF_DAY:
-        kind, fold, sql = TIME_OF_DAY, lambda time: time % DAY_MICROS, floor_mod(sql, DAY_MICROS)
+        kind, fold, sql = TIME_OF_DAY, lambda time: time % DAY_US, floor_mod(sql, DAY_US)
     else:
         kind, fold = MICRO_TIMESTAMP, partial(instant_of, zone=calendar.zone)
         sql = micros.instant(Sql("make_timestamp({})", sql))

@@ -18,6 +18,7 @@ from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.postgres.types import COLUMN_TYPES
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.table_sql.postgres import assignments
@@ -36,7 +37,6 @@ from iotdb_cluster.table_sql.postgres.assignments import (
 from iotdb_cluster.table_sql.postgres.text_input import BLANKS, instant_of, wall_clock_of
 from iotdb_cluster.tables.arrays import ARROW_TYPES, dates_of_days, from_arrow, integer_array
 
-DAY_S = 86_400
 FIRST_DAY, LAST_DAY = -719_160, 2_932_894  # since 1970: the years 1 to 9999, less what a time zone may add
 FIRST_DATE, LAST_DATE = -354_285, 2_932_896  # since 1970: the years of a DATE column
 _TIME_NOTATIONS = (pa.timestamp("us", "UTC"), pa.timestamp("us"), pa.timestamp("ns", "UTC"), pa.timestamp("ns"))

@@ -12,6 +12,7 @@ import numpy as np
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.postgres.zones import parse_zone
+from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.table_sql.bind.constants import LITERAL_CHARS_MAX
 from iotdb_cluster.table_sql.errors import shorten
 from iotdb_cluster.table_sql.expressions.arrays import parse_array
@@ -36,7 +37,6 @@ from iotdb_cluster.table_sql.postgres.numerics import ALL_INTEGERS, NUMERIC_TEXT
 from iotdb_cluster.table_sql.postgres.type_names import postgres_type
 from iotdb_cluster.tables.errors import semantic_error
 
-DAY_MICROS = 86_400 * 10**6
 EPOCH_DATE = date(1970, 1, 1)
 BLANKS = " \t\n\r\f\v"
 TRUE_WORDS = ("t", "tr", "tru", "true", "y", "ye", "yes", "on", "1")
@@ -146,7 +146,7 @@ def _time(text: str, kind: Type, zone: tzinfo) -> int | date:
             raise ValueError(text)
         hour = hour % 12 + 12 * (parts["half"] in "Pp")
     micros = (hour * 3600 + minute * 60 + second) * 10**6 + round(float(parts["fraction"] or 0) * 10**6)
-    if minute > 59 or second > 60 or micros > DAY_MICROS:
+    if minute > 59 or second > 60 or micros > DAY_US:
         raise ValueError(text)
     zone = _zone(parts) or zone
     if kind is TIME_OF_DAY:
@@ -156,7 +156,7 @@ def _time(text: str, kind: Type, zone: tzinfo) -> int | date:
         if parts["compact"]
         else date(*map(int, parts.group("year", "month", "day")))
     )
-    local = (day - EPOCH_DATE).days * DAY_MICROS + micros
+    local = (day - EPOCH_DATE).days * DAY_US + micros
     return day if kind is DATE else local if kind is LOCAL_TIMESTAMP else instant_of(local, zone)
 
 

@@ -7,11 +7,11 @@ import numpy as np
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.time_ranges import Intervals, intersect, unite
+from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.table_sql.expressions.temporal.bins import LISTED_YEARS_MAX, Bins
 from iotdb_cluster.tables.errors import semantic_error
 
-_DAY_S = 86_400
-_YEAR_S = 366 * _DAY_S
+_YEAR_S = 366 * DAY_S
 _ZONE_STEP_S = 900  # the offsets of today's time zones are multiples of this
 _SAMPLE_TIMES_S = (1_736_900_000, 1_752_500_000)  # in winter and in summer
 WINDOW_YEARS_MAX = 10
@@ -31,7 +31,7 @@ class RollupWindows:
             raise semantic_error(f"the windows of a materialized view can be at most {WINDOW_YEARS_MAX} years long")
         if not bins.width and self.length < 60 * second:
             raise semantic_error("windows in local time must be at least a minute long: use date_bin")
-        self._reach = self.length + 2 * _DAY_S * second  # exceeds any window, even across a clock change
+        self._reach = self.length + 2 * DAY_S * second  # exceeds any window, even across a clock change
         limit = INT64_MAX if bins.width else min(INT64_MAX, LISTED_YEARS_MAX * _YEAR_S * second)
         self.domain = 4 * self._reach - limit, limit - 4 * self._reach
         self.grid = (

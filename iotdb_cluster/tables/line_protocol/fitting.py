@@ -17,6 +17,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, TABLE_COLUMNS_MAX, TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.sparse_columns import column_of_values, is_sparse
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded
@@ -28,7 +29,6 @@ from iotdb_cluster.tables.line_protocol.targets import LineTarget, add_suffix, c
 from iotdb_cluster.tables.rows import TableRows
 
 CELLS_MAX = 1 << 20  # cells per `TableRows`, including nulls
-_DAY_MS = 86_400_000
 _EXACT_INTEGER_MAX = (1 << 53) - 1  # a larger float may have been rounded by the parser
 _NARROW_TYPES = (ClientType.INT32, ClientType.INT64, ClientType.FLOAT)
 _TOO_WIDE = f"a table may have at most {TABLE_COLUMNS_MAX} columns, {TABLE_TAGS_MAX} of them tags"
@@ -131,7 +131,7 @@ class _Fitter:
         for column in self._columns.values():
             self._by_spelling.setdefault(column.spelling, []).append(column)
         self._tag_names = {key.name for key in lines.keys if key.category is Category.TAG}
-        self._weeks = (lines.times // (_DAY_MS * PER_MS[target.precision]) + 3) // 7  # they begin on Mondays
+        self._weeks = (lines.times // (DAY_MS * PER_MS[target.precision]) + 3) // 7  # they begin on Mondays
         self._chosen: dict[LineKey, TableColumn] = {}
         self._declared: list[TableColumn] = []
 

@@ -6,10 +6,10 @@ import re
 from typing import NamedTuple
 
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 from iotdb_cluster.tables.errors import syntax_error
 
-HOUR_MS = 3_600_000
-_UNITS_MS = {"ms": 1, "s": 1_000, "m": 60_000, "h": HOUR_MS, "d": 24 * HOUR_MS, "w": 168 * HOUR_MS}
+_UNITS_MS = {"ms": 1, "s": 1_000, "m": 60_000, "h": HOUR_MS, "d": DAY_MS, "w": 7 * DAY_MS}
 _NAME = r'(?>"(?>[^"\\]|\\.)++"|[\w-]++)'
 _DURATION = r"(?>INF|(?>\d{1,18}(?:ms|[smhdw]))++|0)"
 _OPTIONS = (

@@ -21,9 +21,9 @@ from iotdb_cluster.cli.import_export.files.values import to_mask, trim_cells
 from iotdb_cluster.cli.import_export.files.zone_offsets import offset_at_local_time
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.time_units import DAY_MINUTES, DAY_S
 
 HOUR_CELL = r"^(?P<hours>[0-2]?\d)(?:\.0|:(?P<minutes>00|15|30|45)(?::00)?)?$"
-_DAY_MINUTES = 1_440
 _NO_HOUR = -1
 
 
@@ -47,7 +47,7 @@ class DayHours(NamedTuple):
         is_counted = np.zeros(len(times), np.bool_)
         for date, midnight in midnights.items():
             rows = to_mask(pc.equal(self.dates, date)) & (self.minutes != _NO_HOUR)
-            rows &= self.minutes <= _DAY_MINUTES + 60
+            rows &= self.minutes <= DAY_MINUTES + 60
             times[rows] = (midnight + self.minutes[rows] * 60) * PER_SECOND[precision]
             is_counted |= rows
         return is_counted
@@ -72,13 +72,13 @@ class DayHourEvidence:
         self.has_colons |= hours.has_colons
         encoded = pc.dictionary_encode(hours.dates)
         codes = np.asarray(encoded.indices)
-        too_long = set(np.unique(codes[hours.minutes > _DAY_MINUTES]).tolist())
+        too_long = set(np.unique(codes[hours.minutes > DAY_MINUTES]).tolist())
         local, valid = parse_times(encoded.dictionary, replace(rule, zone=UTC))
         for code in np.flatnonzero(valid).tolist():
             second = int(local[code]) // PER_SECOND[rule.precision]
-            before, after = (offset_at_local_time(rule.zone, second + days * 86_400) for days in (0, 1))
+            before, after = (offset_at_local_time(rule.zone, second + days * DAY_S) for days in (0, 1))
             if before != after or code in too_long:
-                day = _Day(second - before, _DAY_MINUTES + (before - after) // 60, Counter())
+                day = _Day(second - before, DAY_MINUTES + (before - after) // 60, Counter())
                 minutes, counts = np.unique(hours.minutes[codes == code], return_counts=True)
                 rows = self.days.setdefault(encoded.dictionary[code].as_py(), day).rows
                 rows.update(dict(zip(minutes.tolist(), counts.tolist(), strict=True)))
@@ -87,7 +87,7 @@ class DayHourEvidence:
     def counted_days(self, zone_name: str) -> dict[str, int]:
         """Return the midnight of each date whose hours are counted. Raise `DataFileError` if the zone is wrong."""
         for date, day in self.days.items():
-            if day.length <= _DAY_MINUTES and day.rows.keys() >= set(range(60, _DAY_MINUTES + 61, 60)):
+            if day.length <= DAY_MINUTES and day.rows.keys() >= set(range(60, DAY_MINUTES + 61, 60)):
                 raise DataFileError(
                     f"{date} has 25 hours in the file, but {day.length // 60} in {zone_name}: use --zone with the "
                     "region whose clocks go back on that day, such as --zone Europe/Madrid"
@@ -96,9 +96,9 @@ class DayHourEvidence:
 
     def _is_counted(self, day: _Day) -> bool:
         minutes = sorted(day.rows)
-        if day.length == _DAY_MINUTES or len(minutes) < 2:
-            return day.length > _DAY_MINUTES and any(minute > _DAY_MINUTES for minute in minutes)
-        if day.length > _DAY_MINUTES and (minutes[-1] > _DAY_MINUTES or (minutes[0], minutes[-1]) == (0, _DAY_MINUTES)):
+        if day.length == DAY_MINUTES or len(minutes) < 2:
+            return day.length > DAY_MINUTES and any(minute > DAY_MINUTES for minute in minutes)
+        if day.length > DAY_MINUTES and (minutes[-1] > DAY_MINUTES or (minutes[0], minutes[-1]) == (0, DAY_MINUTES)):
             return True
         step = min(later - earlier for earlier, later in pairwise(minutes))
         first = 0 if self.has_hour_zero else step
@@ -107,5 +107,5 @@ class DayHourEvidence:
         if len(minutes) * step == day.length:
             return True
         # The file ends during this day. A clock would have repeated an hour, or skipped one.
-        is_unfinished = len(minutes) * step < min(day.length, _DAY_MINUTES)
+        is_unfinished = len(minutes) * step < min(day.length, DAY_MINUTES)
         return is_unfinished and bool(first) and not self.has_colons and len(set(day.rows.values())) == 1

@@ -27,10 +27,10 @@ from iotdb_cluster.cli.import_export.files.rounding import SERIAL_NUMBER_MIN, is
 from iotdb_cluster.cli.import_export.files.tags import is_tag_name
 from iotdb_cluster.cli.import_export.files.times import NEXT_DAY
 from iotdb_cluster.cli.import_export.files.values import CellFormat, clean_numeric_cells, to_mask
+from iotdb_cluster.common.time_units import DAY_MINUTES
 
 CLOCK_COLUMN, VALUE_COLUMN = "clock", "value"
 CLOCK_HEADERS_MIN = 3
-_DAY_MINUTES = 1_440
 _REPEATED_MINUTES_MAX = 60  # when daylight saving time ends
 _CLOCK = r"(\d{1,2})[:h](\d\d)(?::00)?(?:\s?([AaPp])\.?[Mm]\.?)?"
 _CLOCK_HEADER = re.compile(rf"(\D*?){_CLOCK}(?:\s*(?:to|bis|[-–~])\s*{_CLOCK})?(\D*)")
@@ -39,7 +39,7 @@ _NUMBERED_HEADER = re.compile(r"(\D*)(\d{1,3})(\D*)")
 # With any other word, such as `sensor`, numbered columns are different series.
 _INTERVAL_WORD = re.compile(r"(?i)|h|he|hh|hr|hour|hour ending|hora|heure|ora|stunde|period|periodo|interval|sp|qh")
 _ENERGY_WORD = re.compile(r"(?i)[kmg]?(?:wh?|varh?)")
-_STEP_MINUTES = {count + extra * count // 24: _DAY_MINUTES // count for count in (24, 48, 96) for extra in (0, 1)}
+_STEP_MINUTES = {count + extra * count // 24: DAY_MINUTES // count for count in (24, 48, 96) for extra in (0, 1)}
 _MIDNIGHT = r"[ T]0?0:00(?::00(?:\.0+)?)? *$"
 _DAILY_NAME = re.compile(
     r"(?i)total|(?<![a-z])(?:summ?[ae]?|(?:min|max)(?:imum)?|peak|mean|av(?:g|erage)|count)(?![a-z])"
@@ -116,7 +116,7 @@ def _clock(minute: int) -> str:
 def _clocks(minutes: list[int]) -> list[str]:
     """Return the time of day of each interval. Those of a day that continues past midnight get `NEXT_DAY`."""
     if minutes[-1] == 0 and 0 < minutes[0] < minutes[-2]:  # the last interval ends at midnight
-        minutes = [*minutes[:-1], _DAY_MINUTES]
+        minutes = [*minutes[:-1], DAY_MINUTES]
     clocks = list(map(_clock, minutes))
     steps = [later - earlier for earlier, later in pairwise(minutes)]
     restarts = [index for index, step in enumerate(steps, 1) if step < -_REPEATED_MINUTES_MAX]
@@ -124,7 +124,7 @@ def _clocks(minutes: list[int]) -> list[str]:
         return clocks
     restart = restarts[0]
     # A day that starts in the evening is often named after its end. After a long gap, the clock may have 12 hours.
-    if minutes[0] > _DAY_MINUTES // 2 or steps[restart - 1] + _DAY_MINUTES > max(steps):
+    if minutes[0] > DAY_MINUTES // 2 or steps[restart - 1] + DAY_MINUTES > max(steps):
         raise DataFileError(
             f"the column for {clocks[restart]} follows that for {clocks[restart - 1]}, so it is unclear to which day "
             "each belongs: if all are on the row's date, sort them by a 24-hour clock; otherwise use --wide to store "

@@ -17,10 +17,9 @@ from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.times import TimeRule, parse_times
 from iotdb_cluster.cli.import_export.files.values import to_mask, trim_cells, try_cast
 from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.time_units import DAY_MS, DAY_NS
 
 _SAMPLE_ROWS = 200
-_DAY_MS = 86_400_000
-_DAY_NS = _DAY_MS * 1_000_000
 
 ParsedTimes = tuple[Int64Array, BoolArray]  # times and their validity mask, as from `parse_times`
 
@@ -32,7 +31,7 @@ def _sample_times(layout: FileLayout, indexes: Sequence[int], day_first: bool) -
 
 
 def _days(times: ParsedTimes) -> ParsedTimes:
-    return times[0] // _DAY_MS, times[1]
+    return times[0] // DAY_MS, times[1]
 
 
 def _are_equal(left: ParsedTimes, right: ParsedTimes) -> bool:
@@ -81,9 +80,9 @@ class RedundantColumn:
         column_times, is_valid = parse_times(strings, TimeRule(UTC, "ns", day_first=day_first))
         times, has_time = parse_times(time_strings, TimeRule(UTC, "ns", number_unit="ms", day_first=time_day_first))
         if self.shape is CellShape.DATE:
-            times = times - times % _DAY_NS
+            times = times - times % DAY_NS
         elif self.shape is CellShape.TIME_OF_DAY:
-            times = times % _DAY_NS
+            times = times % DAY_NS
         return bool(has_time.any() and (is_valid & (column_times == times))[has_time].all())
 
 

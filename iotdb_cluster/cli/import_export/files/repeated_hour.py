@@ -12,8 +12,7 @@ import numpy as np
 from iotdb_cluster.cli.import_export.files.tags import RowsByTags, TagKey
 from iotdb_cluster.cli.import_export.files.zone_offsets import offsets_at
 from iotdb_cluster.common.columns import BoolArray, Int64Array
-
-_DAY = 86_400
+from iotdb_cluster.common.time_units import DAY_S
 
 
 class RepeatedHourPosition(NamedTuple):
@@ -29,8 +28,10 @@ RepeatedHourPositions: TypeAlias = Mapping[TagKey, RepeatedHourPosition]
 
 def _shifts(seconds: Int64Array, zone: tzinfo) -> Int64Array:
     """Return, for each Unix time, the seconds until the same local time occurs again, or 0 if it does not."""
-    days, day_indexes = np.unique(seconds // _DAY, return_inverse=True)
-    shifts: Int64Array = np.maximum(offsets_at(days * _DAY, zone) - offsets_at((days + 2) * _DAY, zone), 0)[day_indexes]
+    days, day_indexes = np.unique(seconds // DAY_S, return_inverse=True)
+    shifts: Int64Array = np.maximum(offsets_at(days * DAY_S, zone) - offsets_at((days + 2) * DAY_S, zone), 0)[
+        day_indexes
+    ]
     near = np.flatnonzero(shifts)
     drop = offsets_at(seconds[near], zone) - offsets_at(seconds[near] + shifts[near], zone)
     shifts[near[drop != shifts[near]]] = 0

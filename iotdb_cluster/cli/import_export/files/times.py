@@ -18,9 +18,9 @@ from iotdb_cluster.cli.import_export.files.zone_offsets import offset_at_local_t
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.time_units import DAY_S
 
 Fields: TypeAlias = dict[str, Any]
-_DAY = 86_400
 NEXT_DAY = " (+1)"  # follows a time of day that is on the day after its date
 _CLOCK = (
     r"(?:(?:[T ,_]+|\b)(?P<H>\d{1,2})(?:(?:[:.h]|\s?Uhr\s?)(?P<M>\d{2})?"
@@ -204,8 +204,8 @@ def _compare_steps(cells: Any, evidence: TimeEvidence) -> None:
         if (
             len(steps) > 3
             and (steps == steps[0]).all()
-            and 0 < steps[0] < _DAY * 1000
-            and times[-1] - times[0] > _DAY * 1000
+            and 0 < steps[0] < DAY_S * 1000
+            and times[-1] - times[0] > DAY_S * 1000
         ):
             even.add(day_first)
     evidence.evenly_spaced_orders = (
@@ -316,7 +316,7 @@ def _parse_numbers(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
         return _convert_unit(np.array(integers), unit, rule.precision)
     if unit == "excel":
         exact = pc.cast(cells, pa.float64()).to_numpy(zero_copy_only=False)
-        local = np.round((exact - _TO_UNIX_DAYS) * _DAY * 1000).astype(np.int64)  # spreadsheets keep only milliseconds
+        local = np.round((exact - _TO_UNIX_DAYS) * DAY_S * 1000).astype(np.int64)  # spreadsheets keep only milliseconds
         return _to_utc(_convert_unit(local, "ms", rule.precision)[0], rule), (exact > -700_000) & (exact < 3_000_000)
     parts = _extract_groups(cells, _NUMBER_PARTS)
     ticks_per_second = {"s": 1, **PER_SECOND}[unit]
@@ -403,9 +403,9 @@ def _from_calendar_fields(parts: Fields, rule: TimeRule) -> tuple[Int64Array, Bo
         valid &= ~has_meridiem | ((hour >= 1) & (hour <= 12))
         hour = np.where(has_meridiem, hour % 12 + 12 * to_mask(pc.equal(meridiem, "p")), hour)
     valid &= ((hour < 24) | ((hour == 24) & (minute == 0) & (second == 0))) & (minute < 60) & (second <= 60)
-    seconds = days * _DAY + hour * 3600 + minute * 60 + second
+    seconds = days * DAY_S + hour * 3600 + minute * 60 + second
     ticks_per_second = PER_SECOND[rule.precision]
-    valid &= np.abs(seconds) < INT64_MAX // ticks_per_second - _DAY  # zones shift it by less than a day
+    valid &= np.abs(seconds) < INT64_MAX // ticks_per_second - DAY_S  # zones shift it by less than a day
     fraction = (
         _to_integers(pc.utf8_rpad(parts["f"], 9, "0")) * ticks_per_second // 1_000_000_000 if "f" in parts else zero
     )
@@ -471,7 +471,7 @@ def _to_utc(local: Int64Array, rule: TimeRule) -> Int64Array:
         return local - int(fixed.total_seconds()) * ticks_per_second
     if not len(local):
         return local
-    days, indexes = np.unique(seconds // _DAY, return_inverse=True)
+    days, indexes = np.unique(seconds // DAY_S, return_inverse=True)
     offsets = np.array([_offset_of_day(rule.zone, day) for day in days.tolist()], np.int64)[indexes]
     changing = offsets == _OFFSET_CHANGES
     if changing.any():
@@ -485,5 +485,5 @@ _OFFSET_CHANGES = 1 << 40
 @lru_cache(maxsize=100_000)
 def _offset_of_day(zone: tzinfo, day: int) -> int:
     """Return a zone's UTC offset in seconds on a local day, or `_OFFSET_CHANGES` if it changes during that day."""
-    begin, end = offset_at_local_time(zone, day * _DAY), offset_at_local_time(zone, (day + 1) * _DAY)
+    begin, end = offset_at_local_time(zone, day * DAY_S), offset_at_local_time(zone, (day + 1) * DAY_S)
     return begin if begin == end else _OFFSET_CHANGES

@@ -25,6 +25,7 @@ from iotdb_cluster.cli.import_export.files.zone_offsets import offsets_at
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, offsets_of
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.tables.catalog import Category
 
@@ -132,7 +133,7 @@ def _format_times(column: Column, style: ExportStyle) -> Any:
     ticks_per_second = PER_SECOND[style.precision]
     seconds = times // ticks_per_second
     low, high = max(_YEARS[0], INT64_MIN // ticks_per_second), min(_YEARS[1], INT64_MAX // ticks_per_second)
-    in_range = (seconds >= low + 86_400) & (seconds < high - 86_400) & column.mask()
+    in_range = (seconds >= low + DAY_S) & (seconds < high - DAY_S) & column.mask()
     offsets = offsets_at(np.where(in_range, seconds, 0), style.zone) // 60 * 60  # ISO 8601 offsets have no seconds
     local = np.where(in_range, times + offsets * ticks_per_second, 0)
     strings = _iso_times(local, style.precision)

@@ -14,10 +14,10 @@ import pyarrow.compute as pc
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.common.zone_rules import region
 
 _QUARTER_HOUR_S = 900
-_DAY_S = 86_400
 _FIRST_SECOND, _LAST_SECOND = -62_135_500_000, 253_402_200_000  # datetime's range, less a day at each end
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -47,9 +47,9 @@ def offsets_at(seconds: Int64Array, zone: tzinfo) -> Int64Array:
 
 def near_forward_change(seconds: Int64Array, zone: tzinfo) -> Int64Array:
     """Return the indexes of the Unix times on the days around a change to a greater offset."""
-    days = seconds // _DAY_S
+    days = seconds // DAY_S
     distinct = np.unique(days[np.diff(days, prepend=days[:1] - 1) != 0])
-    is_near = offsets_at((distinct + 1) * _DAY_S, zone) > offsets_at((distinct - 1) * _DAY_S, zone)
+    is_near = offsets_at((distinct + 1) * DAY_S, zone) > offsets_at((distinct - 1) * DAY_S, zone)
     return np.flatnonzero(np.isin(days, distinct[is_near]))
 
 

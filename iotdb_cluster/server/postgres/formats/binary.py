@@ -17,9 +17,9 @@ from numpy.typing import NDArray
 
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.postgres.types import TYPES_BY_OID, PostgresType
+from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.server.postgres.errors import not_supported
 from iotdb_cluster.server.postgres.formats import buffers
-from iotdb_cluster.server.postgres.formats.times import DAY_US
 
 Piece: TypeAlias = "NDArray[Any] | pa.Array"
 

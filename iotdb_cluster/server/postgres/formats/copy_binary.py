@@ -14,6 +14,7 @@ from numpy.typing import NDArray
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.postgres.types import PostgresType
+from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
 from iotdb_cluster.server.postgres.formats.binary import COPY_SIGNATURE, COPY_TRAILER, EPOCH_DAYS
@@ -26,7 +27,6 @@ from iotdb_cluster.server.postgres.formats.copy_input import (
     utf8_strings,
     with_nulls,
 )
-from iotdb_cluster.server.postgres.formats.times import DAY_US
 
 HEADER_BYTES = len(COPY_SIGNATURE) + 8  # then follow the flags, and the length of an extension
 _NULL_LENGTH = -1

@@ -12,12 +12,9 @@ from numpy.typing import NDArray
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.postgres.zones import offset_text
+from iotdb_cluster.common.time_units import DAY_S, DAY_US, HOUR_US, SECOND_US
 from iotdb_cluster.server.postgres.formats.buffers import STRING, arrow_array, choose, concatenate, string_array
 
-DAY_S = 86_400
-SECOND_US = 1_000_000
-HOUR_US = 3_600 * SECOND_US
-DAY_US = DAY_S * SECOND_US
 CYCLE_DAYS = 146_097  # the calendar repeats every 400 years
 FIRST_DAY, LAST_DAY = -719_162, 2_932_896  # of the years 1 and 9999, counted from 1970
 

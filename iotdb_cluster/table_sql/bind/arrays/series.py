@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.table_sql.bind.arrays.expansion import SetCall, array_rows
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.errors import unsupported
@@ -34,7 +35,6 @@ from iotdb_cluster.tables.errors import semantic_error
 
 CALENDAR_STEPS_MAX = 20_000  # rows of a series of local days or months, which are computed one at a time
 
-_DAY_MICROS = 86_400 * 10**6
 _INTEGERS = (INT16, *INTEGERS)
 _TIMES = (DATE, LOCAL_TIMESTAMP, *INSTANTS)
 _ZERO_STEP = "the step of generate_series must not be zero"
@@ -100,7 +100,7 @@ def _time_series(workspace: Workspace, start: SqlValue, stop: SqlValue, step: Sq
     if step.type is not INTERVAL or not step.is_constant:
         raise semantic_error("the step of a series of times must be a constant interval")
     months, days, micros = step.constant
-    length = (30 * months + days) * _DAY_MICROS + micros
+    length = (30 * months + days) * DAY_US + micros
     has_fixed_days = kind is LOCAL_TIMESTAMP or calendar.zone.utcoffset(None) is not None
     if length and (months or (days and not has_fixed_days)):
         return _calendar_series(workspace, start, stop, step, ascends=length > 0)

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from sqlglot import exp
 
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.time_units import DAY_US, SECOND_US
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.errors import shorten, unsupported
@@ -30,7 +31,7 @@ from iotdb_cluster.table_sql.expressions.temporal.conversions import (
 )
 from iotdb_cluster.table_sql.expressions.temporal.preimages import window_steps
 from iotdb_cluster.table_sql.expressions.temporal.row_zones import is_row_zone, row_zone_label
-from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US, SECOND_US, UNITS
+from iotdb_cluster.table_sql.expressions.temporal.units import UNITS
 from iotdb_cluster.table_sql.expressions.temporal.zones import fixed_offset
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.types import (

@@ -9,6 +9,7 @@ from datetime import date
 
 from sqlglot import exp
 
+from iotdb_cluster.common.time_units import DAY_US, HOUR_US, MINUTE_US, SECOND_US
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.expressions.monotonic import follows
 from iotdb_cluster.table_sql.expressions.preimages import Deviation, Linear
@@ -34,7 +35,7 @@ from iotdb_cluster.table_sql.expressions.temporal.intervals import (
     interval_sql,
     parse_interval,
 )
-from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US, HOUR_US, MINUTE_US, MONTH_DAYS, SECOND_US, UNITS
+from iotdb_cluster.table_sql.expressions.temporal.units import MONTH_DAYS, UNITS
 from iotdb_cluster.table_sql.expressions.temporal.zones import zone_named
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import Sql

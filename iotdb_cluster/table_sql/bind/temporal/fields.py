@@ -6,6 +6,7 @@ from functools import partial
 
 from sqlglot import exp
 
+from iotdb_cluster.common.time_units import DAY_S, DAY_US, HOUR_US, MINUTE_US, SECOND_US
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.errors import unsupported
@@ -23,17 +24,7 @@ from iotdb_cluster.table_sql.expressions.temporal.conversions import (
 )
 from iotdb_cluster.table_sql.expressions.temporal.intervals import interval_parts
 from iotdb_cluster.table_sql.expressions.temporal.preimages import RecurringField, Year
-from iotdb_cluster.table_sql.expressions.temporal.units import (
-    DAY_US,
-    HOUR_US,
-    MINUTE_US,
-    MONTH_DAYS,
-    SECOND_US,
-    UNIT_DAYS,
-    UNIT_MICROS,
-    UNIT_MONTHS,
-    UNITS,
-)
+from iotdb_cluster.table_sql.expressions.temporal.units import MONTH_DAYS, UNIT_DAYS, UNIT_MICROS, UNIT_MONTHS, UNITS
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import (
@@ -197,6 +188,6 @@ def _interval_field(name: str, interval: SqlValue) -> SqlValue:
 def _interval_seconds(interval: SqlValue) -> SqlValue:
     months, days, micros = (part.sql for part in interval_parts(interval))
     calendar_part = Sql(
-        "{months} // 12 * {} + {months} % 12 * {} + {days} * 86400", months, _YEAR_SECONDS, MONTH_DAYS * 86_400, days
+        "{months} // 12 * {} + {months} % 12 * {} + {days} * 86400", months, _YEAR_SECONDS, MONTH_DAYS * DAY_S, days
     )
     return computed_value(Sql("{} / 1e6 + {}", micros, calendar_part), DOUBLE)

@@ -8,6 +8,7 @@ from zoneinfo import ZoneInfo
 
 from sqlglot import exp
 
+from iotdb_cluster.common.time_units import HOUR_US, MINUTE_US, SECOND_US
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.temporal.constructors import clock_from_fields, date_from_fields, from_epoch, within
 from iotdb_cluster.table_sql.bind.temporal.fields import utc_offset
@@ -31,7 +32,6 @@ from iotdb_cluster.table_sql.expressions.temporal.conversions import (
 )
 from iotdb_cluster.table_sql.expressions.temporal.intervals import interval_of
 from iotdb_cluster.table_sql.expressions.temporal.preimages import SortedText, conversion
-from iotdb_cluster.table_sql.expressions.temporal.units import HOUR_US, MINUTE_US, SECOND_US
 from iotdb_cluster.table_sql.expressions.temporal.zones import abbreviation_at
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import Literal, Sql, joined

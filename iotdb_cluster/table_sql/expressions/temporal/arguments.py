@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta, timezone
 
+from iotdb_cluster.common.time_units import DAY_US, SECOND_US
 from iotdb_cluster.table_sql.expressions.casts import coerce_to_time
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.temporal.arithmetic import POINTS, as_double
-from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US, SECOND_US
 from iotdb_cluster.table_sql.expressions.temporal.zones import zone_named
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.types import (

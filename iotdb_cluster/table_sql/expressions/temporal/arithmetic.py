@@ -10,6 +10,7 @@ from decimal import Decimal
 import numpy as np
 
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.time_units import DAY_S, DAY_US
 from iotdb_cluster.table_sql.expressions.monotonic import follows
 from iotdb_cluster.table_sql.expressions.preimages import Linear, Step
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
@@ -33,7 +34,7 @@ from iotdb_cluster.table_sql.expressions.temporal.intervals import (
     interval_sql,
 )
 from iotdb_cluster.table_sql.expressions.temporal.preimages import month_shift, on_wall_clock
-from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US, MONTH_DAYS, UNIT_MICROS, UNIT_MONTHS
+from iotdb_cluster.table_sql.expressions.temporal.units import MONTH_DAYS, UNIT_MICROS, UNIT_MONTHS
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import (
@@ -223,9 +224,9 @@ def scale_interval(interval: SqlValue, symbol: str, factor: SqlValue, calendar: 
 
 def _carry_fractions(months: float, days: float, micros: float) -> Interval:
     extra = round((months - int(months)) * MONTH_DAYS * 1e6) / 1e6
-    seconds = round((days - int(days) + extra - int(extra)) * 86_400 * 1e6) / 1e6
-    whole = int(days) + int(extra) + int(seconds / 86_400)
-    return checked_interval(int(months), whole, round(micros + math.fmod(seconds, 86_400) * 1e6))
+    seconds = round((days - int(days) + extra - int(extra)) * DAY_S * 1e6) / 1e6
+    whole = int(days) + int(extra) + int(seconds / DAY_S)
+    return checked_interval(int(months), whole, round(micros + math.fmod(seconds, DAY_S) * 1e6))
 
 
 def truncate_interval(interval: SqlValue, unit: str) -> SqlValue:

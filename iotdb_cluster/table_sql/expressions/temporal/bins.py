@@ -10,7 +10,8 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US, SECOND_US, UNIT_DAYS, UNIT_MICROS, UNIT_MONTHS
+from iotdb_cluster.common.time_units import DAY_US, SECOND_US
+from iotdb_cluster.table_sql.expressions.temporal.units import UNIT_DAYS, UNIT_MICROS, UNIT_MONTHS
 from iotdb_cluster.table_sql.expressions.temporal.zones import (
     Conversion,
     clock_changes,

@@ -9,11 +9,12 @@ from datetime import date
 from decimal import Decimal
 from fractions import Fraction
 
+from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.table_sql.expressions.monotonic import follows, follows_arithmetic
 from iotdb_cluster.table_sql.expressions.preimages import Floor, Linear
 from iotdb_cluster.table_sql.expressions.temporal.intervals import interval_parts
 from iotdb_cluster.table_sql.expressions.temporal.preimages import conversion, to_micros, to_units
-from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US, MONTH_DAYS
+from iotdb_cluster.table_sql.expressions.temporal.units import MONTH_DAYS
 from iotdb_cluster.table_sql.expressions.temporal.zones import fixed_offset, offset_at
 from iotdb_cluster.table_sql.expressions.times import Calendar, floor_div, floor_mod
 from iotdb_cluster.table_sql.expressions.tree import Sql

@@ -5,17 +5,9 @@ from __future__ import annotations
 import re
 from fractions import Fraction
 
+from iotdb_cluster.common.time_units import DAY_US, HOUR_US, MINUTE_US
 from iotdb_cluster.table_sql.errors import shorten
-from iotdb_cluster.table_sql.expressions.temporal.units import (
-    DAY_US,
-    HOUR_US,
-    MINUTE_US,
-    MONTH_DAYS,
-    UNIT_DAYS,
-    UNIT_MICROS,
-    UNIT_MONTHS,
-    UNITS,
-)
+from iotdb_cluster.table_sql.expressions.temporal.units import MONTH_DAYS, UNIT_DAYS, UNIT_MICROS, UNIT_MONTHS, UNITS
 from iotdb_cluster.table_sql.expressions.tree import Sql, SqlText
 from iotdb_cluster.table_sql.expressions.types import INT32, INT64, INTERVAL, Interval, fits
 from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, computed_value, constant

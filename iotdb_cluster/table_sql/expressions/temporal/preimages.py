@@ -12,10 +12,10 @@ from itertools import pairwise
 
 import numpy as np
 
+from iotdb_cluster.common.time_units import DAY_US, SECOND_US
 from iotdb_cluster.table_sql.expressions.preimages import UNLIMITED, Edge, Floor, Linear, Range, Step, ceiling
 from iotdb_cluster.table_sql.expressions.range_tests import TEXT_BYTES_MAX, text_length, text_rank
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins, month_number, shift_months
-from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US, SECOND_US
 from iotdb_cluster.table_sql.expressions.temporal.zones import CHANGES_APART_US, fixed_offset, offset_at
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.types import DATE, INSTANTS, TIMESTAMP, Type

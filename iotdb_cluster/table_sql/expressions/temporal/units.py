@@ -1,9 +1,7 @@
 """The units of time, and their spellings in intervals, `date_trunc` and EXTRACT."""
 
-SECOND_US = 10**6
-MINUTE_US = 60 * SECOND_US
-HOUR_US = 60 * MINUTE_US
-DAY_US = 24 * HOUR_US
+from iotdb_cluster.common.time_units import HOUR_US, MINUTE_US, SECOND_US
+
 MONTH_DAYS = 30  # where an interval needs a fixed length
 
 UNIT_MICROS = {"microsecond": 1, "millisecond": 1_000, "second": SECOND_US, "minute": MINUTE_US, "hour": HOUR_US}

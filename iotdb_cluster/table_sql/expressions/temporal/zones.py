@@ -14,9 +14,9 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.postgres.zones import UnsupportedZone, parse_zone
+from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.table_sql.errors import shorten
-from iotdb_cluster.table_sql.expressions.temporal.units import DAY_US
 from iotdb_cluster.tables.errors import semantic_error
 
 CACHED_BLOCKS_MAX = 4_096
