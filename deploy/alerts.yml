@@ -19,7 +19,7 @@ groups:
         annotations:
           summary: "Raft group {{ $labels.group }} has no leader: part of the data cannot be read or written"
           description: >-
-            More than half of its members are not responding. `nodetool groups` shows which: restart them. If they are
+            More than half of its members are not responding. `iotdb nodetool groups` shows which: restart them. If they are
             permanently lost, see docs/operations.md, "A majority is dead".
 
       - alert: IotdbReplicaFallsBehind
@@ -31,7 +31,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is {{ $value }} entries behind in group {{ $labels.group }}"
           description: >-
-            Until it has caught up, do not stop another node. `nodetool snapshots` shows whether it is receiving a
+            Until it has caught up, do not stop another node. `iotdb nodetool snapshots` shows whether it is receiving a
             snapshot; if not, compare its disk and CPU with those of the other nodes, using `iotdb doctor`.
 
       - alert: IotdbDiskFull
@@ -78,7 +78,7 @@ groups:
           summary: "{{ $labels.instance }} cannot read {{ $value }} of its time partitions"
           description: >-
             Corrupt partitions are normally repaired from other replicas within minutes, but these were not.
-            `nodetool groups` lists them with the reason. The disk is probably failing: replace the node.
+            `iotdb nodetool groups` lists them with the reason. The disk is probably failing: replace the node.
 
       - alert: IotdbRequestsFail
         expr: >-
@@ -230,7 +230,7 @@ groups:
         annotations:
           summary: "{{ $labels.setting }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: >-
-            `nodetool status` names the certificate and its file. Replace the file; the node loads it by itself.
+            `iotdb nodetool status` names the certificate and its file. Replace the file; the node loads it by itself.
 
       - alert: IotdbCertificateExpiresNow
         expr: iotdb_certificate_expiry_timestamp_seconds - time() <= 3 * 86400
@@ -248,7 +248,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot load the changed files of {{ $labels.setting }}"
           description: >-
-            It uses the previous certificate until it restarts. `nodetool status` says what is wrong with the files.
+            It uses the previous certificate until it restarts. `iotdb nodetool status` says what is wrong with the files.
 
       - alert: IotdbNodeSick
         # The range bridges the gaps of a fault that comes and goes.
@@ -260,7 +260,7 @@ groups:
             Node {{ $labels.member }} is much slower than the others: {{ $labels.cause }}
             {{ if $labels.peer }}to node {{ $labels.peer }}{{ end }}
           description: >-
-            The other nodes lead its groups, but one more failure would slow down or stop requests. `nodetool status`
+            The other nodes lead its groups, but one more failure would slow down or stop requests. `iotdb nodetool status`
             has the details; see docs/operations.md, "A node is slow".
 
       - alert: IotdbBackupOld

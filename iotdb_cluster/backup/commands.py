@@ -84,7 +84,7 @@ class BackupCommands:
             remedy = "to resume it, run it again; to free its space, run it with --abort"
             yield Finding(True, f"the restore of {restore.subject.name} is running or was interrupted", remedy)
         for location in self._damaged:
-            remedy = "take a backup, and run `nodetool verify` again"
+            remedy = "take a backup, and run `iotdb nodetool verify` again"
             yield Finding(True, f"the backup repository {location} is damaged", remedy)
 
     async def _start(

@@ -77,7 +77,7 @@ class JobRunner:
             raise CallerError(
                 Status.QUERY_PROCESS_ERROR,
                 f"a {self._jobs[-1].name} is already running on this node: "
-                "wait for it with `nodetool job`, or stop it with `nodetool job --cancel`",
+                "wait for it with `iotdb nodetool job`, or stop it with `iotdb nodetool job --cancel`",
             )
         # The first number is random, because a client may still poll for a job of this node's previous process.
         number = 1 + (self._jobs[-1].number if self._jobs else self._node.world.random.getrandbits(JOB_NUMBER_BITS))

@@ -89,7 +89,7 @@ class PendingExpiry:
             yield Finding(
                 True,
                 f"{reason} hides rows of {', '.join(shown[:NAMES_SHOWN_MAX])}{more}, which will be erased in {left}",
-                f"if that is a mistake, {remedy}; to erase them now, run nodetool erase-expired",
+                f"if that is a mistake, {remedy}; to erase them now, run iotdb nodetool erase-expired",
             )
 
     def _databases_named(self, path: str) -> list[int]:

@@ -270,8 +270,8 @@ def waiting_for(cluster: ClusterView) -> list[str]:
         if _is_in_use(cluster, group) and not cluster.has_quorum(group) and not _can_force_safely(cluster, group):
             nodes = sorted(replica.node for replica in group.replicas if replica.node in cluster.dead)
             reasons.append(
-                f"group {group.id} has lost its majority with nodes {nodes}: bring one back, or run force-group with "
-                "--accept-loss"
+                f"group {group.id} has lost its majority with nodes {nodes}: bring one back, or run "
+                "iotdb nodetool force-group with --accept-loss"
             )
         elif not group.settled:
             if all(replica.settled for replica in group.replicas):

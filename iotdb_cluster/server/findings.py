@@ -154,17 +154,20 @@ def placement_findings(placement: nodetool.Placement) -> Iterator[Finding]:
     unzoned = [str(row.id) for row in placement.nodes if not row.zone]
     if 0 < len(unzoned) < len(placement.nodes):
         description = f"some nodes have no zone, and count as one zone together ({_format_names(unzoned)})"
-        yield Finding(False, description, "set node_zone on them, restart them, then run nodetool rebalance")
+        yield Finding(False, description, "set node_zone on them, restart them, then run iotdb nodetool rebalance")
 
 
 def _remedy(placement: nodetool.Placement, scope: str, avoidable: bool) -> str:
     if not avoidable:
         if placement.replication < QUORUM_DOMAINS_MIN:
-            return f"run nodetool set-replication {QUORUM_DOMAINS_MIN}, with at least {QUORUM_DOMAINS_MIN} {scope}s"
+            return (
+                f"run iotdb nodetool set-replication {QUORUM_DOMAINS_MIN}, with at least {QUORUM_DOMAINS_MIN} {scope}s"
+            )
         return "add nodes on another host" if scope == "host" else "add nodes in another zone"
     if placement.changing:
         return "wait for the running membership change, which repairs this"
-    return "run nodetool rebalance" if placement.upgraded else "upgrade all nodes, then run nodetool rebalance"
+    remedy = "run iotdb nodetool rebalance"
+    return remedy if placement.upgraded else f"upgrade all nodes, then {remedy}"
 
 
 def _format_names(names: Sequence[str]) -> str:

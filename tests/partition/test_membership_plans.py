@@ -176,7 +176,10 @@ def test_plan_waits_for_the_operator_if_a_group_has_lost_its_majority() -> None:
     plan = complete_plan(view)
     assert "Finish" not in kinds(plan)
     reasons = waiting_for(view)
-    assert "group 1 has lost its majority with nodes [1, 2]: bring one back, or run force-group" in reasons[0]
+    assert (
+        "group 1 has lost its majority with nodes [1, 2]: bring one back, or run iotdb nodetool force-group"
+        in reasons[0]
+    )
 
 
 def test_changing_the_replication_factor_adds_or_removes_replicas() -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from iotdb_cluster.cli.documents import generated_files
+from iotdb_cluster.cli.nodetool.commands import main as nodetool
 
 ROOT = Path(__file__).parents[2]
 PYTHON = sorted(ROOT.glob("iotdb_cluster/**/*.py"))
@@ -53,6 +54,19 @@ def test_modules_have_docstrings_and_no_assert_statements() -> None:
             is_bare_except = isinstance(node, ast.ExceptHandler) and node.type is None
             if is_bare_except and all(isinstance(item, ast.Pass) for item in node.body):
                 offenders.append(f"{name}:{node.lineno} swallows every exception")
+    assert not offenders, "\n".join(offenders)
+
+
+def test_messages_spell_commands_as_an_installed_package_has_them() -> None:
+    names = "|".join(nodetool.commands.keys() - {"help"})  # the tool's own usage texts name it alone
+    command = re.compile(rf"(add-node|remove-node|nodetool)\.sh|(?<!iotdb )nodetool ({names})\b")
+    offenders = [
+        f"{path.relative_to(ROOT)}: {text}"
+        for path in PYTHON
+        if path.name not in ("command_names.py", "meta_errors.py") and path.parent.name != "meta"  # see meta_errors.py
+        for text in re.findall(r'(?s)""".*?"""|"([^"\n]*)"', path.read_text())
+        if command.search(text)
+    ]
     assert not offenders, "\n".join(offenders)
 
 

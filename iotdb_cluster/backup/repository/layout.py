@@ -272,7 +272,7 @@ class Repository:
             self.put_snapshot(SPARES, snapshot)
 
     def unknown_snapshot(self, snapshot_id: str) -> CallerError:
-        text = f"{self.location} has no snapshot {snapshot_id}: `nodetool backups` lists them"
+        text = f"{self.location} has no snapshot {snapshot_id}: `iotdb nodetool backups` lists them"
         return CallerError(Status.ILLEGAL_PARAMETER, text)
 
 

@@ -66,7 +66,7 @@ async def abort_restores(node: NodeContext, selection: RestoreSelection) -> Abor
     """Drop the staged data of the incomplete restores of a database or table."""
     await node.meta.barrier(node.deadline(COMMAND_MS))
     if not (restores := selection.incomplete(node.meta.state)):
-        raise _invalid("no such restore is incomplete: `nodetool status` lists those that are")
+        raise _invalid("no such restore is incomplete: `iotdb nodetool status` lists those that are")
     for restore in restores:
         await _propose(node, commands.AbortPartialRestore(restore.attempt))
     return AbortedRestores([restore.subject.name for restore in restores])

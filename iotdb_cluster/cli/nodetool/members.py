@@ -178,7 +178,7 @@ def force_meta(client: NodetoolClient, accept_loss: bool) -> None:
         f"which ends with entry {response.last} of term {response.term}",
         f"other members: {', '.join(f'node {node}' for node in response.survivors) or 'none'}",
         f"excluded as dead: {', '.join(f'node {node}' for node in response.left_out)}; "
-        "remove or replace each of them now: remove-node.sh, add-node.sh --replace",
+        "remove or replace each of them now: iotdb remove, iotdb add --replace",
     ]
     client.show(lines)
 
@@ -193,14 +193,14 @@ def force_group(client: NodetoolClient, group: int, accept_loss: bool) -> None:
     excluded = ", ".join(f"node {node}" for node in response.left_out)
     lines = [
         f"group {group} starts generation {response.generation} without its replicas on {excluded}",
-        "remove or replace these nodes: remove-node.sh, add-node.sh --replace; if one comes back, run set-replication "
-        "with the current replication factor to give it replicas again",
+        "remove or replace these nodes: iotdb remove, iotdb add --replace; if one comes back, run "
+        "iotdb nodetool set-replication with the current replication factor to give it replicas again",
     ]
     client.show(lines)
 
 
 def _started_line(change: int) -> str:
-    return f"change {change} has started: nodetool.sh migration shows its progress" if change else "nothing to do"
+    return f"change {change} has started: iotdb nodetool migration shows its progress" if change else "nothing to do"
 
 
 COMMANDS = (force_group, force_meta, header, migration, pause, placement, rebalance, resume, set_replication, slot)

@@ -102,7 +102,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         return asyncio.run(_remove(settings, arguments))
     except KeyboardInterrupt:
-        print("interrupted: the removal continues in the cluster; nodetool migration shows its progress")
+        print("interrupted: the removal continues in the cluster; iotdb nodetool migration shows its progress")
         return 130
 
 
@@ -225,7 +225,7 @@ async def _wait_for_removal(cluster: _ClusterClient, removed: Sequence[nodetool.
         if now - started_at > timeout_s:
             print(
                 f"not removed within {timeout_s:.0f} s; the removal continues, "
-                "and nodetool migration shows its progress",
+                "and iotdb nodetool migration shows its progress",
                 file=sys.stderr,
             )
             return UNREACHABLE

@@ -268,7 +268,7 @@ _CLUSTER: list[ConfigKey] = [
         "address mapping for redirect_clients, if clients and nodes use different addresses: "
         "node1:6667=db1.example.com:16667,...",
     ),
-    _c("nodetool_port", "31999", "nodetool_port", "port", "port for nodetool.sh, on loopback"),
+    _c("nodetool_port", "31999", "nodetool_port", "port", "port for iotdb nodetool, on loopback"),
     _c("web_port", "18080", "web_port", "port", "HTTP port for the console, REST, Grafana, /metrics and /health"),
     _c(
         "web_address",

@@ -172,7 +172,7 @@ class MembershipApi:
         node = self._node.meta.state.node(replaced)
         if node is not None and not node.dead and await self._is_reachable(replaced):
             raise command_error(
-                f"node {replaced} is alive, so it cannot be replaced: remove it with remove-node.sh, which first "
+                f"node {replaced} is alive, so it cannot be replaced: remove it with iotdb remove, which first "
                 "moves its data to other nodes, or stop it permanently"
             )
 
@@ -446,12 +446,12 @@ class MembershipApi:
         try:
             await self._node.meta.barrier(self._deadline(BARRIER_MS))
         except CallerError as error:
-            text = f"the meta group is unavailable ({error.message}): if it lost its majority, run force-meta first"
-            raise command_error(text) from None
+            remedy = "if it lost its majority, run iotdb nodetool force-meta first"
+            raise command_error(f"the meta group is unavailable ({error.message}): {remedy}") from None
         group_id, state = request.group or 0, self._node.meta.state
         record = state.group(group_id)
         if record is None or group_id == META_GROUP:
-            raise command_error(f"data group {group_id} does not exist: run nodetool groups to list the groups")
+            raise command_error(f"data group {group_id} does not exist: run iotdb nodetool groups to list the groups")
         members = {node.id: node for node in state.nodes}
         probed = [node for node in record.nodes if not members[node].dead]
         reached = dict(zip(probed, await asyncio.gather(*map(self._is_alive, probed)), strict=True))

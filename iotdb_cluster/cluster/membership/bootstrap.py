@@ -106,7 +106,7 @@ async def agree_with_seeds(
         raise NodeRejected(
             f"this node is {settings.address.name}, which is not among the seed nodes {sorted(node_ids)}: use the "
             "address exactly as it appears in seed_nodes; to add a node to a running cluster, start it with "
-            "add-node.sh"
+            "iotdb add"
         )
     if len(node_ids) < settings.replication // 2 + 1:
         raise NodeRejected(
@@ -201,7 +201,7 @@ def _check_seed(settings: Settings, incarnation: int, info: NodeInfo) -> None:
         raise NodeRejected(
             f"{info.name} lists this node as a member that had data, but its disks are now empty. Restore its data "
             "directories: it must not start without them. If they are lost, replace the dead member with this node: "
-            "add-node.sh --replace NODE, using the node id that nodetool.sh ring shows"
+            "iotdb add --replace NODE, using the node id that iotdb nodetool ring shows"
         )
 
 

@@ -111,10 +111,10 @@ class ForcedMetaRecovery:
     def _remedies(self, winner: int) -> str:
         return (
             f"this node has followed node {winner} into generation {self._view.generation} of the meta group, but "
-            f"node {winner} does not lead it: restart node {winner}, and run force-meta there if it still does not "
-            "lead; if it is permanently lost, run force-meta --accept-loss on this node, which loses what only that "
-            "node had decided; if the other members continue without this node, remove it there and let it join again "
-            "with empty directories"
+            f"node {winner} does not lead it: restart node {winner}, and run iotdb nodetool force-meta there if it "
+            "still does not lead; if it is permanently lost, run iotdb nodetool force-meta --accept-loss on this node, "
+            "which loses what only that node had decided; if the other members continue without this node, remove it "
+            "there and let it join again with empty directories"
         )
 
     async def run(self) -> None:

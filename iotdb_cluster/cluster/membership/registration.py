@@ -170,7 +170,7 @@ class Registration:
             self._warned = True
             logger.warning(
                 "the cluster still has node %d at %s, the address of this node: waiting until that node starts at its "
-                "new address; if it is lost, remove it (remove-node.sh %d)", holder.id, address.name, holder.id,
+                "new address; if it is lost, remove it (iotdb remove %d)", holder.id, address.name, holder.id,
             )  # fmt: skip
         return address._replace(meta_port=PORT_MAX - own_id % PORT_MAX)
 

@@ -124,7 +124,7 @@ class Health:
         symptoms = [symptom for symptom in self.diagnosis.symptoms if node in (symptom.node, symptom.peer)]
         if node not in self._penalties_ms or node not in self._episodes:
             causes = ", ".join(sorted({symptom.cause for symptom in symptoms})) or Cause.LINK
-            logger.warning("node %d is much slower than the others (%s): see `nodetool status`", node, causes)
+            logger.warning("node %d is much slower than the others (%s): see `iotdb nodetool status`", node, causes)
             last = self._episodes.get(node)
             earlier = last.number if last is not None and now_ms - last.began_ms < FORGOTTEN_MS else 0
             self._episodes[node] = Episode(earlier + 1, causes, now_ms)

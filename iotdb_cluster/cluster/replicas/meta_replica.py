@@ -16,6 +16,7 @@ from iotdb_cluster.cluster.multiraft import ApplyOutcome
 from iotdb_cluster.common.errors import CorruptData, check
 from iotdb_cluster.common.limits import APPLY_BYTES_MAX
 from iotdb_cluster.common.packing import ChecksumEnvelope, pack, unpack
+from iotdb_cluster.compat.meta_errors import reworded
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import ConfState, Entries, EntryType, LogView, RaftSnapshot, SnapshotNotReady
 from iotdb_cluster.runtime.turns import next_turn
@@ -63,7 +64,7 @@ class MetaMachine:
         for offset, (kind, data) in enumerate(zip(entries.kinds, entries.data, strict=True)):
             payload = data if kind == EntryType.NORMAL else b""
             result = self.state.apply(entries.first + offset, payload)
-            outcomes.append(ApplyOutcome(result.value, result.error))
+            outcomes.append(ApplyOutcome(result.value, reworded(result.error)))
         self.index, self.term = entries.last, entries.terms[-1]
         self._on_change()
         return outcomes

@@ -27,7 +27,7 @@ from iotdb_cluster.rpc.peers.server import PeerHandler, PeerResponse, PeerServer
 from iotdb_cluster.runtime.world import World
 
 SWEEP_MS = 60_000  # between two searches for connections to addresses that are no longer members
-BY_ADDRESS_AGE_MS_MAX = 3_000  # then a connection to whoever responds at an address is replaced, in case that changed
+BY_ADDRESS_AGE_MS_MAX = 3_000  # then a connection by address is replaced, since another node may have that address
 _TIMEOUT = struct.Struct(">I")  # in front of each call's body: the caller's timeout in ms
 _PORTS: dict[Channel, Callable[[NodeAddress], int]] = {
     Channel.META: lambda address: address.meta_port,
@@ -102,7 +102,7 @@ class NodePeers:
         security: PeerSecurity = NO_SECURITY,
         verifier: MemberVerifier | None = None,
     ) -> None:
-        """Create no connection yet. A tool has no `verifier`, and talks to whoever responds at an address."""
+        """Create no connection yet. A tool has no `verifier`, and accepts any node at an address."""
         self._verifier = verifier
         self._pool = PeerPool(world, identity, connect_timeout_ms, self._on_port_closed, security)
         self._address_of = address_of

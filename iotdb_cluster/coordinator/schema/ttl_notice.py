@@ -39,7 +39,7 @@ class PendingTtlNotice:
         return (
             f"Rows older than the TTL ({rounded_duration(min(ttls_ms))}) are hidden now, and will be erased in "
             f"{first if first == last else f'{first} to {last}'}. Until then, a longer TTL brings them back; "
-            "nodetool erase-expired erases them at once."
+            "iotdb nodetool erase-expired erases them at once."
         )
 
 

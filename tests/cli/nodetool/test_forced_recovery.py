@@ -61,7 +61,7 @@ def test_forced_recovery_restores_service_after_three_of_five_nodes_die(new_clus
         cluster, 3, "force-meta"
     )
     cluster.kill(4)
-    assert "run force-meta first" in run_refused(cluster, 3, "force-group", "2")
+    assert "run iotdb nodetool force-meta first" in run_refused(cluster, 3, "force-group", "2")
     winner = 3
     text = run_refused(cluster, winner, "force-meta")
     if "run it on node 5" in text:

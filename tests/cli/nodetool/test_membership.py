@@ -127,7 +127,7 @@ def test_refused_membership_changes_report_reason_and_exit_code(operator: Operat
     operator.write(4)
     code, output = operator.fails(4, by="start-node.sh")
     assert code == 3
-    assert "to add a node to a running cluster, start it with add-node.sh" in output
+    assert "to add a node to a running cluster, start it with iotdb add" in output
 
     for target, text in (
         (
@@ -245,10 +245,11 @@ def test_dead_node_is_replaced_by_new_node_at_same_address(operator: Operator) -
     third = operator.write(3)  # empty directories, the same address
     code, output = operator.fails(3, by="start-node.sh")
     assert code == 3
-    assert "add-node.sh --replace NODE" in output
+    assert "iotdb add --replace NODE" in output
     code, output = operator.fails(3)
     assert code == 3
     assert f"node 3 is already at 127.0.0.1:{third.meta_port}, with different data: replace it with this node" in output
+    assert "(iotdb add --replace 3)" in output
 
     operator.start(3, "--replace", "3")
     operator.wait_for_output(3, "serves clients on port")
@@ -288,7 +289,7 @@ def _replace_with_loss(operator: Operator) -> None:
     operator.write(4, default_replica_num=1)
     code, output = operator.fails(4, "--replace", "2", "--accept-loss")
     assert code == 3
-    assert "node 2 is alive, so it cannot be replaced: remove it with remove-node.sh" in output
+    assert "node 2 is alive, so it cannot be replaced: remove it with iotdb remove" in output
 
     cluster.kill(2)
     operator.write(2, default_replica_num=1)  # empty directories, the same address

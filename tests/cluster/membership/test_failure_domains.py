@@ -84,7 +84,7 @@ def test_an_upgrade_moves_nothing_until_rebalance(monkeypatch: pytest.MonkeyPatc
         trial.simulation.run_until(3_000)
         assert (trial.state().level, trial.state().change, trial.layout()) == (LEVEL, None, before)
         what = "losing host a would lose a quorum (the meta group, group 1, group 2, group 5)"
-        assert trial.findings() == [(True, what, "run nodetool rebalance")]
+        assert trial.findings() == [(True, what, "run iotdb nodetool rebalance")]
         assert trial.send_command(1, "rebalance", dry_run=True)["steps"]
         assert trial.layout() == before
 

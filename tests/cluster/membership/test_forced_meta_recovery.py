@@ -248,7 +248,7 @@ def test_follower_can_repeat_force_meta_after_the_recovering_node_is_lost(
         trial.lose(trial.leader(META_GROUP) or 2)
         trial.simulation.run_until(2_000)
         (left,) = follow_and_lose(trial, tuple(trial.numbers))
-        text = "run force-meta --accept-loss on this node"
+        text = "run iotdb nodetool force-meta --accept-loss on this node"
         assert text not in caplog.text
         trial.simulation.run_until(3 * CHECK_MS)
         assert text in caplog.text

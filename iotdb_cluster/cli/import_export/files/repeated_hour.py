@@ -29,9 +29,8 @@ RepeatedHourPositions: TypeAlias = Mapping[TagKey, RepeatedHourPosition]
 def _shifts(seconds: Int64Array, zone: tzinfo) -> Int64Array:
     """Return, for each Unix time, the seconds until the same local time occurs again, or 0 if it does not."""
     days, day_indexes = np.unique(seconds // DAY_S, return_inverse=True)
-    shifts: Int64Array = np.maximum(offsets_at(days * DAY_S, zone) - offsets_at((days + 2) * DAY_S, zone), 0)[
-        day_indexes
-    ]
+    daily_shifts = offsets_at(days * DAY_S, zone) - offsets_at((days + 2) * DAY_S, zone)
+    shifts: Int64Array = np.maximum(daily_shifts, 0)[day_indexes]
     near = np.flatnonzero(shifts)
     drop = offsets_at(seconds[near], zone) - offsets_at(seconds[near] + shifts[near], zone)
     shifts[near[drop != shifts[near]]] = 0
