@@ -359,7 +359,7 @@ class ClusterNode:
             calls=calls,
             leaders=leaders,
             requests=requests,
-            proposals=Proposals(calls, leaders, requests),
+            proposals=Proposals(calls, leaders, requests, world.random),
             tasks=self._tasks,
             addresses=known_nodes.addresses,
             fault=self._fault,

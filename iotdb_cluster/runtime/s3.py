@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from functools import partial
-from itertools import count
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
@@ -19,6 +18,7 @@ from botocore import exceptions
 from botocore.config import Config
 from botocore.parsers import ResponseParserError
 
+from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.runtime.cancellation import interruption_point
 
 logger = logging.getLogger(__name__)
@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 # After an outage, a heartbeat must get through within one timeout and one pause, before its lock counts as stale.
 CONNECT_TIMEOUT_S, READ_TIMEOUT_S = 10, 20
-PAUSE_S_MIN, PAUSE_S_MAX = 0.1, 4.0
+_BACKOFF = Backoff(first_ms=100, longest_ms=4_000)
 CANCEL_POLL_S = 0.1
 ARCHIVE_CLASSES = ("GLACIER", "DEEP_ARCHIVE")  # their objects must be retrieved before they can be read
 
@@ -99,23 +99,22 @@ class S3Store:
         """Send a request until it succeeds or fails for good."""
         url = f"s3://{self._bucket}/{key}"
         began_s = time.monotonic()
-        pause_s = PAUSE_S_MIN
-        attempts = count(1)
+        failures = 0
         reason = ""
         try:
             while True:
                 try:
                     return send()
                 except _ERRORS as error:
-                    is_last = next(attempts) == self._attempts_max or time.monotonic() - began_s >= self._retry_s
+                    failures += 1
+                    is_last = failures == self._attempts_max or time.monotonic() - began_s >= self._retry_s
                     if is_last or not _is_transient(error):
                         raise _as_os_error(error, url, may_reject_checksums=self._may_reject_checksums) from None
                     if not reason:
                         logger.warning("%s: %s; retrying for up to %d s", url, _describe(error), self._retry_s)
                     reason = _describe(error)
                     self._on_outage(f"{reason}; retrying for up to {self._retry_s:g} s")
-                _sleep(pause_s * random.uniform(0.5, 1))
-                pause_s = min(2 * pause_s, PAUSE_S_MAX)
+                _sleep(_BACKOFF.pause_ms(failures, random.Random()) / 1000)
         finally:
             if reason:
                 self._on_outage("")

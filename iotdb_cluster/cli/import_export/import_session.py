@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from random import Random
 from typing import Any, TypeVar
 
 from thriftpy2.thrift import TApplicationException
@@ -17,6 +18,7 @@ from iotdb_cluster.cli.client.connection import (
     ServerConnection,
     first_failure,
 )
+from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of_code
@@ -25,7 +27,7 @@ from iotdb_cluster.rpc.codec.idl import client
 RETRY_S_DEFAULT = 60.0
 FETCH_ROWS = 50_000
 RESPONSE_S_MAX = 120.0  # the server responds within its own timeouts, so a longer wait means that it hangs
-_FIRST_PAUSE_S, _PAUSE_S_MAX = 0.1, 5.0
+_BACKOFF = Backoff(first_ms=100, longest_ms=5_000)
 CONNECTION_ERRORS = (Disconnected, TApplicationException)
 _REFUSALS = frozenset({300, *range(500, 600), 615, 616, *range(803, 820)})  # unsupported; schema; accounts
 _Result = TypeVar("_Result")
@@ -44,7 +46,8 @@ def call_with_retries(action: Callable[[], _Result], retry_s: float) -> _Result:
 
     Raise `RetriesExhausted` if it still fails `retry_s` seconds after the first failure.
     """
-    deadline, pause = None, _FIRST_PAUSE_S
+    deadline = None
+    failures = 0
     while True:
         try:
             return action()
@@ -52,8 +55,8 @@ def call_with_retries(action: Callable[[], _Result], retry_s: float) -> _Result:
             deadline = deadline or time.monotonic() + retry_s
             if (remaining_s := deadline - time.monotonic()) <= 0:
                 raise RetriesExhausted(f"{error} (retried for {retry_s:g} s)") from error
-        time.sleep(min(pause, remaining_s))
-        pause = min(2 * pause, _PAUSE_S_MAX)
+        failures += 1
+        time.sleep(min(_BACKOFF.pause_ms(failures, Random()) / 1000, remaining_s))
 
 
 def is_refusal(code: int, dialect: Dialect, message: str | None) -> bool:

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TypeAlias, TypeVar
 
 from iotdb_cluster.cluster.transport.calls import Deadline
+from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.errors import CallerError, NotLeader, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import FORWARD_HOPS_MAX
 from iotdb_cluster.data.outcomes import NotReady
@@ -17,8 +18,7 @@ from iotdb_cluster.runtime.world import World
 T = TypeVar("T")
 LivenessProbe: TypeAlias = Callable[[int, float], Awaitable[object]]
 
-RETRY_MS_FIRST = 5
-RETRY_MS_MAX = 200
+_BACKOFF = Backoff(first_ms=5, longest_ms=200)
 _RETRYABLE_CODES = (
     Status.NO_CONNECTION,
     Status.NO_LEADER,
@@ -212,7 +212,7 @@ class Leaders:
         effect, so the outcome stays unknown.
         """
         unknown: OutcomeUnknown | None = None
-        wait_ms = float(RETRY_MS_FIRST)
+        failures = 0
         hops, search = 0, deadline.within(search_ms)
         node = self.guess(group)
         while True:
@@ -256,12 +256,13 @@ class Leaders:
                 node = hint
                 continue
             hops = 0  # two nodes that name each other as leader: pause
+            failures += 1
+            wait_ms = _BACKOFF.pause_ms(failures, self._world.random)
             if search.left_ms <= wait_ms:
                 raise unknown or failure
             began_ms = self._world.clock.monotonic_ms()
             await self._pause(group, wait_ms)
             self._record_wait(deadline, f"group {group}: {failure.message}", began_ms)
-            wait_ms = min(wait_ms * 2, RETRY_MS_MAX)
             node = self._next_candidate(group, node)
 
     async def _pause(self, group: int, ms: float) -> None:
@@ -281,7 +282,7 @@ class Leaders:
 
     async def nearest(self, group: int, attempt: Callable[[int, Deadline], Awaitable[T]], deadline: Deadline) -> T:
         """Run a read, `attempt(node, deadline)`, on the group's fastest member, falling back to the others."""
-        wait_ms = float(RETRY_MS_FIRST)
+        failures = 0
         while True:
             failure = CallerError(Status.PARTITION_NOT_READY, _BOOTSTRAPPING)
             for node in self.response_times.fastest_first(self.members(group)):
@@ -297,10 +298,11 @@ class Leaders:
                 else:
                     self.response_times.record(node, self._world.clock.monotonic_ms() - began_ms)
                     return response
+            failures += 1
+            wait_ms = _BACKOFF.pause_ms(failures, self._world.random)
             if deadline.left_ms <= wait_ms:
                 raise failure
             await asyncio.sleep(wait_ms / 1000)
-            wait_ms = min(wait_ms * 2, RETRY_MS_MAX)
 
     def _next_candidate(self, group: int, last: int) -> int:
         local_leader = self._local_leader(group)

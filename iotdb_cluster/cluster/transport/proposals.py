@@ -7,6 +7,7 @@ import struct
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum
+from random import Random
 from typing import Any, TypeAlias
 
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
@@ -14,6 +15,7 @@ from iotdb_cluster.cluster.transport.failures import error_of
 from iotdb_cluster.cluster.transport.leaders import Leaders
 from iotdb_cluster.cluster.transport.messages import PROPOSE, PROPOSE_TOGETHER
 from iotdb_cluster.cluster.transport.methods import PeerMethod
+from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
 from iotdb_cluster.common.limits import REQUESTS_AHEAD_MAX
@@ -27,8 +29,7 @@ LocalProposer: TypeAlias = Callable[
     [int, Sequence[bytes], Sequence[BlocksByShard], Deadline], Awaitable[Outcomes | None]
 ]
 GROUP_PREFIX = struct.Struct(">I")  # in front of a proposed entry
-PAUSE_MS_FIRST = 5
-PAUSE_MS_MAX = 100
+_BACKOFF = Backoff(first_ms=5, longest_ms=100)
 # the status of an entry that has not been proposed yet
 _NOT_SENT = NotLeader(0, "the request was not sent to the group")
 
@@ -128,10 +129,11 @@ class ProposedEntry:
 class Proposals:
     """A client that proposes entries to the current leader of a group and retries them safely."""
 
-    def __init__(self, calls: Calls, leaders: Leaders, requests: RequestIds) -> None:
+    def __init__(self, calls: Calls, leaders: Leaders, requests: RequestIds, random: Random) -> None:
         self._calls = calls
         self._leaders = leaders
         self._requests = requests
+        self._random = random
         self.propose_locally: LocalProposer | None = None  # fast path for inserts if this node leads; set by `serving`
 
     async def propose_once(self, group: Callable[[], int], entry: ProposedEntry, deadline: Deadline) -> Any:
@@ -217,7 +219,7 @@ class Proposals:
 
         `refusal` is the error of the first attempt.
         """
-        pause_ms = float(PAUSE_MS_FIRST)
+        waits = 0
         step = step_after(refusal)
         open_shard, divisible = (None, False) if entry is None else (entry.open_shard, entry.divisible)
         method = PROPOSE if entry is None else entry.method
@@ -232,12 +234,13 @@ class Proposals:
                     await open_shard()
                     opening = False
                 elif step is RetryStep.WAIT:
+                    waits += 1
+                    pause_ms = _BACKOFF.pause_ms(waits, self._random)
                     if deadline.left_ms <= pause_ms:
                         refusal = CallerError(Status.TIME_OUT, f"timed out while waiting: {refusal.message}")
                         break
                     deadline.waits.add(refusal.message, pause_ms)
                     await asyncio.sleep(pause_ms / 1000)
-                    pause_ms = min(pause_ms * 2, PAUSE_MS_MAX)
                 group_id = group()
                 return await self._call_leader(method, group_id, GROUP_PREFIX.pack(group_id) + payload, doubt, deadline)
             except CallerError as error:

@@ -8,6 +8,7 @@ import math
 from functools import reduce
 from operator import or_
 
+from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.time_ranges import intersect, unite
@@ -26,8 +27,7 @@ from iotdb_cluster.runtime.tasks import completes_within
 
 logger = logging.getLogger(__name__)
 
-RETRY_MS_MIN = 250
-RETRY_MS_MAX = 3_000
+_BACKOFF = Backoff(first_ms=250, longest_ms=3_000)
 LASTING_RETRY_MS = 60_000
 FINAL_FAILURES = 3  # in a row, after which waiting statements fail
 
@@ -114,7 +114,7 @@ class _LinkRunner:
             progress.error_round = progress.rounds
         if self._failures > 1 and self._clock.monotonic_ms() - self._tracked_ms >= ROUND_MS:
             await self._track_offline()
-        await asyncio.sleep(min(RETRY_MS_MAX, RETRY_MS_MIN * 2 ** min(self._failures - 1, 8)) / 1000)
+        await asyncio.sleep(_BACKOFF.pause_ms(self._failures, self._node.world.random) / 1000)
         pause = self._node.deadline(LASTING_RETRY_MS)
         while is_lasting and not (progress.is_awaited_after(progress.rounds) or pause.passed):
             progress.wake.clear()

@@ -12,6 +12,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 
 from iotdb_cluster.cluster.config import NodeAddress
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status, check
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, KIB, SMALL_QUERY_BYTES
@@ -65,7 +66,8 @@ _Submit = Callable[[Callable[[], Any]], Awaitable[tuple[bool, Any]]]
 
 REPLANS_MAX = 5  # attempts to plan a statement while slots are moving or series are being deleted
 SHORTAGES_MAX = 4  # maximum number of attempts that lack memory despite the largest grant
-SHORTAGE_PAUSE_MS = 50  # delay before a retry; doubles with each such attempt
+_SHORTAGE_BACKOFF = Backoff(first_ms=100, longest_ms=800)
+_REPLAN_BACKOFF = Backoff(first_ms=40, longest_ms=160)
 # Processing the results of these requests may take long, so it runs on a worker thread.
 HEAVY_REQUESTS = (Concurrent, Pull, MatchSets, ListTableDevices, ListLiveDevices, Scan, Aggregate)
 RESERVED_INLINE_BYTES = 256 * KIB  # a query that holds more runs all its steps on a worker thread
@@ -324,7 +326,7 @@ class QueryExecutor:
                     raise QueryInterrupted(
                         f"data is being moved or deleted, run the query again: {refusal.message}"
                     ) from None
-                pause_ms = 20 * replans
+                pause_ms = _REPLAN_BACKOFF.pause_ms(replans, self._world.random)
             except Requeue as requeue:
                 if not entry.is_restartable:
                     raise
@@ -335,7 +337,7 @@ class QueryExecutor:
                     raise
                 needed = error.needed_bytes if isinstance(error, MemoryShortage) else SMALL_QUERY_BYTES
                 entry.needed_bytes = min(2 * max(needed, entry.needed_bytes), self.queue.grant_bytes_max)
-                pause_ms = SHORTAGE_PAUSE_MS << shortages
+                pause_ms = _SHORTAGE_BACKOFF.pause_ms(shortages + 1, self._world.random)
             await asyncio.sleep(pause_ms / 1000)
             entry.resume()
 

@@ -12,6 +12,7 @@ from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import messages
+from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SCAN_FAILURES_MAX
@@ -24,7 +25,7 @@ from iotdb_cluster.query.requests import OpenScan, Pull
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 
 CLOSE_TIMEOUT_MS = 5_000
-RESUME_MS_FIRST = 20  # the pause after a failure; it doubles with each further one
+_BACKOFF = Backoff(first_ms=40, longest_ms=5_120)  # `SCAN_FAILURES_MAX` pauses take at least 5 s
 _ONE_PULL = Pull((0,))  # represents a pull of any single stream when decoding its response
 
 
@@ -103,8 +104,8 @@ class RemoteCursor:
                     raise QueryInterrupted(
                         f"a node that the query reads from was lost, run the query again ({error.message})"
                     ) from None
-                await asyncio.sleep(RESUME_MS_FIRST * 2**failures / 1000)
                 failures += 1
+                await asyncio.sleep(_BACKOFF.pause_ms(failures, self._context.node.world.random) / 1000)
                 self.cursor = None  # its node is gone, or will close it once it is idle
                 await self._context.catalog.retry_on_move(self._resume, self._context.group_reader.deadline)
                 continue

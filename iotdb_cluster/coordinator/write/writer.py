@@ -8,6 +8,7 @@ from functools import partial
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, RetryStep, step_after
+from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.blocks import Block, span_of, times_of
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status, check
 from iotdb_cluster.common.request_ids import RequestId
@@ -63,7 +64,7 @@ from iotdb_cluster.runtime.turns import next_turn
 
 CUT_INLINE_ROWS, CUT_INLINE_BLOCKS = 50_000, 5_000  # calls with more are split into entries on a worker thread
 ROWS_PER_TURN = 10_000  # rows of several devices that are planned before other tasks get a turn
-REPLAN_PAUSE_MS = 5.0
+_REPLAN_BACKOFF = Backoff(first_ms=10, longest_ms=100)
 _INTERNAL = WriteOptions()
 PARTITIONS_PER_STEP = 1_000  # an insert opens and writes this many partitions before the next ones
 
@@ -170,6 +171,7 @@ class BlockWriter:
         self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions, start: StartPolicy
     ) -> list[WriteFailure]:
         failures: list[WriteFailure] = []
+        replans = 0
         pause_ms = 0.0
         while batch:
             slots_version, losses = self._catalog.slots_version, self._clear_caches_after_loss()
@@ -185,7 +187,7 @@ class BlockWriter:
                     elif (
                         options.shared
                         and may_concern_one_part(error)
-                        and (pause_ms or step_after(error) is not RetryStep.REPLAN)
+                        and (replans or step_after(error) is not RetryStep.REPLAN)
                     ):
                         failures += failures_of(part.batch, RetrySeparately(error.code, error.message))
                     elif step_after(error) is RetryStep.REPLAN and deadline.left_ms > pause_ms:
@@ -198,7 +200,8 @@ class BlockWriter:
                         failures += failures_of(part.batch, error)
             if batch:
                 await asyncio.sleep(pause_ms / 1000)
-                pause_ms = min(2 * pause_ms + REPLAN_PAUSE_MS, 20 * REPLAN_PAUSE_MS)
+                replans += 1
+                pause_ms = _REPLAN_BACKOFF.pause_ms(replans, self._node.world.random)
                 try:
                     await (
                         self._catalog.wait_for_newer_slots(slots_version, deadline)

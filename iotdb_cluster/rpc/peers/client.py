@@ -11,6 +11,7 @@ from functools import partial
 from typing import Protocol, TypeAlias
 
 from iotdb_cluster.common.addresses import format_host_ports
+from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.limits import (
@@ -47,7 +48,7 @@ from iotdb_cluster.runtime.world import World
 _log = logging.getLogger("iotdb_cluster.rpc.peer_client")
 Body: TypeAlias = bytes | bytearray | memoryview | Sequence[bytes | bytearray | memoryview]
 PortCall: TypeAlias = Callable[[int, str, Sequence[Part]], Awaitable[memoryview]]  # (port, method, body) -> response
-_FIRST_BACKOFF_MS = 20.0
+_BACKOFF = Backoff(first_ms=20, longest_ms=PEER_BACKOFF_MS_MAX)
 _CHECK_DNS = "check that name's record, and the name servers of this machine"
 _CHECK_RESPONDER = "check that the host name and the IP address lead to the right node, and that node's settings"
 
@@ -186,7 +187,7 @@ class PeerClient:
         self.attempt: asyncio.Task[_OutgoingConnection] | None = None
         self._failure = ""
         self._retry_at_ms = 0.0
-        self._backoff_ms = 0.0
+        self._failed_attempts = 0
         self._attempt_ms = 0.0  # when the current attempt began
         self._keepalive_timer: asyncio.TimerHandle | None = None
         self._ping: asyncio.Future[memoryview] | None = None
@@ -318,7 +319,7 @@ class PeerClient:
         if attempt is None:
             reason = "the node is stopping" if self._closed else self._reason()
             raise CallerError(Status.NO_CONNECTION, f"no connection to {self.name}: {reason}")
-        wait_ms = PEER_RECONNECT_WAIT_MS if self._backoff_ms else PEER_CONNECT_WAIT_MS
+        wait_ms = PEER_RECONNECT_WAIT_MS if self._failed_attempts else PEER_CONNECT_WAIT_MS
         remaining_ms = self._attempt_ms + wait_ms - self._world.clock.monotonic_ms()
         await asyncio.wait([attempt], timeout=max(0.0, remaining_ms) / 1000)
         if not attempt.done() or attempt.cancelled() or attempt.exception() is not None or attempt.result().closed:
@@ -391,7 +392,7 @@ class PeerClient:
         self.attempt = None
         error = None if attempt.cancelled() else attempt.exception()
         if error is None:
-            self._backoff_ms = 0.0
+            self._failed_attempts = 0
             self._failure = ""
             self.refusal = None
             self._broke = False
@@ -412,9 +413,9 @@ class PeerClient:
         if self._broke and isinstance(error, ConnectionRefusedError):
             self._on_peer_exit()
         self._broke = False
-        self._backoff_ms = min(max(2 * self._backoff_ms, _FIRST_BACKOFF_MS), PEER_BACKOFF_MS_MAX)
-        pause = self._backoff_ms * (0.5 + self._world.random.random() / 2)
-        self._retry_at_ms = self._world.clock.monotonic_ms() + pause
+        self._failed_attempts += 1
+        pause_ms = _BACKOFF.pause_ms(self._failed_attempts, self._world.random)
+        self._retry_at_ms = self._world.clock.monotonic_ms() + pause_ms
 
     def _on_stream_closed(self, stream: _OutgoingConnection) -> None:
         if self._stream is stream:

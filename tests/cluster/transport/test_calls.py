@@ -283,7 +283,7 @@ def propose_one(
             return outcome
 
         calls.serve(PROPOSE, propose)
-        proposals = Proposals(calls, Leaders(world, lambda _: 1, lambda _: [1]), ids)
+        proposals = Proposals(calls, Leaders(world, lambda _: 1, lambda _: [1]), ids, world.random)
         payload = lambda request: b"%d" % request.sequence  # noqa: E731
         try:
             return await proposals.propose_once(lambda: 7, ProposedEntry(payload, opening), Deadline(world, 2_000))
@@ -396,7 +396,7 @@ def propose_batch(
 
         calls.serve(PROPOSE_TOGETHER, propose_together)
         calls.serve(PROPOSE, propose)
-        proposals = Proposals(calls, Leaders(world, lambda _: 1, lambda _: [1]), ids)
+        proposals = Proposals(calls, Leaders(world, lambda _: 1, lambda _: [1]), ids, world.random)
         wanted = [ProposedEntry(lambda request: b"%d" % request.sequence)] * count
         return await proposals.propose_together(lambda: 7, wanted, Deadline(world, 2_000))
 
@@ -463,7 +463,9 @@ def test_attempt_interrupted_by_a_leader_change_has_an_unknown_outcome() -> None
 
         calls.serve(PROPOSE_TOGETHER, propose_together)
         wanted = [ProposedEntry(lambda request: b"%d" % request.sequence)] * 2
-        return await Proposals(calls, leaders, ids).propose_together(lambda: 7, wanted, Deadline(world, 2_000))
+        return await Proposals(calls, leaders, ids, world.random).propose_together(
+            lambda: 7, wanted, Deadline(world, 2_000)
+        )
 
     another_leads: Callable[[], None] = lambda: None  # noqa: E731
     outcomes = run_virtual(main)
