@@ -7,17 +7,20 @@ replaying the log skips what they already have.
 
 from __future__ import annotations
 
-import posixpath
-from collections.abc import Callable, Sequence
+from collections.abc import Container, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 
 import crc32c
 
 from iotdb_cluster.runtime.world import FileSystem
-from iotdb_cluster.storage import Store
+from iotdb_cluster.storage import FileInfo, Store
+from iotdb_cluster.storage.disk.filenames import SHARED, chunk_name
+from iotdb_cluster.storage.disk.manifest import manifest_bytes
+from iotdb_cluster.storage.shards.copies import FlushedShard
 
 MANIFEST = "manifest"
+SHARED_DIRECTORY = f"units/{SHARED}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,17 +43,38 @@ class CopiedFile:
 
 @dataclass(slots=True)
 class GroupCopy:
-    """The files of a group at log position (index, term). `release` unpins them, on the event loop."""
+    """The files and shards of a group at log position (index, term). `release` unpins them, on the event loop."""
 
     index: int
     term: int
     files: tuple[CopiedFile, ...]
-    releases: list[Callable[[], None]]
+    shards: list[FlushedShard]
+
+    def files_without(self, names: Container[str]) -> list[CopiedFile]:
+        """Return the files, except those that only the shards with these names need."""
+        omitted: set[str] = set()
+        needed: set[str] = set()
+        for shard in self.shards:
+            paths = omitted if shard.name in names else needed
+            paths.add(manifest_path(shard.name))
+            paths.update(chunk_path(shard.name, info) for info in shard.state.files.values())
+        return [file for file in self.files if file.path in needed or file.path not in omitted]
 
     def release(self) -> None:
-        releases, self.releases = self.releases, []
-        for release in releases:
-            release()
+        while self.shards:
+            self.shards.pop().reader.close()
+
+
+def manifest_path(shard_name: str) -> str:
+    """Return the path of a shard's manifest in a copy."""
+    return f"units/{shard_name}/{MANIFEST}"
+
+
+def chunk_path(shard_name: str, info: FileInfo) -> str:
+    """Return the path in a copy of a shard's chunk file, or of the shared file that has its part."""
+    if info.part_of is None:
+        return f"units/{shard_name}/{info.name}"
+    return f"{SHARED_DIRECTORY}/{chunk_name(info.part_of[0])}"
 
 
 def _in_memory(path: str, data: bytes) -> CopiedFile:
@@ -67,16 +91,15 @@ def copy_of(store: Store, index: int, term: int, checkpoint: Sequence[tuple[str,
     try:
         shared = {}
         for shard in store.shards():
-            pinned = store.pin_files(shard)
-            copy.releases.append(pinned.release)
-            directory = f"units/{pinned.name}"
-            for file in pinned.files:
-                if file.part_of is None:
-                    files.append(CopiedFile(f"{directory}/{file.name}", file.bytes, file.crc32c, source=file.path))
+            pinned = store.pin_flushed(shard)
+            copy.shards.append(pinned)
+            for info in pinned.state.files.values():
+                file = CopiedFile(chunk_path(pinned.name, info), info.whole_bytes, info.crc32c, source=info.path)
+                if info.part_of is None:
+                    files.append(file)
                 else:
-                    path = f"units/{posixpath.relpath(file.path, store.directory)}"
-                    shared[path] = CopiedFile(path, file.part_of[1], file.crc32c, source=file.path)
-            files.append(_in_memory(f"{directory}/{MANIFEST}", pinned.manifest))
+                    shared[file.path] = file
+            files.append(_in_memory(manifest_path(pinned.name), manifest_bytes(pinned.state)))
         files.extend(shared.values())
     except BaseException:
         copy.release()

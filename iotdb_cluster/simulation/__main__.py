@@ -19,6 +19,7 @@ from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.simulation.growth import run_sequence
 from iotdb_cluster.simulation.links.scenario import run_links
 from iotdb_cluster.simulation.mistakes import run_mistakes
+from iotdb_cluster.simulation.outages import run_outages
 from iotdb_cluster.simulation.runs import SeedOutcome, current_commit, run_seeds
 from iotdb_cluster.simulation.swarm import run_seed
 from iotdb_cluster.simulation.zone_loss import run_zone_loss
@@ -46,6 +47,7 @@ def _seeds(seed: int, seeds: int | None, deadline: float) -> Iterator[int]:
 @click.option("--corrections", "focus", flag_value="corrections", help="Run those of UPDATE and DELETE in every seed.")
 @click.option("--signals", "focus", flag_value="signals", help="Run that of a wide, sparse table in every seed.")
 @click.option("--mistakes", is_flag=True, help="Mistyped TTLs and wrong clocks instead of the swarm.")
+@click.option("--outages", is_flag=True, help="A node that catches up by snapshots, instead of the swarm.")
 @click.option("--links", is_flag=True, help="Two clusters that a link connects, instead of the swarm.")
 @click.option("--zones", type=click.IntRange(6), help="Form a cluster of this many nodes and lose a zone.")
 @click.option("--precision", type=click.Choice(list(PER_MS)), default="ms", show_default=True, help="Timestamp unit.")
@@ -60,6 +62,7 @@ def main(
     tables: bool,
     focus: str | None,
     mistakes: bool,
+    outages: bool,
     links: bool,
     zones: int | None,
     precision: str,
@@ -81,6 +84,8 @@ def main(
     )
     if mistakes:
         scenario = partial(run_mistakes, precision=precision)
+    if outages:
+        scenario = partial(run_outages)
     if links:
         scenario = partial(run_links)
     if zones:

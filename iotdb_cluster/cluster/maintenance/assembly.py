@@ -78,7 +78,7 @@ class Maintenance:
         )
         health = self.health = Health(node, links, gossip)
         self.sender = SnapshotSender(node, bandwidth, checkpointer.pin_checkpoint, comparison)
-        receiver = SnapshotReceiver(node, bandwidth)
+        receiver = SnapshotReceiver(node, bandwidth, checkpointer.flush_matching)
         node.exit_stack.push_async_callback(self.sender.close)
         admission = AdmissionControl(
             node.settings, node.memory.memtables, node.id, gossip.free_bytes, partial(stores_view, node)

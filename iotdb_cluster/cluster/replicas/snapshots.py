@@ -5,6 +5,8 @@ offers a list (path, size, checksum), sends the missing data in pieces of at mos
 ones at a time, and sends a finish request. The member then verifies and syncs every file, and opens a replica from
 them. Only then is the message sent; a member that lacks the files drops it. The driver writes the `InstallRecord`
 record, which makes the staged directory the live one, and the opened replica replaces the old one.
+
+The offer omits the shards that the member has unchanged; see `kept_shards`.
 """
 
 from __future__ import annotations
@@ -21,12 +23,22 @@ import crc32c
 
 from iotdb_cluster.cluster.multiraft import Channel, RaftGroup
 from iotdb_cluster.cluster.replicas.bandwidth import Bandwidth
+from iotdb_cluster.cluster.replicas.barriers import wait_until_applied
 from iotdb_cluster.cluster.replicas.comparison import ReplicaComparison
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.replicas.file_format import set_file_format
+from iotdb_cluster.cluster.replicas.kept_shards import KeptShards, find_unchanged, unflushed_matches
 from iotdb_cluster.cluster.replicas.staging import SnapshotFile, SnapshotStage, reopen_stage, run_syncs
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, ResponseT, messages
+from iotdb_cluster.cluster.transport.snapshot_messages import (
+    SNAPSHOT_MATCH,
+    SNAPSHOT_PARTIAL_OFFER,
+    MatchedShards,
+    MatchShards,
+    OfferedShard,
+    PartialOffer,
+)
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.common.limits import (
     COPY_CALLS_IN_FLIGHT,
@@ -41,6 +53,7 @@ from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.raft import Message, RaftSnapshot
 from iotdb_cluster.runtime.tasks import cancel_and_wait, shielded
 from iotdb_cluster.runtime.world import World
+from iotdb_cluster.storage import ShardId
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -48,7 +61,7 @@ T = TypeVar("T")
 PIECE_TIMEOUT_MS = 30_000
 QUEUED_PIECE_MS = 1_000  # added to a piece's timeout for each one ahead of it, which the member may have to sync
 PIECES_PER_READ = COPY_CALLS_IN_FLIGHT // 4  # the pieces of small files are read together
-VERIFY_TIMEOUT_MS = 300_000  # timeout of an offer or finish request, which may read all staged files
+VERIFY_TIMEOUT_MS = 300_000  # timeout of a match, offer or finish request, which may read many files
 RETRY_MS = 1_000  # pause after a failed transfer
 SWEEP_MS = 5_000
 STAGE_IDLE_MS_MAX = 600_000  # staged files are deleted after this long without new data
@@ -95,6 +108,8 @@ class SnapshotSender:
         self._tasks: dict[tuple[int, int], asyncio.Task[None]] = {}  # by group and member
         self._pin_tasks: set[asyncio.Future[tuple[RaftSnapshot, GroupCopy]]] = set()
         self._semaphore = asyncio.Semaphore(SNAPSHOTS_SENT_MAX)
+        self.kept_shards = 0  # that accepted offers have omitted, since the node started
+        self.sent_bytes = 0
 
     def send(self, group: RaftGroup, message: Message) -> None:
         """Start the transfer for a Raft snapshot message. Its result is reported to the driver."""
@@ -137,14 +152,14 @@ class SnapshotSender:
             await self._comparison.confirm_group(group.id, recipient=node)
             snapshot, copy = await self._pin_copy(group.id, message.to)
             size = sum(file.size for file in copy.files)
-            logger.info("group %d: sending snapshot %d to node %d: %d bytes", group.id, snapshot.index, node, size)
             transfer = _Transfer(group, message, node, snapshot, self._node.world.random.getrandbits(63))
             progress = SnapshotProgress(
                 group.id, node, snapshot.index, 0, 0, size, self._node.world.clock.monotonic_ms()
             )
             self._progress[group.id, node] = progress
+            kept = await self._find_kept(transfer, copy)
             async with asyncio.timeout(self._timeout_s):
-                await self._transfer(transfer, copy, progress)
+                await self._transfer(transfer, copy, kept, progress)
             logger.info("group %d: node %d has snapshot %d", group.id, node, snapshot.index)
         except (CallerError, CorruptData, OSError) as error:
             reason = str(error) or f"timed out after {self._timeout_s:.0f} s; the next attempt resumes the transfer"
@@ -184,14 +199,42 @@ class SnapshotSender:
         """Return the progress of each running snapshot transfer."""
         return [self._progress[key] for key in sorted(self._progress)]
 
-    async def _transfer(self, transfer: _Transfer, copy: GroupCopy, progress: SnapshotProgress) -> None:
-        listed = [(file.path, file.size, file.crc32c) for file in copy.files]
-        offer = messages.SnapshotOffer(**transfer.common_fields(), files=listed)
-        response = await self._call(transfer, messages.SNAPSHOT_OFFER, offer, VERIFY_TIMEOUT_MS)
+    async def _find_kept(self, transfer: _Transfer, copy: GroupCopy) -> set[str]:
+        """Return the names of the shards that the member has unchanged."""
+
+        async def ask_member(shards: list[OfferedShard]) -> MatchedShards:
+            request = MatchShards(**transfer.common_fields(), shards=shards)
+            return await self._call(transfer, SNAPSHOT_MATCH, request, VERIFY_TIMEOUT_MS)
+
+        if not self._node.meta.state.features.kept_shards:
+            return set()
+        data = self._node.machines[transfer.group.id].data
+        return await find_unchanged(self._node.world, data, copy.shards, ask_member)
+
+    async def _transfer(self, transfer: _Transfer, copy: GroupCopy, kept: set[str], progress: SnapshotProgress) -> None:
+        files = await self._node.world.workers.run(copy.files_without, kept) if kept else copy.files
+        listed = [(file.path, file.size, file.crc32c) for file in files]
+        if kept:
+            partial_offer = PartialOffer(**transfer.common_fields(), files=listed, kept=sorted(kept))
+            response = await self._call(transfer, SNAPSHOT_PARTIAL_OFFER, partial_offer, VERIFY_TIMEOUT_MS)
+        else:
+            offer = messages.SnapshotOffer(**transfer.common_fields(), files=listed)
+            response = await self._call(transfer, messages.SNAPSHOT_OFFER, offer, VERIFY_TIMEOUT_MS)
         if not response.wanted:
             return
-        progress.done += sum(response.have)
-        await self._send_pieces(transfer, self._batches(copy.files, response.have), progress)
+        self.kept_shards += len(kept)
+        missing_bytes = sum(file.size for file in files) - sum(response.have)
+        progress.done = progress.total - missing_bytes
+        logger.info(
+            "group %d: sending snapshot %d to node %d: %d bytes; it keeps %d of %d shards",
+            progress.group,
+            progress.index,
+            progress.node,
+            missing_bytes,
+            len(kept),
+            len(copy.shards),
+        )
+        await self._send_pieces(transfer, self._batches(files, response.have), progress)
         # Use the snapshot message's connection to make sure that it is open. Otherwise the message would be lost.
         finish = messages.SnapshotCall(**transfer.common_fields())
         await self._call(transfer, messages.SNAPSHOT_FINISH, finish, VERIFY_TIMEOUT_MS, Channel.DATA)
@@ -244,6 +287,7 @@ class SnapshotSender:
                     in_flight.append((piece.size, asyncio.get_running_loop().create_task(call)))
                 progress.done += batch_bytes
                 progress.sent += batch_bytes
+                self.sent_bytes += batch_bytes
             while in_flight:
                 await in_flight.popleft()[1]
         finally:
@@ -330,15 +374,34 @@ class _IncomingSnapshot:
     transfer: int = 0
     index: int = 0
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    kept: KeptShards | None = None  # of the newest transfer
+    verified: set[tuple[str, int]] = field(default_factory=set)  # see `KeptShards`
+    verified_for: int = 0  # the index of the newest snapshot that `verified` was used for
+
+    def release_kept(self) -> None:
+        if self.kept is not None:
+            self.kept.close()
+            self.kept = None
 
 
 class SnapshotReceiver:
-    """Receives snapshots for this node's replicas, unless they would use the reserved disk space."""
+    """Receives snapshots for this node's replicas, unless they would use the reserved disk space.
 
-    def __init__(self, node: NodeContext, bandwidth: Bandwidth) -> None:
+    `flush_matching(group, matches)` flushes some shards of a group.
+    """
+
+    def __init__(
+        self,
+        node: NodeContext,
+        bandwidth: Bandwidth,
+        flush_matching: Callable[[int, Callable[[ShardId], bool]], Awaitable[bool]],
+    ) -> None:
         self._node = node
+        self._flush_matching = flush_matching
         self._bandwidth = bandwidth
         self._incoming: dict[int, _IncomingSnapshot] = {}
+        node.calls.serve(SNAPSHOT_MATCH, self._handle_match)
+        node.calls.serve(SNAPSHOT_PARTIAL_OFFER, self._handle_offer)
         node.calls.serve(messages.SNAPSHOT_OFFER, self._handle_offer)
         node.calls.serve(messages.SNAPSHOT_PIECE, self._handle_piece)
         node.calls.serve(messages.SNAPSHOT_FINISH, self._handle_finish)
@@ -353,6 +416,7 @@ class SnapshotReceiver:
         incoming = self._incoming.pop(group_id, None)
         if incoming is not None:
             async with incoming.lock:
+                incoming.release_kept()
                 await self._node.world.workers.run(incoming.stage.abandon)
 
     def _find(self, request: messages.SnapshotCall) -> tuple[RaftGroup, DataMachine, _IncomingSnapshot]:
@@ -373,28 +437,63 @@ class SnapshotReceiver:
             )
         return group, self._node.machines[group_id], incoming
 
-    async def _handle_offer(self, request: messages.SnapshotOffer, _: Deadline) -> messages.SnapshotOfferResponse:
-        incoming = self._find(request)[2]
+    def _join_transfer(self, request: messages.SnapshotCall) -> KeptShards | None:
+        """Make a request's transfer the current one. Return its local part, or None if the snapshot is not needed."""
+        group, machine, incoming = self._find(request)
+        if _is_restoring(group):
+            raise CallerError(Status.WRITE_PROCESS_REJECT, f"group {group.id} is installing a snapshot")
+        if request.index <= group.raw.commit or machine.has_staged(request.index, request.term):
+            return None
+        if incoming.kept is None or incoming.transfer != request.transfer:
+            incoming.release_kept()
+            incoming.kept = KeptShards(self._node.world, machine.data, incoming.verified)
+        incoming.transfer = request.transfer
+        incoming.index = incoming.verified_for = request.index
+        incoming.used_ms = self._node.world.clock.monotonic_ms()
+        return incoming.kept
+
+    async def _handle_match(self, request: MatchShards, deadline: Deadline) -> MatchedShards:
+        group, machine, incoming = self._find(request)
+        await wait_until_applied(self._node.driver, group, group.raw.commit, deadline)  # it may have just started
+        if unflushed := unflushed_matches(machine.data.store, request.shards):
+            await self._flush_matching(group.id, unflushed.__contains__)
         async with incoming.lock:
-            group, machine, _incoming = self._find(request)
-            if _is_restoring(group):
-                raise CallerError(Status.WRITE_PROCESS_REJECT, f"group {group.id} is installing a snapshot")
-            if request.index <= group.raw.commit or machine.has_staged(request.index, request.term):
+            kept = self._join_transfer(request)
+            if kept is None or not incoming.stage.can_link:
+                return MatchedShards({})
+            try:
+                return await kept.match(request.shards)
+            finally:
+                incoming.used_ms = self._node.world.clock.monotonic_ms()
+
+    async def _handle_offer(self, request: messages.SnapshotOffer, _: Deadline) -> messages.SnapshotOfferResponse:
+        _group, machine, incoming = self._find(request)
+        async with incoming.lock:
+            kept = self._join_transfer(request)
+            if kept is None:
                 return messages.SnapshotOfferResponse(False)
             previous = machine.drop_candidate()
-            incoming.transfer, incoming.index = request.transfer, request.index
-            incoming.used_ms = self._node.world.clock.monotonic_ms()
             files = [SnapshotFile(*file) for file in request.files]
 
             def begin() -> list[int]:
                 if previous is not None:
                     previous.close()
                     reopen_stage(self._node.world.files, incoming.base, previous.directory)
-                received_bytes = incoming.stage.begin(files)
-                self._check_space(incoming, sum(file.size for file in files) - sum(received_bytes))
+                local = kept.local_files(files, request.kept if isinstance(request, PartialOffer) else ())
+                received_bytes = incoming.stage.begin(files, local)
+                needed_bytes = sum(file.size for file in (*files, *local.manifests))
+                self._check_space(incoming, needed_bytes - sum(received_bytes))
+                try:
+                    incoming.stage.add_local(local)
+                except OSError:
+                    incoming.verified.clear()  # a file may have vanished since
+                    raise
                 return received_bytes
 
-            return messages.SnapshotOfferResponse(True, await self._run_on_worker(incoming, begin))
+            try:
+                return messages.SnapshotOfferResponse(True, await self._run_on_worker(incoming, begin))
+            finally:
+                kept.unpin()
 
     def _check_space(self, incoming: _IncomingSnapshot, missing: int) -> None:
         """Check that `missing` more bytes fit on the disk without using the reserve, or raise SystemFault."""
@@ -430,8 +529,13 @@ class SnapshotReceiver:
             await self._sync(incoming, [*incoming.stage.file_syncs(), *incoming.stage.directory_syncs()])
 
             def finish() -> DataGroup:
+                files = incoming.stage.expected
                 directory = incoming.stage.finish(index)
-                return _open_replica(self._node.world, group.id, directory, (index, term))
+                incoming.verified.clear()
+                data = _open_replica(self._node.world, group.id, directory, (index, term))
+                # If the log has passed this snapshot already, the next one must be quick.
+                incoming.verified.update((f"{directory}/{file.path}", file.crc32c) for file in files)
+                return data
 
             data = await self._run_on_worker(incoming, finish)
             set_file_format(data.store, self._node.meta.state, self._node.settings)
@@ -479,7 +583,10 @@ class SnapshotReceiver:
                     await self._node.world.workers.run(self._discard, data)
             idle = self._node.world.clock.monotonic_ms() - incoming.used_ms > STAGE_IDLE_MS_MAX
             is_obsolete = 0 < incoming.index <= group.raw.commit
+            if idle or group.raw.commit > incoming.verified_for:
+                incoming.verified.clear()
             if idle or is_obsolete:
+                incoming.release_kept()
                 incoming.transfer = incoming.index = 0
                 incoming.used_ms = self._node.world.clock.monotonic_ms()
                 await self._node.world.workers.run(incoming.stage.abandon)
@@ -492,6 +599,7 @@ def _aborting_on_fault(incoming: _IncomingSnapshot) -> Iterator[None]:
         yield
     except (OSError, SystemFault) as error:
         incoming.transfer = 0
+        incoming.release_kept()
         logger.warning("receiving a snapshot in %s failed: %s", incoming.stage.directory, error)
         raise CallerError(Status.INTERNAL_SERVER_ERROR, f"the snapshot cannot be stored: {error}") from None
 

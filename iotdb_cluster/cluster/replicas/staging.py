@@ -9,10 +9,11 @@ others are removed.
 from __future__ import annotations
 
 import asyncio
+import errno
 import posixpath
 import re
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from typing import NamedTuple
@@ -29,6 +30,7 @@ JOBS_PER_BATCH = 8  # jobs that a thread runs before it returns to the event loo
 
 _PATH = re.compile(r"(?:units/(?:shared|[0-9]+\.-?[0-9]+\.[0-9]+)/)?[0-9a-z-]+(?:\.[a-z]+)?")
 _PART = ".part"
+_LINKS_UNSUPPORTED = (errno.EPERM, errno.EACCES, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK, errno.EXDEV, errno.EINVAL)
 
 
 async def run_syncs(workers: Workers, jobs: Iterable[Callable[[], None]], threads: int) -> None:
@@ -59,6 +61,16 @@ class SnapshotFile(NamedTuple):
     path: str
     size: int
     crc32c: int
+
+
+class LocalFiles(NamedTuple):
+    """The files of a snapshot that its receiver supplies: paths of verified, durable chunk files, and manifests."""
+
+    links: Mapping[SnapshotFile, str]
+    manifests: Mapping[SnapshotFile, bytes]
+
+
+NO_LOCAL_FILES = LocalFiles({}, {})
 
 
 def stage_directory(base: str) -> str:
@@ -119,6 +131,7 @@ class SnapshotStage:
 
     def __init__(self, files: FileSystem, base: str) -> None:
         self.directory = stage_directory(base)
+        self.can_link = True  # until the file system has refused a hard link
         self._files = files
         self._base = base
         self._expected: Sequence[SnapshotFile] = ()
@@ -131,18 +144,20 @@ class SnapshotStage:
         self._offset = 0
         self._crc = 0
 
-    def begin(self, expected: Sequence[SnapshotFile]) -> list[int]:
-        """Prepare to receive these files. Return how many bytes of each are already staged.
+    def begin(self, offered: Sequence[SnapshotFile], local: LocalFiles = NO_LOCAL_FILES) -> list[int]:
+        """Prepare to receive the offered files. Return how many bytes of each need not be sent.
 
-        Raises CorruptData if a path or size is invalid.
+        Pass `local` to `add_local` next. Raises CorruptData if a path or size is invalid.
         """
+        expected = list(dict.fromkeys([*offered, *local.links, *local.manifests]))
         for file in expected:
             if not _PATH.fullmatch(file.path) or file.size <= 0:
                 raise CorruptData(f"a snapshot names the file {file.path!r} of {file.size} bytes")
         self._expected = expected
-        if self._current is not None and self._current not in expected:
+        # Linking a file again costs less than verifying the staged one.
+        by_path = {file.path: file for file in expected if file not in local.links}
+        if self._current is not None and self._current not in by_path.values():
             self._close_part()
-        by_path = {file.path: file for file in expected}
         make_durable_directories(self._files, self.directory)
         for path in self._list_files():
             expected_file = by_path.get(path)
@@ -153,7 +168,7 @@ class SnapshotStage:
                 self._unsynced_files[expected_file] = None  # the bytes may have come from the page cache only
             elif self._current is None or path != self._current.path + _PART:
                 self._files.remove(f"{self.directory}/{path}")
-        self._complete &= set(expected)
+        self._complete &= set(by_path.values())
         self._unsynced_files = {file: None for file in self._unsynced_files if file in self._complete}
         shards = sorted({posixpath.dirname(file.path) for file in expected} - {""})
         directories = ["units", *shards]
@@ -161,9 +176,31 @@ class SnapshotStage:
         for directory in directories:
             self._files.make_directories(f"{self.directory}/{directory}")
         self._remove_other_shards(expected)
-        return [
-            file.size if file in self._complete else self._offset if file == self._current else 0 for file in expected
-        ]
+        present = self._complete.union(local.links)
+        return [file.size if file in present else self._offset if file == self._current else 0 for file in offered]
+
+    def add_local(self, local: LocalFiles) -> None:
+        """Stage the files that the replica supplies itself. Chunk files are hard links, and need no space."""
+        for file, source in local.links.items():
+            try:
+                self._files.link(source, f"{self.directory}/{file.path}")
+            except OSError as error:
+                self.can_link = error.errno not in _LINKS_UNSUPPORTED
+                raise
+            self._complete.add(file)
+        for file, content in local.manifests.items():
+            if file == self._current:
+                self._close_part()
+            if file not in self._complete:
+                with closing(self._files.open(f"{self.directory}/{file.path}", create=True)) as manifest:
+                    manifest.write(0, content)
+                self._complete.add(file)
+                self._unsynced_files[file] = None
+
+    @property
+    def expected(self) -> Sequence[SnapshotFile]:
+        """All files of the snapshot that is being staged."""
+        return self._expected
 
     def _list_files(self) -> list[str]:
         """Return the relative paths of the staged files."""
