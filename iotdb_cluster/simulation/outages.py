@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable, Iterable
 from itertools import count
 from typing import Any, Final
 
-from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import commands
@@ -60,23 +59,16 @@ class OutageCluster:
         self._values = count(1.0)
         self._busy_days: list[int] = []  # enough for a shard in each group
         self._log_ends: dict[int, int] = {}  # of the victim's groups when it stopped
+        changes |= {"partition_interval_ms": DAY_MS, "log_entries_max": LOG_ENTRIES_MAX, "write_timeout_ms": STAGE_MS}
+        self.settings = {name: node_settings(name, **changes) for name in NAMES}  # of the next start
         for name in NAMES:
-            self._add_node(
-                name,
-                node_settings(
-                    name,
-                    partition_interval_ms=DAY_MS,
-                    log_entries_max=LOG_ENTRIES_MAX,
-                    write_timeout_ms=STAGE_MS // 2,
-                    **changes,
-                ),
-            )
+            self._add_node(name)
         self.disk = simulation.nodes[victim].disk
         simulation.run(until_serving(self._world), STAGE_MS)
 
-    def _add_node(self, name: str, settings: Settings) -> None:
+    def _add_node(self, name: str) -> None:
         async def main(world: World) -> None:
-            node = self.nodes[name] = ClusterNode(world, settings)
+            node = self.nodes[name] = ClusterNode(world, self.settings[name])
             await node.run()
 
         self.simulation.add_node(name, main)

@@ -14,6 +14,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.storage import ShardId, Store
 from iotdb_cluster.storage.disk.manifest import manifest_bytes
+from iotdb_cluster.storage.lineage import initial_lineage
 from iotdb_cluster.storage.maintenance.salvage import plan_salvage, write_salvaged
 from iotdb_cluster.storage.tombstones import ALL_SERIES
 from iotdb_cluster.storage.types import ExpectedShard, MergeRequest
@@ -112,6 +113,7 @@ def test_salvage_returns_only_current_values_and_all_that_are_certain(seed: int,
     Path(directory).mkdir()
     state = write_salvaged(store, SHARD, directory, plan, plan.lost_ranges())
     store.finish_repair(store.open_repaired(SHARD, directory, manifest_bytes(state)))
+    assert state.lineage != initial_lineage(state.flushed), "it could pass for a complete shard of release 0.6.0"
     assert points(store).items() <= model.items()
     assert points(store).keys() >= model.keys() - doubtful
     for store in stores:
