@@ -17,7 +17,7 @@ from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage import FileInfo, Store
 from iotdb_cluster.storage.disk.filenames import SHARED, chunk_name
 from iotdb_cluster.storage.disk.manifest import manifest_bytes
-from iotdb_cluster.storage.shards.copies import FlushedShard
+from iotdb_cluster.storage.read.flushed_shard import FlushedShard
 
 MANIFEST = "manifest"
 SHARED_DIRECTORY = f"units/{SHARED}"

@@ -12,6 +12,7 @@ from itertools import count
 from typing import Any, Final
 
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import commands
 from iotdb_cluster.node import ClusterNode
@@ -33,7 +34,6 @@ from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_pass
 from iotdb_cluster.simulation.world import WALL_START_MS, Simulation
 from iotdb_cluster.storage import MergeRequest, ShardId
 
-DAY_MS: Final = 86_400_000
 DAYS: Final = 6  # the history of each database
 LOG_ENTRIES_MAX: Final = 8
 STAGE_MS: Final = 120_000

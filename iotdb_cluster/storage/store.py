@@ -55,10 +55,11 @@ from iotdb_cluster.storage.maintenance.shared_jobs import (
 from iotdb_cluster.storage.maintenance.spill_job import SpillJob
 from iotdb_cluster.storage.maintenance.survey import SURVEY_SHARDS_MAX, CompactionSurvey, SurveyTarget, unsurveyed_files
 from iotdb_cluster.storage.memory.memtable import Memtable
+from iotdb_cluster.storage.read.flushed_shard import FlushedShard
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.row_keys import RowKeys
 from iotdb_cluster.storage.shards.backlog import CompactionBacklog
-from iotdb_cluster.storage.shards.copies import FlushedShard, PinnedShard, RepairedShard
+from iotdb_cluster.storage.shards.copies import PinnedShard, RepairedShard
 from iotdb_cluster.storage.shards.fingerprint import ShardFingerprint
 from iotdb_cluster.storage.shards.latest_cache import LatestCache
 from iotdb_cluster.storage.shards.loading import ShardLoader

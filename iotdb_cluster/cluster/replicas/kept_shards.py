@@ -27,8 +27,8 @@ from iotdb_cluster.storage import FileInfo, ShardId, Store
 from iotdb_cluster.storage.disk.filenames import parse_chunk_name
 from iotdb_cluster.storage.disk.manifest import ManifestState, manifest_bytes
 from iotdb_cluster.storage.disk.verification import verify_chunk_file
+from iotdb_cluster.storage.read.flushed_shard import FlushedShard
 from iotdb_cluster.storage.read.point_count import count_points
-from iotdb_cluster.storage.shards.copies import FlushedShard
 from iotdb_cluster.storage.shards.fingerprint import file_fingerprint
 
 logger = logging.getLogger(__name__)

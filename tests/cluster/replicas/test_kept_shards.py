@@ -12,13 +12,14 @@ import pytest
 
 from iotdb_cluster.cluster.replicas import kept_shards, snapshots
 from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.levels import ALL_FEATURES
 from iotdb_cluster.runtime.world import read_file, replace_file
 from iotdb_cluster.simulation.client import InsertRow
 from iotdb_cluster.simulation.file_loss import put_back, take_image
 from iotdb_cluster.simulation.nodes import NAMES
-from iotdb_cluster.simulation.outages import COLD, DATA, DAY_MS, WARM, OutageCluster
+from iotdb_cluster.simulation.outages import COLD, DATA, WARM, OutageCluster
 from iotdb_cluster.simulation.powercut import ForkPool
 from iotdb_cluster.simulation.swarm import cheap_passwords
 from iotdb_cluster.simulation.world import WALL_START_MS, Simulation
