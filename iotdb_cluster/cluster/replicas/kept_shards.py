@@ -15,7 +15,7 @@ from itertools import count
 from crc32c import crc32c
 
 from iotdb_cluster.cluster.replicas.staging import LocalFiles, SnapshotFile
-from iotdb_cluster.cluster.transport.snapshot_messages import MatchedShards, OfferedShard
+from iotdb_cluster.cluster.transport import MatchedShards, OfferedShard
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.tunables import tunable

@@ -30,14 +30,18 @@ from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.replicas.file_format import set_file_format
 from iotdb_cluster.cluster.replicas.kept_shards import KeptShards, find_unchanged, unflushed_matches
 from iotdb_cluster.cluster.replicas.staging import SnapshotFile, SnapshotStage, reopen_stage, run_syncs
-from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, ResponseT, messages
-from iotdb_cluster.cluster.transport.snapshot_messages import (
+from iotdb_cluster.cluster.transport import (
     SNAPSHOT_MATCH,
     SNAPSHOT_PARTIAL_OFFER,
+    Deadline,
     MatchedShards,
     MatchShards,
     OfferedShard,
     PartialOffer,
+    PeerMethod,
+    RequestT,
+    ResponseT,
+    messages,
 )
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.common.limits import (

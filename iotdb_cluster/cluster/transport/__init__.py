@@ -55,6 +55,14 @@ from iotdb_cluster.cluster.transport.schema_messages import (
     ReadSchema,
     SchemaResponse,
 )
+from iotdb_cluster.cluster.transport.snapshot_messages import (
+    SNAPSHOT_MATCH,
+    SNAPSHOT_PARTIAL_OFFER,
+    MatchedShards,
+    MatchShards,
+    OfferedShard,
+    PartialOffer,
+)
 from iotdb_cluster.cluster.transport.tracker_messages import (
     AWAIT_BUFFER,
     READ_BUFFER,
@@ -82,6 +90,8 @@ __all__ = [
     "REPLICA_EMPTY_SHARDS",
     "REPLICA_LIVE_HASHES",
     "ROLLUP_STATUS",
+    "SNAPSHOT_MATCH",
+    "SNAPSHOT_PARTIAL_OFFER",
     "TRACE_BATCHES",
     "TRACE_RESULTS",
     "AwaitBuffer",
@@ -95,9 +105,13 @@ __all__ = [
     "GroupPending",
     "Introduction",
     "Leaders",
+    "MatchShards",
+    "MatchedShards",
     "NodePeers",
+    "OfferedShard",
     "Outcomes",
     "Pacer",
+    "PartialOffer",
     "PeerMethod",
     "PointCounts",
     "Proposals",
