@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import compress, repeat
 from operator import add
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -28,9 +28,16 @@ def _compile(pattern: str) -> re.Pattern[str]:
     return re.compile(pattern)
 
 
+class _Literals(NamedTuple):
+    """Literal texts of a regular expression, possibly empty. Every match has one of each kind."""
+
+    prefixes: tuple[str, ...]
+    inner_nodes: tuple[str, ...]  # without dots
+    suffixes: tuple[str, ...]
+
+
 @cached("tombstone_patterns", 4096)
-def _literal_ends(pattern: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return the literal prefixes and suffixes of a regular expression. Every match has one of each."""
+def _literals(pattern: str) -> _Literals:
     alternatives: list[list[tuple[str, int]]] = [[]]  # top-level alternatives, as (token, nesting depth)
     depth = 0
     for token in _TOKEN.findall(pattern):
@@ -40,7 +47,7 @@ def _literal_ends(pattern: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
         else:
             alternatives[-1].append((token, depth))
         depth += token.startswith("(")
-    return tuple(map(_literal_start, alternatives)), tuple(map(_literal_end, alternatives))
+    return _Literals(*(tuple(map(find, alternatives)) for find in (_literal_start, _literal_node, _literal_end)))
 
 
 def _unwrap(tokens: list[tuple[str, int]]) -> list[tuple[str, int]]:
@@ -59,6 +66,21 @@ def _literal_end(tokens: list[tuple[str, int]]) -> str:
         if token == r"\.":
             return end
     return ""
+
+
+def _literal_node(tokens: list[tuple[str, int]]) -> str:
+    """Return the last literal path node between two dots of a tokenized pattern, or "" if there is none."""
+    found = ""
+    node = None  # the text since the last dot, while it is literal
+    for token, depth in _unwrap(tokens):
+        if depth > 1 or not _LITERAL.fullmatch(token):
+            node = None
+        elif token == r"\.":
+            found = node or found
+            node = ""
+        elif node is not None:
+            node += token[-1]
+    return found
 
 
 def _literal_start(tokens: list[tuple[str, int]]) -> str:
@@ -97,20 +119,24 @@ class Tombstone:
     def covers(self, path: str) -> bool:
         return self.pattern is None or _compile(self.pattern).fullmatch(path) is not None
 
-    def covers_each(self, devices: Iterable[str], measurement: str) -> BoolArray:
+    def covers_each(self, devices: Sequence[str], measurement: str) -> BoolArray:
         """Return a mask of the devices whose series with this measurement matches the tombstone's pattern."""
-        pattern = _compile(ALL_SERIES if self.pattern is None else self.pattern)
+        pattern = ALL_SERIES if self.pattern is None else self.pattern
+        # A DELETE by a later tag has no useful prefix, and a search costs far less than matching each path.
+        text = "".join(devices) + measurement
+        if not any(node in text for node in _literals(pattern).inner_nodes):
+            return np.zeros(len(devices), np.bool_)
         paths = map(add, devices, repeat(f".{measurement}"))
-        return np.fromiter(map(bool, map(pattern.fullmatch, paths)), np.bool_)
+        return np.fromiter(map(bool, map(_compile(pattern).fullmatch, paths)), np.bool_)
 
     @property
     def prefixes(self) -> tuple[str, ...]:
         """The literal prefixes of the pattern. Every matching path starts with one of them."""
-        return ("",) if self.pattern is None else _literal_ends(self.pattern)[0]
+        return ("",) if self.pattern is None else _literals(self.pattern).prefixes
 
     def may_cover(self, measurement: str) -> bool:
         """Return False if the end of the pattern rules this measurement out for every device."""
-        return self.pattern is None or f".{measurement}".endswith(_literal_ends(self.pattern)[1])
+        return self.pattern is None or f".{measurement}".endswith(_literals(self.pattern).suffixes)
 
     def to_json(self) -> list[Any]:
         return [*self.position, self.pattern, self.low, self.high, *([] if self.rows is None else [self.rows.encoded])]

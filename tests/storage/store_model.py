@@ -20,6 +20,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.thresholds import preset, use_thresholds
 from iotdb_cluster.storage import ReadInterface, ShardId, ShardRead, ShardReader, Store, digest_of, scan_devices
 from iotdb_cluster.storage.latest.search import SCALAR_DEVICES_MAX
+from iotdb_cluster.storage.read.point_count import count_points
 from iotdb_cluster.storage.statistics.states import Needs
 from tests.storage.latest_lookup import latest_by_series, latest_of
 from tests.storage.scan_checks import ScanCheck
@@ -160,6 +161,7 @@ def expected_statistics(kind: DataType, points: dict[int, Any], low: int, high: 
 def check_reader(reader: ShardReader, model: Model, rng: random.Random) -> None:
     """Check every read method of a shard reader against the model."""
     assert reader.series() == model.series()
+    assert count_points(reader) == sum(map(len, model.points.values()))
     check_devices([reader], model.points, rng)
     for (device, name, kind), points in model.points.items():
         if device in DEVICES[2:] and rng.random() < 0.7:  # `check_devices` has compared their points

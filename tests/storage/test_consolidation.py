@@ -178,6 +178,32 @@ def test_trickle_of_late_rows_rarely_rewrites_a_large_file() -> None:
     replica.check_values()
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_one_corrected_cell_does_not_rewrite_a_finished_partition_at_once(restarts: bool) -> None:
+    replica = Replica()
+    replica.add_files(1, 1, 100_000)
+    replica.wait(HOUR_MS)
+    if restarts:
+        replica.restart()
+    replica.add_files(1, 1, 1)
+    replica.wait(1.5 * MINUTE_MS)
+    assert not replica.jobs
+    replica.wait(HOUR_MS)
+    assert len(replica.sizes(1)) == 1
+
+
+def test_row_in_memory_does_not_keep_deleted_values_on_disk() -> None:
+    replica = Replica()
+    replica.add_files(1, 1)
+    (size,) = replica.sizes(1)
+    replica.write(1, 1)
+    replica.store.delete(ShardId(1, 1), 1, replica.index + 1, ".*", 0, (1 << 32) + FLUSH_ROWS // 10)
+    replica.wait(MINUTE_MS)
+    assert not replica.jobs
+    replica.wait(1_000)
+    assert sum(replica.sizes(1)) < 0.95 * size
+
+
 @pytest.mark.parametrize("pause_ms", [1_000, 30_000, 5 * MINUTE_MS])
 def test_backfill_with_pauses_has_bounded_write_amplification(pause_ms: int) -> None:
     replica = Replica()

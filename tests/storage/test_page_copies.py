@@ -21,8 +21,11 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import read_file
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import MergeRequest, ShardId, Store, describe_chunk_file
-from iotdb_cluster.storage.chunk import multi_device_writer
+from iotdb_cluster.storage.chunk import layout, multi_device_writer, page_copies
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
+from iotdb_cluster.storage.chunk.pages import page_record
+from iotdb_cluster.storage.chunk.summary_writer import SummaryWriter
+from iotdb_cluster.storage.shared.parts import whole_file
 from tests.storage import store_model
 from tests.storage.scan_checks import ScanCheck
 from tests.storage.test_model import SHARD, apply, apply_to_model
@@ -178,6 +181,46 @@ def test_rows_of_other_shards_are_not_copied_from_a_shared_file(fleet: Fleet) ->
     job.run()
     job.finish()
     fleet.check()
+
+
+def test_untouched_groups_keep_their_encoded_summaries(fleet: Fleet) -> None:
+    with patch.object(multi_device_writer, "GROUP_ROWS_MAX", 2 * ROWS):
+        fleet.fill(nulls=0.2)
+        fleet.write([DEVICES[3]], [1])
+        with patch.object(SummaryWriter, "finish", autospec=True, side_effect=SummaryWriter.finish) as encode:
+            fleet.merge()
+    assert encode.call_count == 1
+    fleet.check()
+
+
+def long_fleet() -> Fleet:
+    """Return a shard with one compacted file, whose pages are long enough for filters."""
+    fleet = Fleet()
+    with patch.object(layout, "MULTI_DEVICE_PAGE_ROWS", 300):
+        for times in (range(150), range(150, 300)):
+            fleet.write(DEVICES[:8], times)
+        fleet.merge()
+    fleet.delete(DEVICES[7], high=999)
+    return fleet
+
+
+def test_adjacent_pages_are_copied_with_one_read() -> None:
+    fleet = long_fleet()
+    with patch.object(page_copies, "open_listed_file", side_effect=page_copies.open_listed_file) as read:
+        assert fleet.merge() == 0
+    assert read.call_count == 1
+    fleet.check()
+
+
+def test_corrupt_filter_is_not_copied() -> None:
+    fleet = long_fleet()
+    with fleet.store.reader(SHARD) as reader:
+        (group,) = whole_file(reader.snapshot.files[0]).multi_device_groups()
+        page = page_record(group.head.values[group.head.columns["b", DataType.TEXT]], 0)
+    assert page.filter_words
+    fleet.disk.flip(fleet.path, page.offset + page.length, 1)
+    with pytest.raises(CorruptData, match="checksum"):
+        fleet.merge()
 
 
 def test_corrupt_page_is_not_copied(fleet: Fleet) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -10,7 +10,8 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk import layout
-from iotdb_cluster.storage.chunk.pages import FieldReader
+from iotdb_cluster.storage.chunk.page_copies import copy_pages
+from iotdb_cluster.storage.chunk.pages import FieldReader, PageReader
 from iotdb_cluster.storage.chunk.summaries import ColumnField, SegmentField
 from iotdb_cluster.storage.chunk.summary_writer import SummaryWriter
 from iotdb_cluster.storage.rows.grouping import SeriesKey
@@ -47,6 +48,7 @@ class StatisticsWriter:
         self._keys = keys
         self._kinds = [kind for _, kind in keys]
         self.summaries = summaries
+        self._kept: tuple[PageReader, Array] | None = None  # the file and the records of summaries to copy
         self._time_bounds: list[tuple[int, int]] = []
         self._value_bounds: list[list[tuple[float, float]]] = [[] for _ in keys]
 
@@ -60,11 +62,20 @@ class StatisticsWriter:
         """Record the minimum and maximum of a numeric column in the current page."""
         self._value_bounds[number][-1] = values.min(), values.max()
 
-    def copy_page(self, stored: MultiDeviceStatistics, page: int) -> None:
-        """Add the bounds of a page of another group."""
-        self._time_bounds.append(tuple(stored.time_bounds[:, page].tolist()))
+    def copy_bounds(self, stored: MultiDeviceStatistics, pages: slice) -> None:
+        """Add the bounds of pages of another group."""
+        self._time_bounds += zip(*stored.time_bounds[:, pages].tolist(), strict=True)
         for key, bounds in zip(self._keys, self._value_bounds, strict=True):
-            bounds.append(tuple(stored.value_bounds[key][:, page]) if key in stored.value_bounds else (0, 0))
+            if key in stored.value_bounds:
+                bounds += zip(*stored.value_bounds[key][:, pages].tolist(), strict=True)
+            else:
+                bounds += [(0, 0)] * (pages.stop - pages.start)
+
+    def keep_summaries(self, file: PageReader, stored: MultiDeviceStatistics, columns: Mapping[SeriesKey, int]) -> None:
+        """Use the encoded summaries of another group, which has these columns and exactly the rows of this one."""
+        of_segments, of_columns = np.split(stored.summaries, [len(SegmentField)])
+        order = [columns[key] for key in self._keys if key in columns]
+        self._kept = file, np.concatenate((of_segments, of_columns.reshape(-1, len(ColumnField))[order].ravel()))
 
     def finish(self, write: Callable[[bytes], int], columns: Sequence[int]) -> bytes:
         """Write the summaries of the columns with these numbers. Return the statistics section of the group's head."""
@@ -73,5 +84,10 @@ class StatisticsWriter:
             for number in columns
             if self._kinds[number].is_numeric
         ]
-        summaries = bytes([layout.HAS_ONLY_BOUNDS]) if self.summaries is None else self.summaries.finish(write, columns)
+        if self._kept is not None:
+            summaries = bytes([layout.HAS_SUMMARIES]) + copy_pages(*self._kept, write).tobytes()
+        elif self.summaries is not None:
+            summaries = self.summaries.finish(write, columns)
+        else:
+            summaries = bytes([layout.HAS_ONLY_BOUNDS])
         return b"".join([*(pairs.T.tobytes() for pairs in bounds), summaries])

@@ -9,16 +9,18 @@ import lz4.block
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.common.columns import Column, Int64Array, TextColumn, native
+from iotdb_cluster.common.columns import Array, Column, Int64Array, TextColumn, native
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk import layout
+from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceHead
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
+from iotdb_cluster.storage.chunk.page_copies import copy_pages
 from iotdb_cluster.storage.chunk.page_filters import TextPages
-from iotdb_cluster.storage.chunk.pages import PageRecord, page_record
+from iotdb_cluster.storage.chunk.pages import PageRecord
 from iotdb_cluster.storage.chunk.stored_devices import StoredDevices
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
 from iotdb_cluster.storage.codecs.numbers import EncodingHints, encode_lines
@@ -30,6 +32,7 @@ from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets
 GROUP_ROWS_MAX = tunable(1 << 22, tiny_pages=20)
 GROUP_PAGES_MAX = 1 << 15  # of all columns
 COPIED_FULLNESS_MAX = 1.5  # copied devices may exceed these limits by this factor, so that groups stay as they were
+KEPT_FULLNESS_MIN = 0.5  # an untouched group of this size stays a group, so that its summaries need no decoding
 LONG_PAGE_SECONDS_MAX = 12 * 3_600
 LONG_PAGE_COLUMN_BYTES = tunable(64 << 10, tiny_pages=50)  # a long page of many columns may have this much for each
 LONG_PAGE_BYTES_MAX = 32 << 20
@@ -81,6 +84,7 @@ class MultiDeviceWriter:
         self._page_bytes = 0
         self._page_bitmaps: dict[bytes, PageRecord] = {}  # of the current page's sparse columns, by their row numbers
         self.rows = 0
+        self._is_closed = False  # it is the copy of a whole group, and takes no more rows
         self._write = write
         self._keys = keys
         self._level = level
@@ -93,9 +97,9 @@ class MultiDeviceWriter:
         self._bounds: list[int] = []
         self._pending: list[RowSet] = []
         self._pending_rows = self._pending_bytes = 0
-        self._times: list[PageRecord] = []
+        self._times: list[tuple[int, ...]] = []
         self._values: list[list[tuple[int, ...]]] = [[] for _ in keys]
-        self._bitmaps: list[list[PageRecord]] = [[] for _ in keys]
+        self._bitmaps: list[list[tuple[int, ...]]] = [[] for _ in keys]
         self._text_bytes: list[list[int]] = [[] for _ in keys]
 
     def append(self, devices: Int64Array, counts: Int64Array, rows: RowSet) -> None:
@@ -121,14 +125,19 @@ class MultiDeviceWriter:
             self._write_pages(final=False)
 
     def copy(self, stored: StoredDevices) -> Iterator[None]:
-        """Append devices of another group, yielding after each page. Only pages shared with others are decoded."""
+        """Append devices of another group, yielding after each step. Only pages shared with others are decoded."""
         head = stored.group.head
         if self._statistics is None or head.statistics is None:
             raise InvariantViolation("pages without statistics are copied")
+        is_whole_group = not self.rows and stored.rows == slice(0, stored.group.row_count)
+        self._is_closed = is_whole_group and self._fullness(stored) >= KEPT_FULLNESS_MIN
         if self._statistics.summaries is not None:
             if stored.group.summaries is None:
                 raise InvariantViolation("pages without summaries are copied into a group that has them")
-            self._statistics.summaries.copy(stored.group.summaries, head.columns, stored.rows)
+            if self._is_closed:
+                self._statistics.keep_summaries(stored.group.pages, head.statistics, head.columns)
+            else:
+                self._statistics.summaries.copy(stored.group.summaries, head.columns, stored.rows)
         self._devices.append(stored.devices)
         self._counts.append(stored.counts)
         pages = stored.whole_pages
@@ -137,29 +146,30 @@ class MultiDeviceWriter:
             self._add_rows(stored.decode(self._keys, slice(stored.rows.start, begin)))
         if self._pending:
             self._write_pages(final=True)
-        for page in pages:
-            self._copy_page(stored, page)
-            self._statistics.copy_page(head.statistics, page)
-            self._bounds += head.statistics.time_bounds[:, page].tolist()
+        for step, records in stored.page_steps():
+            self._add_copies(head, step, copy_pages(stored.group.pages, records, self._write))
+            self._statistics.copy_bounds(head.statistics, step)
+            self._bounds += head.statistics.time_bounds[:, step].ravel().tolist()
             yield
         self.rows += end - begin
         if end < stored.rows.stop:
             self._add_rows(stored.decode(self._keys, slice(end, stored.rows.stop)))
 
-    def _copy_page(self, stored: StoredDevices, page: int) -> None:
-        head = stored.group.head
-        copies = {NO_PAGE: NO_PAGE}  # several columns can share a bitmap
+    def _add_copies(self, head: MultiDeviceHead, pages: slice, records: Array) -> None:
+        """List copied pages. `records` has a row for the times, then for each column's values, then for its bitmaps."""
+        count = pages.stop - pages.start
 
-        def copy(record: PageRecord) -> PageRecord:
-            return copies.get(record) or copies.setdefault(record, stored.copy_page(record, self._write))
+        def listed(row: int | None) -> list[tuple[int, ...]]:
+            return [NO_PAGE] * count if row is None or is_empty[row] else records[row].tolist()
 
-        self._times.append(copy(page_record(head.times, page)))
+        is_empty = ~records["length"].any(axis=1)
+        self._times += listed(0)
         for number, key in enumerate(self._keys):
             column = head.columns.get(key)
             sizes = head.text_bytes.get(key)
-            self._bitmaps[number].append(NO_PAGE if column is None else copy(page_record(head.bitmaps[column], page)))
-            self._values[number].append(NO_PAGE if column is None else copy(page_record(head.values[column], page)))
-            self._text_bytes[number].append(0 if sizes is None else sizes.item(page + 1) - sizes.item(page))
+            self._values[number] += listed(None if column is None else 1 + column)
+            self._bitmaps[number] += listed(None if column is None else 1 + len(head.columns) + column)
+            self._text_bytes[number] += [0] * count if sizes is None else np.diff(sizes)[pages].tolist()
 
     def continues(self, device: int) -> bool:
         """Return whether the last appended row belongs to this device."""
@@ -167,14 +177,17 @@ class MultiDeviceWriter:
 
     def ends_before(self, following: DeviceSlice) -> bool:
         """Return whether the group is so large that the following rows belong into a new one."""
-
-        def fullness(rows: int = 0, pages: int = 0) -> float:
-            page_count = (len(self._times) + pages) * len(self._keys)
-            return max((self.rows + rows) / GROUP_ROWS_MAX, page_count / GROUP_PAGES_MAX)
-
+        if self._is_closed:
+            return True
         if isinstance(following, StoredDevices):
-            return fullness(int(following.counts.sum()), len(following.whole_pages)) > COPIED_FULLNESS_MAX
-        return fullness() >= (2 if self.continues(int(following[0][0])) else 1)
+            return self._fullness(following) > COPIED_FULLNESS_MAX
+        return self._fullness() >= (2 if self.continues(int(following[0][0])) else 1)
+
+    def _fullness(self, added: StoredDevices | None = None) -> float:
+        """Return the size of the group, with any added devices, as a share of its limits."""
+        rows = self.rows + (0 if added is None else added.rows.stop - added.rows.start)
+        pages = len(self._times) + (0 if added is None else len(added.whole_pages))
+        return max(rows / GROUP_ROWS_MAX, pages * len(self._keys) / GROUP_PAGES_MAX)
 
     def _page_end(self, times: Int64Array, row_ends: Int64Array, begin: int) -> int:
         """Return the row before which a page ends. It is beyond the given rows if the page has room for more."""
@@ -262,7 +275,7 @@ class MultiDeviceWriter:
         """Write the remaining pages and the head; return the group's record, its devices and their row counts."""
         if self._pending:
             self._write_pages(final=True)
-        used = [number for number, pages in enumerate(self._values) if any(page is not NO_PAGE for page in pages)]
+        used = [number for number, pages in enumerate(self._values) if any(page != NO_PAGE for page in pages)]
         names = [self._keys[number][0].encode() for number in used]
         pages = [self._times, *(self._values[number] for number in used), *(self._bitmaps[number] for number in used)]
         sizes = [self._text_bytes[number] for number in used if self._keys[number][1] is DataType.TEXT]

@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
-from iotdb_cluster.common.columns import Int64Array
+import numpy as np
+
+from iotdb_cluster.common.columns import Array, Int64Array
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
-from iotdb_cluster.storage.chunk.page_filters import WORD_BYTES
-from iotdb_cluster.storage.chunk.pages import SEALED_CRC, PageRecord
+from iotdb_cluster.storage.chunk.page_copies import stored_sizes
+from iotdb_cluster.storage.rows.device_set import group_starts
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet
+
+COPY_STEP_BYTES = tunable(MIB, tiny_pages=300)
 
 
 class StoredDevices(NamedTuple):
@@ -32,10 +39,11 @@ class StoredDevices(NamedTuple):
         with self.group.sequential(cached=False):
             return RowSet(self.group.times(rows), self.group.columns(keys, rows))
 
-    def copy_page(self, record: PageRecord, write: Callable[[bytes], int]) -> PageRecord:
-        """Verify a page and its filter, and write them unchanged. Return the new record, or raise CorruptData."""
-        offset, length, crc, *_, filter_words = record
-        data = self.group.pages.read(offset, length, crc, "a page")
-        if filter_words:
-            data += self.group.pages.read(offset + length, WORD_BYTES * filter_words, SEALED_CRC, "a page's filter")
-        return record._replace(offset=write(data))
+    def page_steps(self) -> Iterator[tuple[slice, Array]]:
+        """Yield the whole pages in ranges of bounded size, with the records of their times, values and bitmaps."""
+        head = self.group.head
+        pages = self.whole_pages
+        records = np.vstack((head.times, np.asarray(head.values), np.asarray(head.bitmaps)))
+        sizes = stored_sizes(records[:, pages.start : pages.stop]).sum(axis=0)
+        for first, end in pairwise((pages.start + group_starts(sizes.cumsum() // COPY_STEP_BYTES)).tolist()):
+            yield slice(first, end), records[:, first:end]

@@ -23,6 +23,7 @@ from iotdb_cluster.storage.maintenance.file_runs import (
     smallest_run,
     total_bytes,
 )
+from iotdb_cluster.storage.shards.activity import GROWTH_SHARE_MIN
 from iotdb_cluster.storage.shards.shard import Shard, applied_position
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile, whole_file
 from iotdb_cluster.storage.tombstones import Tombstone
@@ -185,7 +186,9 @@ def _choose_by_size(shard: Shard, conditions: Conditions) -> CompactionInput | N
             run = same_tier_run(shard.files[:-LOADING_SPARED_FILES], MERGED_FILES_MAX, options.compaction_bytes_max)
             return _towards_consolidation(run, shard.files, conditions) if run else None
         for run in _consolidation_runs(shard, conditions):
-            if imbalance(run) <= IMBALANCE_MAX or (not activity.consolidations and run == shard.files):
+            is_first = not activity.consolidations and run == shard.files
+            is_trickle = total_bytes(run[1:]) < GROWTH_SHARE_MIN * run[0].info.bytes
+            if imbalance(run) <= IMBALANCE_MAX or (is_first and not is_trickle):
                 return _towards_consolidation(run, run, conditions)
     run = same_tier_run(shard.files, options.compaction_files_min, options.compaction_bytes_max)
     return first_merge(run) if run else None
@@ -204,9 +207,10 @@ def _choose_when_idle(shard: Shard, oldest: ShardFile, conditions: Conditions) -
     """Choose work for an idle shard: apply deletions, consolidate it, or let it share a file."""
     since = applied_position(oldest.info)
     if any(tombstone.pattern is not None and tombstone.position > since for tombstone in shard.tombstones):
-        chosen = CompactionInput([oldest])
-        wait_ms = IDLE_MS + IDLE_MS_PER_MIB * oldest.info.bytes / MIB
-    elif runs := _consolidation_runs(shard, conditions):
+        # Rows in memory do not delay this: a corrected cell would keep deleted values on disk until its flush.
+        due_ms = shard.activity.changed_ms + IDLE_MS + IDLE_MS_PER_MIB * oldest.info.bytes / MIB
+        return CompactionInput([oldest]) if shard.activity.has_reached(due_ms, conditions.now_ms) else None
+    if runs := _consolidation_runs(shard, conditions):
         chosen = _towards_consolidation(runs[0], runs[0], conditions)
         wait_ms = _consolidation_wait_ms(shard, runs[0], conditions)
     elif _is_sparse(shard):

@@ -41,7 +41,8 @@ class _ColumnExtents:
     """The time range and number of points of each column of each group of a chunk file."""
 
     def __init__(self, file: ChunkFile) -> None:
-        self._columns = [(group, key) for group in file.multi_device_groups() for key in group.keys]
+        self._groups = file.multi_device_groups()
+        self._columns = [(group, key) for group in self._groups for key in group.keys]
         numbers = [[group.first_time, group.last_time, group.cell_count(key)] for group, key in self._columns]
         # Floats, because differences of 64-bit timestamps can overflow.
         self._first, self._last, self._points = np.array(numbers, float).reshape(-1, 3).T
@@ -50,9 +51,10 @@ class _ColumnExtents:
     def _covered_shares(self, tombstone: Tombstone) -> Float64Array:
         """Return the share of each column's rows that belong to series which the tombstone covers."""
         shares = []
-        for group, (name, _) in self._columns:
-            (indexes,) = group.names.covered(tombstone, group.devices, [name])
-            shares.append(int(np.diff(group.starts)[indexes].sum()) / group.starts.item(-1))
+        for group in self._groups:
+            rows = np.diff(group.starts)
+            covered = group.names.covered(tombstone, group.devices, [name for name, _ in group.keys])
+            shares += [int(rows[indexes].sum()) / group.row_count for indexes in covered]
         return np.array(shares)
 
     def hidden_share(self, info: FileInfo, tombstones: Sequence[Tombstone]) -> float:

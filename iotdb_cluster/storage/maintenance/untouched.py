@@ -6,12 +6,13 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.stored_devices import StoredDevices
 from iotdb_cluster.storage.read.inventory import InventoryGroup
+from iotdb_cluster.storage.read.segments import devices_with_deletions
 from iotdb_cluster.storage.read.sources import ScanSource
 from iotdb_cluster.storage.rows.device_set import intersection
 
@@ -31,7 +32,7 @@ def untouched_devices(planned: InventoryGroup, level: int, *, with_summaries: bo
     for item, group, (members, found) in zip(planned.located, groups, matches, strict=True):
         if group is not None and len(members):
             indexes = item.indexes[found]
-            is_untouched = (source_counts[members] == 1) & ~_has_deletions(item.source, indexes)
+            is_untouched = (source_counts[members] == 1) & ~devices_with_deletions(item.source, indexes)
             if is_untouched.any():
                 ranges += _long_ranges(group, planned.positions, members[is_untouched], indexes[is_untouched])
     return sorted(ranges, key=lambda stored: stored.devices.item(0))
@@ -50,18 +51,6 @@ def _copyable_group(
         return None
     page_rows = np.diff(group.head.page_offsets)
     return group if page_rows.mean() >= PAGE_FILL_MIN * min(page_rows.max(), layout.MULTI_DEVICE_PAGE_ROWS) else None
-
-
-def _has_deletions(source: ScanSource, indexes: Int64Array) -> BoolArray:
-    """Return for the devices at these indexes of a source whether a deletion may hide any of their points."""
-    group = source.device_set
-    measurements = [name for name, _ in group.keys]
-    is_covered = np.zeros(len(indexes), np.bool_)
-    for tombstone, times, _ in source.deletions:
-        if times.overlaps(group.first_time, group.last_time):
-            for covered in group.names.covered(tombstone, group.devices[indexes], measurements):
-                is_covered[covered] = True
-    return is_covered
 
 
 def _long_ranges(

@@ -13,7 +13,9 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage.chunk.file_names import FileNames
 from iotdb_cluster.storage.read.device_scan import MultiDeviceScan, scan_pieces
+from iotdb_cluster.storage.read.every_device import locate_every_device
 from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.sources import ScanPiece, file_uses, reporting_corruption, scan_sources
 from iotdb_cluster.storage.rows.device_names import sorted_union
@@ -121,14 +123,18 @@ def _pool_small_groups(groups: list[_PlannedGroup]) -> list[_PlannedGroup]:
 class Inventory:
     """The devices stored in shards with disjoint time ranges. Some of them may have no live points."""
 
-    def __init__(self, readers: Sequence[SnapshotReader]) -> None:
+    def __init__(self, readers: Sequence[SnapshotReader], devices: list[str] | None = None) -> None:
+        """List all stored devices, or only `devices`, which must be sorted and distinct."""
         self._readers = readers
         self._uses = file_uses(readers)
         sources = scan_sources(readers, self._uses, None, None)
-        lists = [names.names for names in dict.fromkeys(source.device_set.names for source in sources)]
-        self.names = sorted_union(lists)
-        selection = ScanSelection(self.names)
-        self._located = selection.locate(sources)
+        lists = list(dict.fromkeys(source.device_set.names for source in sources))
+        if devices is None and len(lists) == 1 and isinstance(lists[0], FileNames):  # sorted and numbered already
+            self.names = list(lists[0].names)
+            self._located = locate_every_device(sources)
+        else:
+            self.names = sorted_union(names.names for names in lists) if devices is None else devices
+            self._located = ScanSelection(self.names).locate(sources)
         self._source_bounds = np.array([item.positions[[0, -1]] for item in self._located], np.int64).reshape(-1, 2)
 
     def row_counts(self) -> Int64Array:

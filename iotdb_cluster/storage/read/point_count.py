@@ -1,34 +1,95 @@
-"""Counts the live points of a shard, from statistics where possible. The result does not depend on its files."""
+"""Counts the live points of a shard. The result does not depend on its files. See docs/design/damage.md.
+
+The head of each group has its number of values. That number is corrected for the *uncertain* devices, of which a stored
+value may be deleted, overwritten or not part of the snapshot.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+
 import numpy as np
 
-from iotdb_cluster.common.columns import pick
+from iotdb_cluster.common.columns import BoolArray, Int64Array, pick
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.read.inventory import Inventory
-from iotdb_cluster.storage.read.live_devices import is_empty
 from iotdb_cluster.storage.read.request import ShardRead
+from iotdb_cluster.storage.read.segments import devices_with_deletions
+from iotdb_cluster.storage.read.selection import LocatedDevices, ScanSelection
 from iotdb_cluster.storage.read.shard_scan import summarize_shards
+from iotdb_cluster.storage.read.sources import FileUse, ScanSource, file_uses, reporting_corruption, scan_sources
 from iotdb_cluster.storage.read.summarizer import SummarizedRows, WindowRequest
+from iotdb_cluster.storage.rows.device_names import DeviceNames, number_range, sorted_union
+from iotdb_cluster.storage.rows.packed_names import names_at
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
+from iotdb_cluster.storage.shared.parts import FilePart
 from iotdb_cluster.storage.statistics.states import Needs
 
 
 def count_points(reader: SnapshotReader) -> int:
     """Return the number of a shard's points that are neither deleted nor overwritten. Raises CorruptData."""
-    if is_empty(reader):
-        return 0
-    inventory = Inventory([reader])
+    disjoint_files, other_files = _divide_files(file_uses([reader]))
+    disjoint = scan_sources((), disjoint_files, None, None)
+    others = scan_sources([reader], other_files, None, None)
+    total = sum(source.device_set.cell_count(key) for source in disjoint for key in source.device_set.keys)
+    with reporting_corruption([reader]):
+        if uncertain := _uncertain_devices(disjoint, others):
+            total -= sum(map(_stored_values, ScanSelection(uncertain).locate(disjoint)))
+            total += sum(_live_points(reader, uncertain))
+    return total
+
+
+def _divide_files(uses: Sequence[FileUse]) -> tuple[list[FileUse], list[FileUse]]:
+    """Return some unshared files with disjoint time ranges, preferably large ones, and all other files."""
+    disjoint: list[FileUse] = []
+    others: list[FileUse] = []
+    for use in sorted(uses, key=lambda use: -use.file.info.bytes):
+        info = use.file.info
+        chosen = (earlier.file.info for earlier in disjoint)
+        overlaps = any(other.first_time <= info.last_time and info.first_time <= other.last_time for other in chosen)
+        is_shared = any(isinstance(part, FilePart) for part, _ in use.parts)
+        (others if overlaps or is_shared else disjoint).append(use)
+    return disjoint, others
+
+
+def _uncertain_devices(disjoint: Sequence[ScanSource], others: Sequence[ScanSource]) -> list[str]:
+    """Return, in order, the devices that have deletions in the `disjoint` sources or any row in the `others`."""
+    marks: dict[DeviceNames, BoolArray] = {}  # the files of a stable fleet share their names
+
+    def mark(names: DeviceNames, numbers: Int64Array) -> None:
+        if names not in marks:
+            marks[names] = np.zeros(len(names), np.bool_)
+        marks[names][numbers] = True
+
+    for source in interruptible(others):
+        mark(source.device_set.names, source.device_set.devices)
+    for source in interruptible(disjoint):
+        if source.deletions:
+            group = source.device_set
+            mark(group.names, group.devices[devices_with_deletions(source, number_range(0, group.device_count))])
+    return sorted_union(names_at(names.names, np.flatnonzero(marked)) for names, marked in marks.items())
+
+
+def _stored_values(located: LocatedDevices) -> int:
+    """Return how many values some devices have in a group, including the deleted and overwritten ones."""
+    group = located.source.device_set
+    begins, ends = group.row_bounds(located.indexes)
+    rows = int((ends - begins).sum())
+    return sum(
+        rows if group.cell_count(key) == group.row_count else int(group.cell_counts(key)[located.indexes].sum())
+        for key in interruptible(group.keys)
+    )
+
+
+def _live_points(reader: SnapshotReader, devices: list[str]) -> Iterator[int]:
+    """Yield numbers that add up to the live points of some devices, from summaries where these apply."""
     window = np.array([INT64_MIN]), np.array([INT64_MAX])
-    total = 0
-    for group in inventory.groups():
-        devices = pick(inventory.names, group.positions)
+    for group in Inventory([reader], devices).groups():
         request = WindowRequest(*window, [Needs.COUNT] * len(group.keys), with_times=False, merges_devices=True)
-        for part in summarize_shards(ShardRead([reader], devices, group.keys), request):
+        for part in summarize_shards(ShardRead([reader], pick(devices, group.positions), group.keys), request):
             if isinstance(part, SummarizedRows):
                 columns = (part.states(number, Needs.COUNT) for number in range(len(group.keys)))
-                total += sum(int(states.count.sum()) for states in columns if states is not None)
+                yield sum(int(states.count.sum()) for states in columns if states is not None)
             else:
-                total += sum(len(part) if column.valid is None else int(column.valid.sum()) for column in part.columns)
-    return total
+                yield sum(len(part) if column.valid is None else int(column.valid.sum()) for column in part.columns)

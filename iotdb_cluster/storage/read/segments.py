@@ -13,7 +13,7 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.summaries import Summaries, device_segments
 from iotdb_cluster.storage.read.selection import LocatedDevices
-from iotdb_cluster.storage.read.sources import reporting_corruption
+from iotdb_cluster.storage.read.sources import ScanSource, reporting_corruption
 from iotdb_cluster.storage.rows.device_set import intersection, row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 
@@ -137,3 +137,11 @@ def deleted_ranges(
             touched = touched[tombstone.rows.overlaps_each(listed, firsts[touched], lasts[touched])]
         is_deleted[touched] = True
     return is_deleted
+
+
+def devices_with_deletions(source: ScanSource, indexes: Int64Array) -> BoolArray:
+    """Return for the devices at these indexes of a source whether a deletion may hide any of their points."""
+    rows = source.device_set
+    owners = np.arange(len(indexes))
+    spans = np.full(len(indexes), rows.first_time), np.full(len(indexes), rows.last_time)
+    return deleted_ranges(LocatedDevices(source, owners, indexes), list(rows.keys), owners, *spans)

@@ -15,6 +15,7 @@ class ShardActivity:
     """When a shard was last seen to change and to grow, on a monotonic clock, and how often it was consolidated."""
 
     consolidations: int  # merges of all its files; a shard that was loaded from disk starts at 1
+    changed_ms: float = math.inf  # by a write or a deletion
     idle_since_ms: float = math.inf  # infinite while it has rows in memory
     grown_ms: float = -math.inf
     due_ms: float = math.inf  # when a wait ends that the last search for work has found
@@ -23,6 +24,8 @@ class ShardActivity:
 
     def observe(self, now_ms: float, position: Position, file_bytes: int, *, has_unflushed_rows: bool) -> None:
         """Record the state of the shard at the beginning of a search for work."""
+        if position != self._position:
+            self.changed_ms = now_ms
         if has_unflushed_rows:
             self.idle_since_ms = math.inf
         elif position != self._position or self.idle_since_ms == math.inf:
