@@ -4,14 +4,17 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
-from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.cluster.replicas import comparison
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.simulation.nodes import META_PORT, PARTITION_MS, node_name
 from iotdb_cluster.storage import ShardId
+from iotdb_cluster.tables.scans import devices
 from tests.support.silent_loss import doctor, lose_files, point_counts, shard_of
 from tests.support.simulated_backups import files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
@@ -164,6 +167,56 @@ def test_correction_and_backup_are_refused_while_two_replicas_differ() -> None:
         with pytest.raises(CallerError, match="the replicas differ"):
             sql("UPDATE m SET v = v + 10")
         assert "the replicas differ" in run_job(trial, "backup", repository="/repository")["failure"]
+
+
+def test_correction_compares_only_the_shards_that_it_reads_and_only_once() -> None:
+    with filled(**NO_CLEANUP) as (_, sql, _, _):
+        for condition, partitions in (
+            (f"k = 'new' AND time = {PARTITION_MS}", {1}),
+            (f"time BETWEEN {PARTITION_MS} AND {PARTITION_MS + 9}", set()),
+            ("v > 0", {0, 2}),
+        ):
+            with patch.object(comparison, "count_points", side_effect=comparison.count_points) as count:
+                sql(f"UPDATE m SET v = v + 1 WHERE {condition}")
+            assert {key_partition(call.args[0].snapshot.shard.shard_key) for call in count.call_args_list} == partitions
+        assert sql("SELECT v FROM m ORDER BY time") == [(2.0,), (3.0,), (6.0,), (5.0,)]
+
+
+def test_difference_blocks_exactly_the_corrections_that_read_its_shard() -> None:
+    with filled(2, **NO_CLEANUP) as (trial, sql, group, shard):
+        sql("CREATE TABLE other (k TAG, v DOUBLE)")
+        sql("INSERT INTO other (k, time, v) VALUES ('x', 1, 1)")
+        lose_files(trial, trial.leader(group), group, shard)
+        for statement in (
+            "UPDATE m SET v = 0 WHERE k = 'old' AND time = 1",
+            "DELETE FROM m WHERE v > 0",
+            f"UPDATE m SET v = (SELECT sum(v) FROM m) WHERE time = {PARTITION_MS}",
+            f"UPDATE m SET v = (SELECT v FROM m ORDER BY time LIMIT 1) WHERE time = {PARTITION_MS}",
+            "DELETE FROM other WHERE v NOT IN (SELECT v FROM m)",
+        ):
+            with pytest.raises(CallerError, match="the replicas differ") as refusal:
+                sql(statement)
+            assert refusal.value.code == Status.CONSISTENCY_FAILURE
+        sql(f"UPDATE m SET v = v + 10 WHERE time >= {PARTITION_MS}")
+        assert sql("SELECT v FROM m WHERE k = 'new' ORDER BY time") == [(13.0,), (14.0,)]
+        assert sql("SELECT v FROM other") == [(1.0,)]
+
+
+def test_correction_does_not_take_its_devices_from_a_short_replica(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(devices, "SEARCHED_DEVICES_MIN", 1)
+    with filled(**NO_CLEANUP) as (trial, sql, group, shard):
+        lose_files(trial, trial.leader(group), group, shard)
+        sql("UPDATE m SET v = v + 10 WHERE time < 10")
+        assert sql("SELECT v FROM m WHERE k = 'old' ORDER BY time") == [(11.0,), (12.0,)]
+
+
+def test_correction_confirms_each_of_the_partitions_that_one_read_spans() -> None:
+    with filled(2, **NO_CLEANUP) as (trial, sql, _, _):
+        times = [-1, *range(3 * PARTITION_MS, 9 * PARTITION_MS, PARTITION_MS)]
+        sql(f"INSERT INTO m (k, time, v) VALUES {', '.join(repr(('new', time, 1)) for time in times)}")
+        sql("UPDATE m SET v = v + 1")
+        stores = [trial.machines(trial.leader(group))[group].data.store for group in trial.machines(1)]
+        assert [store.is_confirmed(shard) for store in stores for shard in store.shards()] == [True] * (3 + len(times))
 
 
 def test_view_is_not_refreshed_from_a_short_replica() -> None:

@@ -18,9 +18,9 @@ from iotdb_cluster.cluster.replicas.cluster_clock import SKEW_MS_MAX, ClusterClo
 from iotdb_cluster.cluster.replicas.comparison import (
     ReplicaComparison,
     caught_up_replica,
-    confirm_databases,
     describe_shard,
 )
+from iotdb_cluster.cluster.replicas.confirmed_reads import ConfirmedReads, ReplicasDiffer, confirm_databases
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.damage import NO_COPY_REMEDY
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
@@ -48,6 +48,7 @@ __all__ = [
     "Bandwidth",
     "Cause",
     "ClusterClock",
+    "ConfirmedReads",
     "DataMachine",
     "DiskSpace",
     "ForcedRecovery",
@@ -61,6 +62,7 @@ __all__ = [
     "NodeContext",
     "ReplicaComparison",
     "Replicas",
+    "ReplicasDiffer",
     "SnapshotProgress",
     "SnapshotReceiver",
     "SnapshotSender",

@@ -55,7 +55,6 @@ COUNT_TIMEOUT_MS = 60_000  # for one batch
 CATCH_UP_MS = 2_000  # how long a replica may take to apply the index of a request
 GRACE_MS = 1_000  # how long the slower replicas may take once a majority has responded
 LINK_CHECK_MS = 250
-LEADER_SEARCH_MS = 1_000  # a group without a leader serves no strong read either
 RECHECK_MS = 5_000  # interval between comparisons of suspect shards
 FINDINGS_MAX = 20
 REPAIR_SHOWN_MS = DAY_MS  # how long `doctor` mentions a shard that was repaired because it lacked points
@@ -98,34 +97,6 @@ async def caught_up_replica(
         raise NotReady(f"node {node.id} has another generation of group {group_id}")
     await wait_until_applied(node.driver, group, position.index, deadline.within(node.calls.patience_ms(CATCH_UP_MS)))
     return node.machines[group_id].data
-
-
-async def confirm_databases(node: NodeContext, database_ids: Sequence[int], low: int, high: int) -> None:
-    """Raise CallerError if a replica that would serve this node's strong reads of a time range lacks points.
-
-    Call this before a read whose result will overwrite or delete rows. It does not need more groups than the read.
-    """
-
-    async def ask(group_id: int, is_local: bool) -> str:
-        request = ConfirmShards(group_id, database_ids, low, high)
-
-        async def attempt(target: int, deadline: Deadline) -> str:
-            return await node.calls.call(target, CONFIRM_SHARDS, request, deadline)
-
-        deadline = node.deadline(COUNT_TIMEOUT_MS)
-        try:
-            if is_local:
-                return await attempt(node.id, deadline)
-            return await node.leaders.run(group_id, attempt, deadline, repeatable=True, search_ms=LEADER_SEARCH_MS)
-        except CallerError as error:
-            logger.info("the replicas of group %d were not compared: %s", group_id, error.message)
-            return ""
-
-    groups = [record.id for record in node.meta.state.groups if len(record.nodes) > 1]
-    followed = [group.id for group in node.driver.groups.values() if group.id in groups and not group.leads]
-    asked = [*(ask(group, is_local=False) for group in groups), *(ask(group, is_local=True) for group in followed)]
-    for objection in filter(None, await gather_all(asked)):
-        raise CallerError(Status.CONSISTENCY_FAILURE, objection)
 
 
 class ReplicaComparison:

@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
-from iotdb_cluster.cluster.replicas import NodeContext, confirm_databases
+from iotdb_cluster.cluster.replicas import NodeContext, ReplicasDiffer
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB, STATEMENT_SHOWN_CHARS_MAX
@@ -113,7 +113,6 @@ class CorrectionStatements:
         key = await node.world.workers.run(lambda: correction.key, pool=Pool.SHORT)
         authorize = partial(self._authorize, call, correction, reads_rows=columns != 0)
         authorize()
-        await confirm_databases(node, [storage.id], INT64_MIN, INT64_MAX)
         text = correction.clauses[:STATEMENT_SHOWN_CHARS_MAX]
         source = CorrectionSource(key, text, correction.deletes, call.session.zone, context.now_ms)
         async with self._queue.turn(storage, check) as number:
@@ -241,7 +240,7 @@ class CorrectionParts:
             advice = "repeat it only if iotdb doctor lists it" if self._may_be_partial else "check before you repeat it"
             return OutcomeUnknown(f"the statement may have been committed, so {advice}: {error.message}")
         if not self._may_be_partial:
-            return error if is_final else not_executed(error.message)
+            return error if is_final or isinstance(error, ReplicasDiffer) else not_executed(error.message)
         text = (
             f"the statement stopped after about {self.rows} rows: {error.message}. Run it again to change only the "
             "remaining rows, which iotdb doctor lists"

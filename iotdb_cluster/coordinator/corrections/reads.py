@@ -83,10 +83,10 @@ class CorrectionReads:
         self._call = call
         self._now_ms = now_ms
 
-    async def _start(self, table: Table, query: str, low: int, high: int) -> ResultSet:
+    async def _start(self, table: Table, query: str, low: int, high: int, *, confirms: bool) -> ResultSet:
         call = replace(self._call, text=query, fetch_rows=STEP_ROWS_MAX)
         reader_at = partial(_TargetReader, self._node, call.session, table)
-        return await self._queries.execute_in_range(call, reader_at, (low, high), self._now_ms)
+        return await self._queries.execute_in_range(call, reader_at, (low, high), self._now_ms, confirms=confirms)
 
     async def count_columns(self, correction: RowCorrection, times: ParseContext) -> int | None:
         """Count the columns that a correction's expressions name, or return None unless each depends on one row only.
@@ -97,7 +97,7 @@ class CorrectionReads:
         return await self._node.world.workers.run(_count_columns, correction, times, pool=Pool.ENGINE)
 
     async def count(self, table: Table, where: str | None) -> int:
-        result = await self._start(table, select_from(table, "count(*)", where), INT64_MIN, INT64_MAX)
+        result = await self._start(table, select_from(table, "count(*)", where), INT64_MIN, INT64_MAX, confirms=False)
         try:
             batch = await result.fetch(1)
         finally:
@@ -106,7 +106,8 @@ class CorrectionReads:
 
     async def compute(self, correction: RowCorrection, low: int, high: int, bytes_max: int) -> ComputedRows:
         """Evaluate a correction for all rows in [low, high], even after its steps have exceeded `bytes_max`."""
-        result, computed = await self._start(correction.table, correction.query, low, high), ComputedRows()
+        computed = ComputedRows()
+        result = await self._start(correction.table, correction.query, low, high, confirms=True)
         try:
             kinds = [ClientType[name] for name in result.header.type_names or ()]
             if len(kinds) != 1 + len(correction.table.tags) + len(correction.assignments):

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.replicas import ConfirmedReads, NodeContext
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, ResponseT, encode_body, messages
 from iotdb_cluster.common.errors import CallerError, StaleSchema, Status
 from iotdb_cluster.common.limits import INT64_MAX
@@ -82,6 +82,12 @@ class GroupReader:
         self._client = client
         self.consistency = node.settings.consistency
         self.deadline = deadline
+        self.confirmed_reads: ConfirmedReads | None = None  # set if the result will overwrite or delete rows
+
+    async def confirm_replicas(self, target: OwnedShards) -> None:
+        """Have the replicas of shards compared before they are read, if the statement needs that."""
+        if self.confirmed_reads is not None:
+            await self.confirmed_reads.confirm(target.owner, target.database.id, (key for key, _, _ in target.shards))
 
     async def wait_for_index(self, owner: int) -> None:
         if self._indexes is not None:
@@ -135,6 +141,7 @@ class GroupReader:
             body = await run_by_cost(self._node.world.workers, cost, self._encode, *arguments)
             return node, await self._node.calls.call(node, method, body, deadline)
 
+        await self.confirm_replicas(target)
         try:
             return await self.read_with_memory_retries(target.owner, attempt)
         except StaleSchema:

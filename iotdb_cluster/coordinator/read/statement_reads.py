@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from iotdb_cluster.auth import AuthState
-from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.replicas import ConfirmedReads, NodeContext
 from iotdb_cluster.cluster.transport import ROLLUP_STATUS, Deadline, messages
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
@@ -100,6 +100,10 @@ class StatementReads:
     def require_latest(self) -> None:
         """Read at strong consistency, whatever the configured level is, because a change depends on the result."""
         self._group_reader.consistency = "strong"
+
+    def require_confirmed(self) -> None:
+        """Compare the replicas of each shard before it is read, because the result will overwrite or delete rows."""
+        self._group_reader.confirmed_reads = ConfirmedReads(self.node)
 
     @property
     def auth(self) -> AuthState:

@@ -47,9 +47,11 @@ async def list_live_devices(
         message = FindLiveDevices(target.owner, target.database.id, target.shards, consistency, *criteria)
         return await node.calls.call(member, LIVE_DEVICES, message, deadline)
 
-    pages = await asyncio.gather(
-        *(owners.read_with_memory_retries(target.owner, partial(attempt, target)) for target in targets)
-    )
+    async def read(target: OwnedShards) -> DevicePage:
+        await owners.confirm_replicas(target)
+        return await owners.read_with_memory_retries(target.owner, partial(attempt, target))
+
+    pages = await asyncio.gather(*map(read, targets))
     if any(page.has_enough for page in pages):
         return None
     return await node.world.workers.run(_merge_pages, pages, pool=Pool.LONG)

@@ -78,7 +78,7 @@ class TableQueries:
         return result
 
     async def _execute(
-        self, call: StatementCall, create: ExecutionFactory, *, needs_latest: bool = False
+        self, call: StatementCall, create: ExecutionFactory, *, needs_latest: bool = False, confirms: bool = False
     ) -> tuple[ResultSet, Execution]:
         """Run a query to its first rows. If it `needs_latest`, it reads at strong consistency."""
         await self._engines.load()
@@ -90,6 +90,8 @@ class TableQueries:
         async def start(runner: QueryStepRunner) -> tuple[RowSource, RowBatch]:
             if needs_latest:
                 runner.reads.require_latest()
+            if confirms:
+                runner.reads.require_confirmed()
             return await runner.with_timeout(partial(self._start, run, runner))
 
         try_locally = None if needs_latest else partial(self._small.try_execute, run)
@@ -105,10 +107,13 @@ class TableQueries:
         time_range: tuple[int, int],
         now_ms: int | None = None,
         extension: PlanExtension | None = None,
+        *,
+        confirms: bool = False,
     ) -> ResultSet:
         """Run a query on the rows in an inclusive time range, at strong consistency, through `reader_at(start_ms)`.
 
-        `now_ms` replaces the query's start as the value of now(). `extension` changes the query's plan.
+        `now_ms` replaces the query's start as the value of now(). `extension` changes the query's plan. If it
+        `confirms`, the replicas of each shard are compared before it is read.
         """
 
         def create(connection: EngineConnection, start_ms: int, read: Read | None) -> Execution:
@@ -119,7 +124,7 @@ class TableQueries:
             )
             return Execution(connection, reader_at(start_ms), options, read)
 
-        result, _ = await self._execute(call, create, needs_latest=True)
+        result, _ = await self._execute(call, create, needs_latest=True, confirms=confirms)
         return result
 
     async def warm_up(self) -> None:
