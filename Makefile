@@ -138,6 +138,9 @@ sim-membership: env ## random sequences of joins and leaves with crashes, simula
 sim-links: env   ## an edge and its center with faults, outages and restores, simulated: 200 seeds; SEEDS=m START=n JOBS=2
 	$(PY) -m iotdb_cluster.simulation --links --jobs $(JOBS) --seeds $(or $(SEEDS),200) --seed $(START)
 
+sim-restores: env   ## restores with deletes, expiry, slot moves and faults, simulated: 200 seeds; SEEDS=m START=n
+	$(PY) -m tests.backup.restore_faults --seeds $(or $(SEEDS),200) --first $(START)
+
 sim-zones: env   ## NODES=48 simulated nodes in three zones form a cluster, grow, and lose a zone; SEED=n
 	$(PY) -m iotdb_cluster.simulation --zones $(or $(NODES),48) --precision $(PRECISION) --seeds 1 --seed $(SEED)
 

@@ -1,4 +1,4 @@
-"""Backups, backup repositories and restores; see docs/design/backup.md.
+"""Backups, backup repositories and restores; see docs/design/backup.md and restore.md.
 
 `capture` pins a consistent set of files. `full_copy` writes it to a plain directory, and `repository` adds it to a
 repository. Both read it back as an `archive.Archive`, which `restore` loads into a cluster. `creation` takes a

@@ -51,6 +51,10 @@ class ArchivedShard(msgspec.Struct, frozen=True, array_like=True):
     def infos(self) -> list[FileInfo]:
         return list(self.state().files.values())
 
+    def size(self) -> int:
+        """Return the bytes of the shard's own files and of its parts of shared files."""
+        return sum(info.bytes for info in self.infos())
+
 
 class ArchiveIndex(msgspec.Struct, omit_defaults=True):
     """The schemas, by database id, the shards and the half-done corrections of some data groups."""

@@ -25,7 +25,9 @@ from iotdb_cluster.backup.repository.verification import RepositoryVerification
 from iotdb_cluster.backup.repository.writer import cluster_id_of
 from iotdb_cluster.backup.restore.checksums import StoredChecksums
 from iotdb_cluster.backup.restore.data import DataRestore, RestoreOptions
+from iotdb_cluster.backup.restore.delivery import ShardDelivery
 from iotdb_cluster.backup.restore.full import restore_cluster
+from iotdb_cluster.backup.restore.installation import RestoreServices
 from iotdb_cluster.backup.restore.metadata import INCOMPLETE
 from iotdb_cluster.backup.restore.scratch import remove_scratch, scratch_directory
 from iotdb_cluster.backup.restore.selective import RestoreSelection, SelectiveRestore, abort_restores
@@ -57,7 +59,8 @@ class BackupCommands:
         take_checkpoint = partial(maintenance.checkpointer.pin_checkpoint, fresh=True)
         self._capturer = Capturer(node, take_checkpoint, maintenance.comparison, slot_moves.copies, slot_moves.fetcher)
         self._uploader = Uploader(node)
-        self._checksums = StoredChecksums(node)
+        delivery = ShardDelivery(node, slot_moves.copies, slot_moves.fetcher, maintenance.health)
+        self._restore_services = RestoreServices(StoredChecksums(node), delivery)
         self._contents = ContentDigests(node)
         self._jobs = JobRunner(node)
         self._damaged = deque[str](maxlen=DAMAGED_REPOSITORIES_MAX)  # repositories whose last verification failed
@@ -127,7 +130,7 @@ class BackupCommands:
     async def _restore(self, request: nodetool.Restore, job: Job) -> nodetool.RestoreResult:
         node, world, selection = self._node, self._world, _selection(request)
         await node.meta.barrier(node.deadline(BARRIER_MS))
-        options = RestoreOptions(request.salvage, request.without_ttl)
+        options = RestoreOptions(request.salvage, request.without_ttl, request.insert_rows)
         archive: Archive
         async with AsyncExitStack() as held:
             await self._remove_scratch()
@@ -138,7 +141,7 @@ class BackupCommands:
                 archive, warnings = await self._open_snapshot(repository, request.snapshot, selection)
             else:
                 archive = await blocking(world, FullCopy, world, request.directory, options.is_salvage)
-            data = DataRestore(node, self._checksums, archive, options, job)
+            data = DataRestore(node, self._restore_services, archive, options, job)
             if selection.database:
                 result = await SelectiveRestore(node, data, selection).run()
             else:

@@ -34,6 +34,7 @@ class Job:
     total: int = 0
     unit: str = "bytes"
     outage: str = ""  # why the job is waiting for its repository
+    note: str = ""  # why the job is taking a slow way
     ended: bool = False
     failure: str = ""
     result: Struct | None = None
@@ -57,6 +58,7 @@ class Job:
             total=self.total,
             unit=self.unit,
             outage=self.outage,
+            note=self.note,
             ended=self.ended,
             failure=self.failure,
             result=self.result,

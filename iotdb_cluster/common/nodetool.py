@@ -664,6 +664,7 @@ class JobProgress(Struct, kw_only=True):
     total: int
     unit: str
     outage: str = ""
+    note: str = ""  # why it is taking a slow way
     ended: bool
     failure: str
     result: object
@@ -727,6 +728,13 @@ class ExpiredData(Struct):
     total: int
 
 
+class InsertedPoints(Struct):
+    """The points that a restore has inserted as rows for one reason, instead of installing their files."""
+
+    points: int
+    reason: str
+
+
 class RestoreResult(Struct, kw_only=True):
     """The totals of a restore. A full one has the fields from `users` to `databases`, a selective one `restored`."""
 
@@ -736,6 +744,8 @@ class RestoreResult(Struct, kw_only=True):
     points: int
     rows: int = 0
     resumed_points: int = 0
+    installed_points: int = 0  # as files
+    inserted: Sequence[InsertedPoints] = ()
     equal: bool
     missing: Sequence[MissingItem] = ()
     expired: Sequence[ExpiredData] = ()
@@ -806,6 +816,7 @@ class Restore(JobRequest, tag="restore"):
     new_database: str = ""
     without_ttl: bool = False
     salvage: bool = False
+    insert_rows: bool = False
 
 
 class Verify(JobRequest, tag="verify"):

@@ -65,6 +65,7 @@ class EntryKind(IntEnum):
     RELEASE_LINK_CHANGES = 51
     FORGET_LINK_TRACKERS = 52
     FIND_RECEIPTS = 53
+    INSTALL_SHARD = 54
 
 
 class EntryScope(IntEnum):

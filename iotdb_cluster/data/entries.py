@@ -30,6 +30,7 @@ from enum import IntEnum
 from itertools import accumulate, pairwise
 from typing import Annotated, Any, ClassVar, Final, NamedTuple, Self
 
+import msgspec
 from msgspec import Meta
 
 from iotdb_cluster.common.blocks import Block
@@ -263,6 +264,29 @@ class OpenShard(EntryBody[None], frozen=True, omit_defaults=True):
     @classmethod
     def of(cls, listing: ShardListing) -> Self:
         return cls(listing.floor, listing.last_intent, listing.layout, listing.generation or 0, listing.cleanup)
+
+
+class InstalledCounts(msgspec.Struct, frozen=True, array_like=True):
+    """The content of a shard when it was installed, by which a later attempt verifies and reports it."""
+
+    stored_points: Count  # including the internal series of a table
+    points: Count
+    rows: Count
+    expired: Count
+
+
+class InstallShard(EntryBody[bool], frozen=True):
+    """An entry that opens the header's shard with the files that the replicas have staged under `token`.
+
+    The outcome is whether the shard has installed files, from this entry or an earlier one. Since level 9.
+    """
+
+    kind: ClassVar = EntryKind.INSTALL_SHARD
+    scope: ClassVar = EntryScope.SLOT
+    needs_request: ClassVar = False
+    opening: OpenShard
+    token: Count
+    counts: InstalledCounts
 
 
 class IntentKind(IntEnum):

@@ -58,7 +58,7 @@ from iotdb_cluster.data.entries import (
     shard_headers,
 )
 from iotdb_cluster.data.handlers import HANDLERS, EntryContext, LastErasures
-from iotdb_cluster.data.handoff import Handoff, SlotExport, moves_directory
+from iotdb_cluster.data.handoff import Handoff, SlotExport, moves_directory, restores_directory
 from iotdb_cluster.data.link_tracking import (
     GroupLinks,
 )
@@ -81,6 +81,7 @@ from iotdb_cluster.data.statement_steps import OpenStatement
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.schema import SchemaTree
 from iotdb_cluster.storage import MoveStage, PinnedShard, ShardId, ShardReader, Store, StoreOptions
+from iotdb_cluster.storage.disk.restore_stage import RestoreStage
 
 _INSTANCE_IDS = itertools.count(1)
 
@@ -134,6 +135,7 @@ class DataGroup:
         self.store = store
         self._state = state
         self.handoff = Handoff(files, moves_directory(directory), store)
+        self.restore_stage = RestoreStage(files, restores_directory(directory))
         # A slot's newest epoch in this node's meta state. The group's log may not have that decision yet, or may have
         # lost it in a forced recovery.
         self.meta_epoch_of: Callable[[int], int] = _no_epoch
@@ -553,7 +555,9 @@ class DataGroup:
             self._state.trackers.record(header.database_id, written)
 
     def _context(self, index: int, header: EntryHeader, is_duplicate: bool = False) -> EntryContext:
-        return EntryContext(self._state, self.store, self.handoff, self._erasures, header, index, is_duplicate)
+        return EntryContext(
+            self._state, self.store, self.handoff, self.restore_stage, self._erasures, header, index, is_duplicate
+        )
 
     # --- before a proposal --------------------------------------------------------------------------------------------
 

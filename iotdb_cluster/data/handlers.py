@@ -14,7 +14,17 @@ from msgspec.structs import replace
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
-from iotdb_cluster.data import cleanup, corrections, entries, moves, receipts, schema_slot, set_lookups, statements
+from iotdb_cluster.data import (
+    cleanup,
+    corrections,
+    entries,
+    moves,
+    receipts,
+    restores,
+    schema_slot,
+    set_lookups,
+    statements,
+)
 from iotdb_cluster.data.bodies import EntryBody, EntryKind
 from iotdb_cluster.data.change_tracking import ChangeTracker, ClaimChanges, ReleaseChanges
 from iotdb_cluster.data.changes import AttributesSet, DataChange, DevicesChanged, PointsExpired, RangeDeleted
@@ -42,6 +52,7 @@ from iotdb_cluster.data.schema_outcomes import (
 from iotdb_cluster.data.state import DatabaseState, DataGroupState, ShardState
 from iotdb_cluster.schema import PathPattern, SchemaTree, split_path
 from iotdb_cluster.storage import ShardId, Store
+from iotdb_cluster.storage.disk.restore_stage import RestoreStage
 
 Outcome = TypeVar("Outcome")
 _CreationBody: TypeAlias = entries.EnsureSeries | entries.EnsureSets | entries.CreateSeriesEntry
@@ -62,6 +73,7 @@ class EntryContext:
     state: DataGroupState
     store: Store
     handoff: Handoff
+    restore_stage: RestoreStage
     erasures: LastErasures
     header: entries.EntryHeader
     index: int
@@ -214,6 +226,15 @@ def _open_if_closed(entry: EntryContext, body: entries.OpenShard) -> ShardState:
 @_applies(entries.OpenShard, _check_opening)
 def _open_shard(entry: EntryContext, body: entries.OpenShard) -> None:
     _open_if_closed(entry, body)
+
+
+def _check_installation(entry: EntryContext, body: entries.InstallShard) -> None:
+    restores.check_staged(entry.state, entry.restore_stage, entry.header, body)
+
+
+@_applies(entries.InstallShard, _check_installation)
+def _install_shard(entry: EntryContext, body: entries.InstallShard) -> bool:
+    return restores.install_shard(entry.state, entry.store, entry.restore_stage, entry.index, entry.header, body)
 
 
 # --- deletes and expiry -----------------------------------------------------------------------------------------------

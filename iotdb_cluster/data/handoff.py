@@ -46,6 +46,11 @@ def moves_directory(directory: str) -> str:
     return f"{_RECEIVED.sub('', directory)}.moves"
 
 
+def restores_directory(directory: str) -> str:
+    """Return a replica's staging directory for restored shards, which is next to that for moves."""
+    return f"{_RECEIVED.sub('', directory)}.restores"
+
+
 class SlotExport:
     """The export of fenced slots. Create it on the event loop, then call `parts` on a worker."""
 

@@ -6,7 +6,7 @@ Only applied entries change it, so all replicas have equal states at equal log p
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import groupby, repeat
 from typing import Any
 
@@ -19,7 +19,7 @@ from iotdb_cluster.common.shard_keys import key_partition, key_text, shard_key
 from iotdb_cluster.data.change_tracking import ChangeTrackers
 from iotdb_cluster.data.cleanup_entries import BeginCleanup
 from iotdb_cluster.data.correction_entries import Correction
-from iotdb_cluster.data.entries import DeleteIntent, EntryHeader, IntentKind, OpenShard
+from iotdb_cluster.data.entries import DeleteIntent, EntryHeader, InstalledCounts, IntentKind, OpenShard
 from iotdb_cluster.data.moves import SlotRuns, runs_of
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.data.receipt_entries import Receipt
@@ -105,15 +105,19 @@ class ShardState:
     cleanup: int = 0  # the last cleanup that marked the shard or preceded its opening
     marked: bool = False  # there was no insert since the mark of that cleanup
     corrected: tuple[int, ...] = ()  # the position of the last step of a correction that it applied
+    installed: InstalledCounts | None = None  # if a restore opened it with files
 
-    def to_json(self) -> list[int]:
+    def to_json(self) -> list[Any]:
         optional: Sequence[int] = self.layout or ()
         if self.cleanup or self.corrected:
             optional = (*(self.layout or (0, 0)), self.generation, self.cleanup, int(self.marked), *self.corrected)
-        return [self.slot, self.floor, self.last_intent, *optional]
+        named = [] if self.installed is None else [{"installed": msgspec.to_builtins(self.installed)}]
+        return [self.slot, self.floor, self.last_intent, *optional, *named]
 
     @classmethod
-    def from_json(cls, value: Sequence[int]) -> ShardState:
+    def from_json(cls, value: Sequence[Any]) -> ShardState:
+        if isinstance(value[-1], dict):
+            return replace(cls.from_json(value[:-1]), installed=convert_json(value[-1]["installed"], InstalledCounts))
         slot, floor, last_intent, buckets, fill, generation, cleanup, marked, *_ = *value, 0, 0, 0, 0, 0
         layout = (buckets, fill) if buckets else None
         return cls(slot, floor, last_intent, layout, generation, cleanup, bool(marked), tuple(value[_SHARD_FIELDS:]))

@@ -9,6 +9,7 @@ from typing import Any
 from unittest.mock import patch
 
 from iotdb_cluster.backup.repository.stores import DirectoryStore
+from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.runtime.world import replace_file
 from tests.support.simulated_backups import files_below, run_job
 from tests.support.simulated_cluster import Trial
@@ -19,6 +20,8 @@ REPOSITORY = "/repository"
 
 
 class Plant(Trial):
+    sites = 3
+
     def __init__(self, nodes: int = 1, replication: int = 1, seed: int = 1, **settings: Any) -> None:
         super().__init__(seed, nodes, replication=replication, partition_interval_ms=WEEK_MS, **settings)
         self.sql, self.tree = SqlSession(self), SqlSession(self, tables=False)
@@ -27,7 +30,11 @@ class Plant(Trial):
         self.sql("CREATE TABLE m (site TAG, v DOUBLE)")
 
     def write(self, weeks: Iterable[int], rows: int = 10) -> None:
-        new = {(week * WEEK_MS + row, f"s{row % 3}"): self.random.random() for week in weeks for row in range(rows)}
+        new = {
+            (week * WEEK_MS + row, f"s{row % self.sites}"): self.random.random()
+            for week in weeks
+            for row in range(rows)
+        }
         self.sql("INSERT INTO m VALUES " + ", ".join(str((*key, value)) for key, value in new.items()))
         self.model = self.model | new
 
@@ -87,3 +94,56 @@ class Plant(Trial):
             self.until(lambda: len(entered) > calls)
         yield
         resumed.set()
+
+
+class Fleet(Plant):
+    """A plant with more devices, whose shards have files of their own, so that a restore installs them."""
+
+    sites = 8
+
+    def __init__(self, nodes: int = 1, replication: int = 1, seed: int = 1, **settings: Any) -> None:
+        super().__init__(nodes, replication, seed, **({"shared_shards_min": 0} | settings))
+
+    def delete(self, site: int, low: int = 0, high: int = 99 * WEEK_MS) -> None:
+        self.sql(f"DELETE FROM m WHERE site = 's{site}' AND time >= {low} AND time <= {high}")
+        self.model = {key: v for key, v in self.model.items() if not (key[1] == f"s{site}" and low <= key[0] <= high)}
+
+    def expire_before(self, time: int) -> None:
+        self.sql(f"ALTER TABLE m SET PROPERTIES TTL = {self.world.clock.wall_ms() - time}")
+        self.model = {key: value for key, value in self.model.items() if key[0] >= time}
+
+    def start_stopped(self) -> None:
+        for number in self.numbers:
+            if not self.is_up(number):
+                self.restart(number)
+        self.until_serving()
+
+    def is_settled(self) -> bool:
+        """Return whether all nodes have joined, and no replica lacks files."""
+        state = self.state()
+        if len(self.built()) < len(self.numbers) or len(state.nodes) < len(self.numbers) or state.change is not None:
+            return False
+        return not any(data.store.corrupt for data in self.replicas())
+
+    def replicas(self) -> list[DataGroup]:
+        return [machine.data for node in self.built() for machine in node.context.machines.values()]
+
+    def staged_files(self, number: int) -> list[str]:
+        return [path for path, _ in self.disk(number).files("/data/data") if "restore" in path]
+
+    def check(self) -> None:
+        """Assert that queries return the model's rows, that replicas are equal, and that no staged file remains."""
+
+        def is_quiet() -> bool:
+            applied = {(data.number, data.applied) for data in self.replicas()}
+            is_swept = not any(map(self.staged_files, self.numbers))
+            return self.is_settled() and len(applied) == len(dict(applied)) and is_swept
+
+        end_ms = self.simulation.now_ms + 200_000
+        while not is_quiet():
+            assert self.simulation.now_ms < end_ms, [data.store.corrupt for data in self.replicas()]
+            self.simulation.run_until(300)
+        digests = {(data.number, data.digest()) for data in self.replicas()}
+        assert len(digests) == len(dict(digests))
+        assert self.rows() == self.model
+        assert self.sql("SELECT count(v) FROM m") == [(len(self.model),)]

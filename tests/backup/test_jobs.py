@@ -18,6 +18,7 @@ from iotdb_cluster.cluster.transport.calls import Deadline
 from iotdb_cluster.cluster.transport.messages import BACKUP_OPEN, OpenBackup
 from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViolation, Status
 from iotdb_cluster.data.copies import CopiedFile
+from iotdb_cluster.meta.levels import ALL_FEATURES
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 HERE = NodeAddress("127.0.0.1", 9003, 40010, 55560)
@@ -64,6 +65,7 @@ class BackupSource(Capturer):
             return 1
 
         state = SimpleNamespace(
+            features=ALL_FEATURES,
             members_changed=1,
             table=SimpleNamespace(epochs_of=lambda _: {}),
             moves=(),

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from msgspec import convert
 
+from iotdb_cluster.cli.nodetool import job_progress
 from iotdb_cluster.cli.nodetool.backup import restore_report
-from iotdb_cluster.common.nodetool import Restore, RestoreResult
+from iotdb_cluster.common.nodetool import JobProgress, Restore, RestoreResult
 from tests.backup.scenario import REPOSITORY, Plant
 from tests.support.simulated_backups import files_below
 
@@ -106,3 +108,27 @@ def test_a_backup_says_that_it_created_the_repository_and_warns_if_there_was_one
             (True, 1),
         ]
         assert "volume is mounted" in results[-1]["warnings"][0]
+
+
+def test_the_report_says_which_points_were_inserted_and_why() -> None:
+    with Plant() as plant:
+        plant.write([0])
+        plant.sql("FLUSH")
+        plant.write([1, 2])
+        plant.job("backup")
+        assert report_of(plant.job("restore", database="plant", new_database="copy"))[1:3] == [
+            "installed 10 points as files, verified by checksum",
+            "inserted 20 points as rows, because their time partitions are too small to have files of their own",
+        ]
+
+
+def test_progress_lines_estimate_the_time_remaining_from_the_recent_rate(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(job_progress, "LINE_INTERVAL_S", 0)
+    fields = {"job": 1, "name": "restore", "phase": "restoring", "unit": "series", "failure": "", "result": None}
+    with job_progress.progress_display(quiet=False) as display:
+        for seconds, done in ((0, 0), (10, 500), (210, 600), (500, 1_000)):
+            display.show(JobProgress(**fields, seconds=seconds, done=done, total=1_000, ended=False))
+    estimates = [line.partition(", ")[2] for line in capsys.readouterr().err.splitlines()]
+    assert estimates == ["", "about 10 s remaining", "about 13 min remaining", ""]

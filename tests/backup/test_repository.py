@@ -236,7 +236,7 @@ def test_a_cancelled_job_releases_its_resources_and_a_prune_keeps_the_snapshot_t
         assert "no job is running" in plant.send_command(1, "cancel-job")["error"]
         first, model = plant.job("backup")["snapshot"], plant.model
         assert "cancelled" in plant.send_command(1, "job", job=cancelled["job"])["failure"]
-        with plant.stalled((DatabaseLoader, "insert"), "restore", database="plant", new_database="copy"):
+        with plant.stalled((DatabaseLoader, "create_sets"), "restore", database="plant", new_database="copy"):
             plant.send_command(1, "cancel-job")
         plant.write([1])
         plant.job("backup")

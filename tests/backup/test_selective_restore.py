@@ -8,7 +8,8 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.backup.restore import data, rows
+from iotdb_cluster.backup.restore import data, rows, steps
+from iotdb_cluster.backup.restore.delivery import ShardDelivery
 from iotdb_cluster.common.blocks import Devices
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.write.database_loader import DatabaseLoader
@@ -21,7 +22,7 @@ INSERT = DatabaseLoader, "insert"
 
 
 def test_an_interrupted_restore_stays_hidden_resumes_and_never_replaces_a_table() -> None:
-    with Plant() as plant, patch.object(data, "STEP_SHARDS", 1):
+    with Plant() as plant, patch.object(steps, "STEP_SHARDS", 1):
         plant.write(range(5))
         plant.job("backup")
         assert "already exists" in plant.failure("restore", database="plant", table="m")
@@ -44,19 +45,21 @@ def test_an_interrupted_restore_stays_hidden_resumes_and_never_replaces_a_table(
         assert not plant.state().partial_restores.pending
 
 
-def test_a_superseded_attempt_does_not_overwrite_later_writes() -> None:
+@pytest.mark.parametrize("step", [INSERT, (ShardDelivery, "install")], ids=["rows", "files"])
+def test_a_superseded_attempt_does_not_overwrite_later_writes(step: tuple[type, str]) -> None:
     with Plant(2) as plant, plant.shared_mount():
         plant.write([0])
         plant.job("backup")
         plant.sql("DROP DATABASE plant")
-        with plant.stalled(INSERT, "restore", 2, database="plant"):
+        with plant.stalled(step, "restore", 2, database="plant", insert_rows=step == INSERT):
             plant.job("restore", database="plant")
             plant.write([0], 5)
         assert "superseded" in wait_for_job(plant, 2)["failure"]
         assert plant.rows() == plant.model
 
 
-def test_tables_keep_their_definitions_and_ttls_but_not_their_grants() -> None:
+@pytest.mark.parametrize("insert_rows", [False, True])
+def test_tables_keep_their_definitions_and_ttls_but_not_their_grants(insert_rows: bool) -> None:
     with Plant() as plant, patch.object(rows, "INSERT_BYTES", 40):
         plant.write([0])
         plant.tree("INSERT INTO root.p.a(time, x) VALUES (1, 1.5)")
@@ -74,7 +77,11 @@ def test_tables_keep_their_definitions_and_ttls_but_not_their_grants() -> None:
         expected = list(map(plant.sql, queries))
         plant.sql("REVOKE SELECT ON n FROM USER anna")
         plant.sql("DROP DATABASE plant")
-        assert plant.job("restore", database="plant")["restored"] == ["plant.m", "plant.n", "plant.v"]
+        assert plant.job("restore", database="plant", insert_rows=insert_rows)["restored"] == [
+            "plant.m",
+            "plant.n",
+            "plant.v",
+        ]
         assert (list(map(plant.sql, queries)), plant.rows()) == (expected, {})
         assert SqlSession(plant, user="anna").code("SELECT * FROM n") == 803
         plant.job("restore", database="plant", table="m", new_database="old", without_ttl=True)
@@ -170,7 +177,7 @@ def test_wrongly_written_rows_are_not_published_and_can_be_discarded(distort: An
         plant.job("backup")
         plant.sql("DROP TABLE m")
         with patch.object(*INSERT, lambda loader, tablets: insert(loader, list(map(distort, tablets)))):
-            assert "differs from the backup in plant.m" in plant.failure("restore", database="plant")
+            assert "differs from the backup in plant.m" in plant.failure("restore", database="plant", insert_rows=True)
         assert plant.sql("SHOW TABLES") == []
         assert plant.send_command(1, "abort-restore", database="plant") == {"aborted": ["plant"]}
         plant.until(lambda: not plant.machines(1)[1].data.shards())

@@ -137,6 +137,7 @@ LOG = [
     entry(LINK_CLAIM),
     entry(moves.OwnSlots(((60, 61, 2),), 24, 23)),
     entry(moves.Dissolve(25)),
+    entry(entries.InstallShard(entries.OpenShard(0, 0), 77, entries.InstalledCounts(4, 2, 2, 1)), database_id=VIEW),
 ]
 
 

@@ -1,17 +1,16 @@
 """Writes the series and points of a backup's databases into the cluster, and verifies them.
 
-Points are restored in *steps* of whole time partitions. A step is compared with the backup as soon as it is written,
-while its rows are still in memory. The same comparison lets a later attempt skip it, so progress needs no record.
+The files of a time partition are installed where that is possible. The rows of the others are inserted in *steps*. A
+step is compared with the backup as soon as it is written, while its rows are still in memory. The same comparison lets
+a later attempt skip it, so its progress needs no record.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections import Counter, deque
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from itertools import groupby, islice
 from typing import Any, NamedTuple
 
 from msgspec import UNSET, structs
@@ -19,16 +18,20 @@ from msgspec import UNSET, structs
 from iotdb_cluster.backup.archive import Archive, ArchivedShard
 from iotdb_cluster.backup.damage import MissingData, describe_missing, find_missing, lost_ranges
 from iotdb_cluster.backup.jobs import Job
-from iotdb_cluster.backup.restore.checksums import StoredChecksums, schema_checksum
+from iotdb_cluster.backup.restore.checksums import COMPARISON_PAUSE_S, COMPARISONS_MAX
+from iotdb_cluster.backup.restore.inspection import ShardInspector
+from iotdb_cluster.backup.restore.installation import FileInstallation, RestoreServices
 from iotdb_cluster.backup.restore.metadata import COMMAND_MS
+from iotdb_cluster.backup.restore.reasons import InsertReason
 from iotdb_cluster.backup.restore.rows import RestoredCounts, RowReader, TypedSeries
 from iotdb_cluster.backup.restore.salvage import RebuiltSchema, intact_shards, salvaged_table
 from iotdb_cluster.backup.restore.scratch import open_shards, readable_together
+from iotdb_cluster.backup.restore.series import count_series, schema_checksum, series_batches
+from iotdb_cluster.backup.restore.steps import InsertStep, plan_steps
 from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
-from iotdb_cluster.common.nodetool import ExpiredData, RestoreResult
+from iotdb_cluster.common.nodetool import ExpiredData, InsertedPoints, RestoreResult
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.common.table_paths import is_table_path
@@ -37,17 +40,13 @@ from iotdb_cluster.coordinator.write.database_loader import DatabaseLoader
 from iotdb_cluster.data.checkpoints import load_schema
 from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
 from iotdb_cluster.runtime.tasks import cancel_and_wait
-from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec
+from iotdb_cluster.schema import SchemaTree
 from iotdb_cluster.storage import ShardId
-from iotdb_cluster.storage.read.checksum import CHECKSUM_MODULUS
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.display import DisplayNames
 from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER, field_series
 
-SERIES_PER_STEP = 500  # keeps the event loop busy for some milliseconds
-STEP_BYTES, STEP_SHARDS = MIB, 128  # a step takes further partitions until it reaches either
 INSERTS_MAX = 4  # concurrent inserts
-COMPARISONS_MAX, COMPARISON_PAUSE_S = 5, 1.0  # a comparison can fail because a slot is moving
 MISSING_SHOWN_MAX = 10  # in an error; a salvage lists everything
 LEFT_OUT_SHOWN_MAX = 20
 
@@ -60,6 +59,8 @@ class RestoreSummary:
         self.counts: dict[str, RestoredCounts] = {}
         self.series = 0
         self.resumed_points = 0
+        self.installed_points = 0
+        self.inserted_points = Counter[InsertReason]()
         self.left_out: set[TypedSeries] = set()
         self.warnings: list[str] = []
 
@@ -74,6 +75,8 @@ class RestoreSummary:
             points=sum(counts.points for counts in self.counts.values()),
             rows=sum(counts.rows for counts in self.counts.values()),
             resumed_points=self.resumed_points,
+            installed_points=self.installed_points,
+            inserted=[InsertedPoints(count, reason.value) for reason, count in self.inserted_points.most_common()],
             equal=not missing,  # another difference has raised; skipped points are not part of the backup's content
             missing=describe_missing(self._backup, missing),
             expired=[
@@ -106,41 +109,50 @@ def _skipped_paths(columns: set[TypedSeries]) -> list[str]:
     return sorted(devices | series)
 
 
-@dataclass(slots=True)
-class _Step:
-    """The shards of a backup that belong to the cluster's partitions `low` to `high`."""
-
-    low: int
-    high: int = INT64_MAX
-    shards: list[ArchivedShard] = field(default_factory=list)
-    bytes: int = 0
-
-
 class RestoreOptions(NamedTuple):
-    """The options `--salvage` and `--without-ttl`."""
+    """The options `--salvage`, `--without-ttl` and `--insert-rows`."""
 
     is_salvage: bool
     without_ttl: bool
+    inserts_rows: bool
 
 
 class DataRestore:
     """One attempt to restore the data of some databases of a backup."""
 
     def __init__(
-        self, node: NodeContext, checksums: StoredChecksums, archive: Archive, options: RestoreOptions, job: Job
+        self, node: NodeContext, services: RestoreServices, archive: Archive, options: RestoreOptions, job: Job
     ) -> None:
         _compare_settings(node.meta.state.settings, archive.meta.settings)
         self._node = node
-        self._checksums = checksums
+        self._services = services
         self.archive = archive
         self.options = options
         self._job = job
         self._names = DisplayNames(archive.meta.tables.all_tables())
         self._tables = {table.storage_path: table for table in archive.meta.tables.all_tables()}
-        self._steps: dict[int, list[_Step]] = {}  # by the backup's database id
+        self._partitions: dict[int, dict[int, list[ArchivedShard]]] = {}  # by the backup's database id; ascending
         self._summary = RestoreSummary(archive.meta)
         self._missing: list[MissingData] = []
         self._gaps: dict[ShardId, list[tuple[int, int]]] = {}  # the time ranges of lost files
+
+    @property
+    def _insert_reason(self) -> InsertReason | None:
+        """Why this restore can install no files at all, or None if it can."""
+        applies = {
+            InsertReason.SALVAGE: self.options.is_salvage,
+            InsertReason.REQUESTED: self.options.inserts_rows,
+            InsertReason.NOT_UPGRADED: not self._node.meta.state.features.restored_files,
+            InsertReason.OTHER_INTERVAL: self.archive.meta.partition_interval != self._node.partition_interval,
+        }
+        return next(filter(applies.__getitem__, applies), None)
+
+    def hashed_path(self, source: DatabaseRecord | None, path: str = "") -> str:
+        """Return the `hashed_path` with which the devices of a backup's database keep their buckets at `path`."""
+        if source is None or source.id not in self.archive.index.shard_maps or self._insert_reason:
+            return ""
+        hashed_path = source.hashed_path or source.path
+        return "" if hashed_path == path else hashed_path
 
     def partition_of(self, shard: ArchivedShard) -> int:
         """Return the cluster's time partition for a shard of the backup."""
@@ -152,8 +164,8 @@ class DataRestore:
         Raises CorruptData if they lack something, unless this is a salvage.
         """
         world = self._node.world
-        self._steps = {database.id: [_Step(INT64_MIN)] for database in databases}
-        index = await blocking(world, self.archive.index.only, self._steps)
+        self._partitions = {database.id: {} for database in databases}
+        index = await blocking(world, self.archive.index.only, self._partitions)
         await self.archive.check(await blocking(world, index.files), self._job)
         if not self.options.is_salvage:
             await self._reject_damage(databases)
@@ -180,22 +192,12 @@ class DataRestore:
             )
 
     def _plan(self, shards: list[ArchivedShard]) -> int:
-        """Divide the whole time axis of each database into steps. Return their total size."""
-
-        def key(shard: ArchivedShard) -> tuple[int, int]:
-            return shard.id.database_id, self.partition_of(shard)
-
+        """Assign the intact shards to the cluster's time partitions. Return their total size."""
         self._gaps = {shard.id: gaps for shard in shards if (gaps := lost_ranges(shard, self.archive.damage))}
         shards = intact_shards(shards, self.archive.damage)
-        for (database_id, partition), members in groupby(sorted(shards, key=key), key):
-            steps = self._steps[database_id]
-            if steps[-1].bytes >= STEP_BYTES or len(steps[-1].shards) >= STEP_SHARDS:
-                steps[-1].high = partition - 1
-                steps.append(_Step(partition))
-            for shard in members:
-                steps[-1].shards.append(shard)
-                steps[-1].bytes += _bytes_of([shard])
-        return sum(step.bytes for steps in self._steps.values() for step in steps)
+        for shard in sorted(shards, key=self.partition_of):
+            self._partitions[shard.id.database_id].setdefault(self.partition_of(shard), []).append(shard)
+        return sum(shard.size() for shard in shards)
 
     async def restore(self, source: DatabaseRecord, path: str, check_attempt: Callable[[], object]) -> None:
         """Restore a database of the backup into the cluster's database at `path`.
@@ -219,14 +221,53 @@ class DataRestore:
         schema = await self._schema_of(source)
         table = self._tables.get(source.path)
         fields = None if table is None else set(field_series(*table.fields))
-        new_reader = partial(RowReader, schema, path, self._summary.left_out, fields, self._valid_from(source))
+        valid_from = self._valid_from(source)
         counts = self._summary.counts[source.path] = RestoredCounts()
-        checksum = await self._create_series(loader, schema, path)
+        await self._create_series(loader, schema, path)
+        reasons = await self._install_files(ShardInspector(source, schema, fields, valid_from), loader)
+        steps = await blocking(node.world, plan_steps, self._partitions[source.id], reasons)
+        new_reader = partial(RowReader, schema, path, self._summary.left_out, fields, valid_from)
+        await self._insert_rows(source, target, steps, new_reader, loader)
+        if self.options.without_ttl:  # they are counted anyway, because a later attempt may lack the option
+            counts.expired = 0
+        await self._compare(name, target, None, await blocking(node.world, schema_checksum, schema, path))
+        corrections = [item for item in self.archive.index.corrections if item.database_id == source.id]
+        self._summary.warnings += backup_warnings(self.archive.meta, corrections)
+        for correction in corrections if len(schema) else ():
+            await loader.record_correction(correction)
+        self._summary.series += await blocking(node.world, count_series, schema, fields)
+        # Without this, a new materialized view would include a window of which expiry has erased a part.
+        if erased := self.archive.meta.grace.erased.get(source.id):
+            command = commands.RestoreErasure(database_id=target.id, erased=erased.moved_to(path).dump())
+            await node.meta.propose(command, node.deadline(COMMAND_MS))
+
+    async def _install_files(self, inspector: ShardInspector, loader: DatabaseLoader) -> dict[int, InsertReason]:
+        """Install a database's files where possible. Return the reason for each time partition that needs inserts."""
+        partitions = self._partitions[inspector.database.id]
+        if reason := self._insert_reason:
+            return dict.fromkeys(partitions, reason)
+        installation = FileInstallation(self._node, self._services, self.archive, inspector, loader, self._job)
+        await installation.run(partitions)
+        self._summary.counts[inspector.database.path].add(installation.counts)
+        self._summary.installed_points += installation.counts.points
+        self._summary.resumed_points += installation.resumed_points
+        return installation.reasons
+
+    async def _insert_rows(
+        self,
+        source: DatabaseRecord,
+        target: DatabaseRecord,
+        steps: Sequence[InsertStep],
+        new_reader: Callable[[], RowReader],
+        loader: DatabaseLoader,
+    ) -> None:
+        name = self._names.of(source.path)
         may_be_done = True
-        for step in self._steps[source.id]:
+        for step in steps:
+            self._job.note = f"inserting rows because {step.reason}" if step.reason else ""
             span, done = (step.low, step.high), self._job.done
             rows = new_reader()
-            stored = await self._checksums.of(target.id, span) if may_be_done else 0
+            stored = await self._services.checksums.of(target.id, span) if may_be_done and step.shards else 0
             if stored:
                 await self._read(step, rows, None)
             if stored and stored == rows.checksum:
@@ -236,24 +277,18 @@ class DataRestore:
                 await self._read(step, rows, loader)
                 await self._compare(name, target, span, rows.checksum)
                 may_be_done = not rows.checksum  # a step without points reveals no progress
-            counts.add(rows.counts)
-        await self._compare(name, target, None, checksum)
-        corrections = [item for item in self.archive.index.corrections if item.database_id == source.id]
-        self._summary.warnings += backup_warnings(self.archive.meta, corrections)
-        for correction in corrections if len(schema) else ():
-            await loader.record_correction(correction)
-        self._summary.series += await blocking(node.world, _count_series, schema, fields)
-        # Without this, a new materialized view would include a window of which expiry has erased a part.
-        if erased := self.archive.meta.grace.erased.get(source.id):
-            command = commands.RestoreErasure(database_id=target.id, erased=erased.moved_to(path).dump())
-            await node.meta.propose(command, node.deadline(COMMAND_MS))
+            self._summary.counts[source.path].add(rows.counts)
+            if step.reason:
+                self._summary.inserted_points[step.reason] += rows.counts.points
+        self._job.note = ""
 
     async def _schema_of(self, source: DatabaseRecord) -> SchemaTree:
         """Read the schema of a backup's database. If it is lost, rebuild it from the shards."""
         world, archive = self._node.world, self.archive
         if MissingData(source.path, is_schema=True) in self._missing:
             rebuilt = RebuiltSchema(archive.meta, source)
-            for step in self._steps[source.id]:
+            partitions = self._partitions[source.id]
+            for step in await blocking(world, plan_steps, partitions, dict.fromkeys(partitions, InsertReason.SALVAGE)):
                 for shards in readable_together(step.shards):
                     async with open_shards(self._node, archive, shards) as readers:
                         await blocking(world, rebuilt.add, readers)
@@ -267,28 +302,27 @@ class DataRestore:
             raise
 
     def _valid_from(self, source: DatabaseRecord) -> Callable[[str], int] | None:
-        """Return a function from a device to its oldest unexpired timestamp, or None if no TTL is restored."""
+        """Return a function from a device to its oldest unexpired timestamp, or None if the backup has no TTL."""
         backup, node = self.archive.meta, self._node
         ttl_ms, now_ms = backup.effective_ttl(source.ttl_ms), node.world.clock.wall_ms()
-        if self.options.without_ttl or (ttl_ms is None and not backup.ttl_rules):
+        if ttl_ms is None and not backup.ttl_rules:
             return None
         return lambda device: node.valid_from(now_ms, backup.ttl_rules.of(device, source.path, ttl_ms))
 
-    async def _create_series(self, loader: DatabaseLoader, schema: SchemaTree, path: str) -> int:
-        """Create the series of a database, and return their checksum."""
-        job, batches, checksum = self._job, _series_batches(schema, path), 0
+    async def _create_series(self, loader: DatabaseLoader, schema: SchemaTree, path: str) -> None:
+        job = self._job
+        batches = series_batches(schema, path)
         phase, done, total = job.phase, job.done, job.total
         job.begin_phase("creating series", len(schema), "series")
         while batch := await blocking(self._node.world, next, batches, None):
-            specs, batch_checksum = batch
+            sets, specs = batch
+            await loader.create_sets(sets)
             await loader.create_series(specs)
-            checksum += batch_checksum
-            job.done += len(specs)
+            job.done += len(specs) + sum(len(measurements) * len(devices) for measurements, devices in sets)
         job.begin_phase(phase, total, "bytes")
         job.done = done
-        return checksum % CHECKSUM_MODULUS
 
-    async def _read(self, step: _Step, rows: RowReader, loader: DatabaseLoader | None) -> None:
+    async def _read(self, step: InsertStep, rows: RowReader, loader: DatabaseLoader | None) -> None:
         """Pass the points of a step through `rows`, and insert them if there is a loader."""
         running: deque[asyncio.Future[None]] = deque()
         try:
@@ -300,7 +334,7 @@ class DataRestore:
                             await running.popleft()
                         if loader is not None:
                             running.append(asyncio.ensure_future(loader.insert(tablets)))
-                self._job.done += _bytes_of(shards)
+                self._job.done += sum(shard.size() for shard in shards)
             while running:
                 await running.popleft()
         finally:
@@ -308,7 +342,7 @@ class DataRestore:
 
     async def _compare(self, name: str, target: DatabaseRecord, span: tuple[int, int] | None, expected: int) -> None:
         for _ in range(COMPARISONS_MAX):
-            if await self._checksums.of(target.id, span) == expected:
+            if await self._services.checksums.of(target.id, span) == expected:
                 return
             await asyncio.sleep(COMPARISON_PAUSE_S)
         raise content_differs([name], is_partial=target.staged)
@@ -322,37 +356,6 @@ def content_differs(names: Sequence[str], *, is_partial: bool = False) -> Corrup
     return CorruptData(
         f"the restored content differs from the backup in {', '.join(names)}: {remedy} and restore again"
     )
-
-
-def _bytes_of(shards: Sequence[ArchivedShard]) -> int:
-    return sum(info.bytes for shard in shards for info in shard.infos())
-
-
-def _count_series(schema: SchemaTree, fields: Collection[str] | None) -> int:
-    """Count the series of a database. Of a table, only those of its `fields` count, because the others are internal."""
-    if fields is None:
-        return len(schema)
-    return sum(item.path.rpartition(".")[2] in fields for item in schema.iterate(PathPattern.parse(schema.database)))
-
-
-def _series_batches(schema: SchemaTree, path: str) -> Iterator[tuple[list[SeriesSpec], int]]:
-    """Yield batches of the series of a schema, moved to the database at `path`, each with its checksum."""
-    series, prefix = schema.iterate(PathPattern.parse(schema.database)), len(schema.database)
-    while batch := list(islice(series, SERIES_PER_STEP)):
-        specs = [
-            SeriesSpec(
-                path + item.path[prefix:],
-                item.type,
-                item.encoding,
-                item.compressor,
-                item.alias,
-                item.tags,
-                item.attributes,
-                item.properties,
-            )
-            for item in batch
-        ]
-        yield specs, schema_checksum(specs)
 
 
 def _compare_settings(cluster: Mapping[str, Any], backup: Mapping[str, Any]) -> None:

@@ -23,7 +23,7 @@ async def restore_cluster(node: NodeContext, data: DataRestore) -> RestoreResult
     metadata = MetadataRestore(node, archive.meta, tables, without_ttl=data.options.without_ttl)
     await metadata.begin(archive.fingerprint)
     for database in databases:
-        await metadata.create_database(database.path)
+        await metadata.create_database(database.path, data.hashed_path(database, database.path))
     for database in databases:
         await data.restore(database, database.path, metadata.check_attempt)
     await metadata.install_definitions()

@@ -64,14 +64,14 @@ class MetadataRestore:
     def check_attempt(self) -> None:
         self._meta.state.check_restore_attempt(self._attempt)
 
-    async def create_database(self, path: str) -> None:
+    async def create_database(self, path: str, hashed_path: str) -> None:
         """Create a tree database or the storage of a table, unless an earlier attempt did."""
         existing = self._meta.state.database_of(path)
         if is_table_path(path):
-            command = commands.RestoreTableStorage(attempt=self._attempt, path=path)
+            command = commands.RestoreTableStorage(attempt=self._attempt, path=path, hashed_path=hashed_path)
             await self._meta.propose(command, self._deadline())
         elif existing is None or existing.path != path or existing.dropping:
-            await self._meta.propose(commands.CreateDatabase(path=path), self._deadline())
+            await self._meta.propose(commands.CreateDatabase(path=path, hashed_path=hashed_path), self._deadline())
 
     def _check_conflicts(self, target: MetaState) -> None:
         administrator = target.auth.administrator

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import posixpath
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, closing
 
 from iotdb_cluster.backup.archive import Archive, ArchivedFile, ArchivedShard
 from iotdb_cluster.backup.workers import blocking, for_each
-from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.replicas import NodeContext, set_file_format
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_bucket
@@ -47,7 +47,17 @@ def readable_together(shards: Iterable[ArchivedShard]) -> list[list[ArchivedShar
 async def open_shards(
     node: NodeContext, archive: Archive, shards: Sequence[ArchivedShard]
 ) -> AsyncIterator[list[ShardReader]]:
-    """Yield readers of a batch from `readable_together`, and delete its files afterwards.
+    """Yield readers of a batch from `readable_together`, and delete its files afterwards."""
+    async with open_store(node, archive, shards, lambda _: None) as store:
+        with ExitStack() as opened:
+            yield [opened.enter_context(store.reader(shard.id)) for shard in shards]
+
+
+@asynccontextmanager
+async def open_store(
+    node: NodeContext, archive: Archive, shards: Sequence[ArchivedShard], on_progress: Callable[[int], None]
+) -> AsyncIterator[Store]:
+    """Yield a temporary store with a batch from `readable_together`. `on_progress` gets the downloaded bytes.
 
     An unreadable file is added to the archive's `damage` before CorruptData is raised.
     """
@@ -60,6 +70,7 @@ async def open_shards(
         try:
             while size := await blocking(world, _write_next, world.files, f"{directory}/{path}", offset, pieces):
                 offset += size
+                on_progress(size)
         except CorruptData as error:
             archive.damage.files[files[path]] = str(error)
             raise
@@ -67,10 +78,9 @@ async def open_shards(
     try:
         await blocking(world, _prepare, node, directory, shards, sum(file.size for file in files.values()))
         await for_each(files, download)
-        with ExitStack() as opened:
-            store = await blocking(world, Store.open, world.files, f"{directory}/units")
-            opened.callback(store.close)
-            yield [opened.enter_context(store.reader(shard.id)) for shard in shards]
+        with closing(await blocking(world, Store.open, world.files, f"{directory}/units")) as store:
+            set_file_format(store, node.meta.state, node.settings)
+            yield store
     finally:
         await blocking(world, remove_scratch, world.files, directory)
 

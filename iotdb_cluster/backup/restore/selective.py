@@ -122,7 +122,8 @@ class SelectiveRestore:
     async def _begin(self, sources: list[DatabaseRecord], database: str, table: str = "", tree_path: str = "") -> None:
         await self._data.prepare(sources)
         subject = RestoreSubject(self._data.archive.fingerprint, database, table, tree_path)
-        self._attempt = (await _propose(self._node, commands.BeginPartialRestore(subject)))["attempt"]
+        hashed_path = self._data.hashed_path(sources[0], tree_path) if tree_path else ""
+        self._attempt = (await _propose(self._node, commands.BeginPartialRestore(subject, hashed_path)))["attempt"]
         await self._node.meta.settle(self._node.deadline(COMMAND_MS))  # stops an earlier attempt on another node
 
     def _check_attempt(self) -> None:
@@ -141,8 +142,9 @@ class SelectiveRestore:
         storages = [self._backup.table_storage(table.storage_path) for table in tables]
         await self._begin(list(filter(None, storages)), source.name, name)
         for table, storage in zip(tables, storages, strict=True):
-            definition = self._data.definition_of(table)
-            staged = await _propose(self._node, commands.StageTable(self._attempt, self._with_valid_owner(definition)))
+            definition = self._with_valid_owner(self._data.definition_of(table))
+            command = commands.StageTable(self._attempt, definition, self._data.hashed_path(storage))
+            staged = await _propose(self._node, command)
             if storage is not None:
                 await self._data.restore(storage, staged["path"], self._check_attempt)
         await _propose(self._node, commands.PublishTables(self._attempt, database))

@@ -137,6 +137,7 @@ def _prune_report(result: nodetool.PruneResult, request: nodetool.Prune) -> list
 @_option("--as", "new_database", metavar="NEW_DATABASE", help="Restore into this database instead.")
 @click.option("--without-ttl", is_flag=True, help="Leave out the TTLs, so that no restored row expires.")
 @click.option("--salvage", is_flag=True, help="Restore the intact data of a damaged backup, and list what is missing.")
+@click.option("--insert-rows", is_flag=True, help="Insert all rows, which is slow but divides them for this cluster.")
 @click.option("--abort", is_flag=True, help="Discard an incomplete restore of the database or table.")
 @click.pass_obj
 def restore(client: NodetoolClient, /, abort: bool, **options: Any) -> None:
@@ -159,6 +160,9 @@ def restore_report(result: nodetool.RestoreResult, request: nodetool.Restore) ->
     subject = ", ".join(result.restored or ()) or request.new_database or request.database or f"{databases} databases"
     rows = f"{result.rows} table rows, " if result.rows else ""
     lines = [f"snapshot {result.snapshot}"] if result.snapshot else []
+    if result.installed_points:
+        lines.append(f"installed {result.installed_points} points as files, verified by checksum")
+    lines += [f"inserted {item.points} points as rows, because {item.reason}" for item in result.inserted]
     if result.users is not msgspec.UNSET:
         lines.append(
             f"restored {result.users} users, {result.roles} roles, {result.templates} templates, "
@@ -242,6 +246,7 @@ def _follow_job(client: NodetoolClient, state: nodetool.JobProgress, request: no
 
     job_id = state.job
     reported_outage = ""
+    reported_notes = {""}
     with progress_display(quiet=client.as_json) as display:
         while not state.ended:
             if state.total:  # a job has no total before its first phase
@@ -249,6 +254,9 @@ def _follow_job(client: NodetoolClient, state: nodetool.JobProgress, request: no
             if state.outage not in ("", reported_outage):
                 reported_outage = state.outage
                 click.echo(f"waiting for the repository: {reported_outage}", err=True)
+            if state.note not in reported_notes and not client.as_json:
+                reported_notes.add(state.note)
+                click.echo(state.note, err=True)
             time.sleep(POLL_S)
             state = client(nodetool.GetJob(job_id), POLL_TIMEOUT_S, forming_exit_code=REFUSED)
             if state.job != job_id:  # older nodes report only their latest job

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import deque
 from typing import Self
 
 import click
@@ -19,9 +20,10 @@ from rich.progress import (
 )
 
 from iotdb_cluster.common.nodetool import JobProgress
-from iotdb_cluster.common.wording import format_size
+from iotdb_cluster.common.wording import format_size, rounded_duration
 
 LINE_INTERVAL_S = 3.0  # if the output is not a terminal
+RATE_PERIOD_S = 120.0  # the time remaining is estimated from this much of the past
 
 
 def progress_display(*, quiet: bool) -> _BarDisplay | _LineDisplay:
@@ -36,6 +38,7 @@ class _LineDisplay:
     def __init__(self, quiet: bool) -> None:
         self._quiet = quiet
         self._last = ("", 0.0)
+        self._samples: dict[str, deque[JobProgress]] = {}  # by phase, because those of a restore alternate
 
     def __enter__(self) -> Self:
         return self
@@ -48,7 +51,21 @@ class _LineDisplay:
             self._last = (phase, now)
             done, total, unit = state.done, state.total, state.unit
             amount = f"{format_size(done)} of {format_size(total)}" if unit == "bytes" else f"{done} of {total} {unit}"
-            click.echo(f"{phase}: {amount}", err=True)
+            click.echo(f"{phase}: {amount}{self._time_remaining(state)}", err=True)
+
+    def _time_remaining(self, state: JobProgress) -> str:
+        """Record the progress, and return the end of its line: an estimate from the recent rate, if there is one."""
+        samples = self._samples.setdefault(state.phase, deque())
+        if samples and state.done < samples[-1].done:
+            samples.clear()
+        if not samples or state.done > samples[-1].done:
+            samples.append(state)
+        while len(samples) > 1 and samples[-1].seconds - samples[1].seconds >= RATE_PERIOD_S:
+            samples.popleft()
+        if not samples[0].done < state.done < state.total:
+            return ""
+        seconds = (state.total - state.done) * (state.seconds - samples[0].seconds) / (state.done - samples[0].done)
+        return f", about {rounded_duration(1000 * max(seconds, LINE_INTERVAL_S))} remaining"
 
 
 class _BarDisplay:
@@ -79,7 +96,7 @@ class _BarDisplay:
                 *amount,
                 TimeRemainingColumn(),
             )
-            self._progress = Progress(*columns, console=self._console)
+            self._progress = Progress(*columns, console=self._console, speed_estimate_period=RATE_PERIOD_S)
             self._progress.start()
             self._progress.add_task(self._phase)
         if self._progress is not None:

@@ -185,7 +185,9 @@ class ShardRecovery:
         for (database_id, key), shard_state in data.shards().items():
             if database_id == database:  # the files are of a later generation if the log has lost its opening
                 generation = max(shard_state.generation, data.store.generation(ShardId(database_id, key)))
-                shards[key] = replace(shard_state, generation=generation, cleanup=last_cleanup).to_json()
+                shards[key] = replace(
+                    shard_state, generation=generation, cleanup=last_cleanup, installed=None
+                ).to_json()
         if database in data.database_ids():
             header = data.schema_header(database)
             if schema := data.schema(database, header.slot, header.slot_epoch):

@@ -7,6 +7,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer, FileFetcher
 from iotdb_cluster.cluster.slot_moves.moves import SlotMoves
 from iotdb_cluster.cluster.slot_moves.repair import ShardRepair
+from iotdb_cluster.cluster.slot_moves.restore_target import RestoreTarget
 from iotdb_cluster.cluster.slot_moves.source import MoveSource
 from iotdb_cluster.cluster.slot_moves.target import MoveTarget
 
@@ -14,7 +15,7 @@ from iotdb_cluster.cluster.slot_moves.target import MoveTarget
 class SlotMoveServices:
     """The services for slot moves and repairs, which share the file transfer and its bandwidth limit.
 
-    Backups also use `copies` and `fetcher`.
+    Backups and restores also use `copies` and `fetcher`.
     """
 
     def __init__(self, node: NodeContext, maintenance: Maintenance) -> None:
@@ -26,6 +27,7 @@ class SlotMoveServices:
         repair = ShardRepair(
             node, self.copies, self.fetcher, maintenance.checkpointer, maintenance.comparison, maintenance.health
         )
+        restores = RestoreTarget(node, self.fetcher)
         node.exit_stack.callback(self.copies.close)
         node.exit_stack.push_async_callback(target.close)
-        self.loops = [service.run for service in (self.copies, repair, self.moves, source, target)]
+        self.loops = [service.run for service in (self.copies, repair, self.moves, source, target, restores)]

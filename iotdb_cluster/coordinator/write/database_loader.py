@@ -4,25 +4,44 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import numpy as np
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.request_ids import NO_REQUEST
+from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog, database_ref
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.schema.series_creation import create_declared
+from iotdb_cluster.coordinator.schema.set_requests import SET_SERIES_PER_ENTRY, SetCreation, split_into_entries
+from iotdb_cluster.coordinator.write.shard_layouts import ShardLayouts
 from iotdb_cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.data.correction_entries import PartialCorrection, RestoreCorrection
+from iotdb_cluster.data.entries import EntryHeader, ListPartition, OpenShard, encode
+from iotdb_cluster.data.schema_outcomes import ShardListing
 from iotdb_cluster.data.splitting import batch_of
 from iotdb_cluster.meta import DatabaseRecord
+from iotdb_cluster.partition.buckets import UNDIVIDED, BucketLayout, FirstDevices, first_devices_of
 from iotdb_cluster.schema import SeriesSpec
 
 STEP_MS = 60_000  # timeout of one request
 REJECTED_PAUSE_MS = 500  # delay before retrying an insert that was rejected for lack of memory or disk space
 ATTEMPTS_MAX = 120
+
+
+class ShardPlacement(NamedTuple):
+    """What the schema slot has decided about a listed shard."""
+
+    slot: int
+    opening: OpenShard
+    layout: BucketLayout
+    first_devices: FirstDevices
 
 
 class _SingleDatabaseCatalog(SchemaCatalog):
@@ -54,6 +73,40 @@ class DatabaseLoader:
         self._node = node
         self._catalog = catalog = _SingleDatabaseCatalog(node, database, check_attempt)
         self._writer = BlockWriter(node, catalog, AutoCreation(node, catalog, PrivilegeChecker(node.meta)))
+        self._layouts = ShardLayouts(node)
+
+    def target(self) -> DatabaseRef:
+        """Return the database. Raises CallerError if it was dropped, or the restore may no longer write."""
+        return self._catalog.target()
+
+    async def list_shard(self, key: int, layout: BucketLayout, first_devices: bytes) -> ShardPlacement | None:
+        """List a shard without opening it, and enroll devices. Return None if its partition has another layout."""
+        database = self.target()
+        partition = key_partition(key)
+        slot = self._catalog.partition_location(database, partition).slot
+        hashes = tuple(np.frombuffer(first_devices, "<i4").tolist()) if layout != UNDIVIDED else ()
+        listing = await self._list(partition, 0, ListPartition(slot, *layout, hashes, exempt=True))
+        if (listing.buckets, listing.fill) != layout or key_bucket(key) >= layout.buckets:
+            return None
+        enrolled = first_devices_of(bytes.fromhex(listing.first_devices))
+        if key_bucket(key):
+            self._layouts.record(database, partition, listing)
+            proposal = ListPartition(self._layouts.proposed_slot(database, key))
+            listing = await self._list(key, listing.generation or 0, proposal)
+        opening = OpenShard.of(listing)
+        return ShardPlacement(slot if listing.slot is None else listing.slot, opening, layout, enrolled)
+
+    async def _list(self, key: int, generation: int, body: ListPartition) -> ShardListing:
+        database = self.target()
+        schema = self._catalog.schema_location(database)
+        entry = encode(EntryHeader(NO_REQUEST, database.id, schema.slot, schema.epoch, 0, key, generation), body)
+        deadline = self._node.deadline(STEP_MS)
+        return body.read_outcome(await self._node.proposals.propose_when_ready(lambda: schema.group, entry, deadline))
+
+    async def create_sets(self, creations: Sequence[SetCreation]) -> None:
+        """Give devices the measurements that they do not have yet."""
+        for entry in split_into_entries(creations, SET_SERIES_PER_ENTRY):
+            await self._catalog.ensure_entry(self.target(), entry, self._node.deadline(STEP_MS))
 
     async def create_series(self, specs: Sequence[SeriesSpec]) -> None:
         """Create the series that do not exist yet."""

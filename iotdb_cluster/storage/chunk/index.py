@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+import lz4.block
 from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Array
@@ -28,6 +29,13 @@ class FileIndex(NamedTuple):
     multi_device_groups: list[layout.MultiDeviceRecord]
     directory: tuple[int, ...]  # location of the device directory, if there are multi-device groups
     directory_index: DirectoryIndex | None = None  # in that case, from version 5 on
+
+
+def encode_file_end(index: bytes, offset: int, version: int) -> bytes:
+    """Return the compressed index and the trailer of a file in which they begin at `offset`."""
+    packed: bytes = lz4.block.compress(index, store_size=False)
+    trailer = layout.TRAILER.pack(offset, len(packed), len(index), crc32c(packed), version, layout.END_MAGIC)
+    return packed + trailer + crc32c(trailer).to_bytes(4, "little")
 
 
 def load_index(files: FileSystem, info: FileInfo, pages: PageReader) -> FileIndex:

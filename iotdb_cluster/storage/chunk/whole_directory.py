@@ -24,15 +24,16 @@ from iotdb_cluster.storage.codecs.pages import encode_values
 from iotdb_cluster.storage.rows.name_lists import NAMES_PER_STEP
 
 
-def encode_whole_directory(names: Sequence[str], devices: Int64Array, counts: Int64Array, level: int) -> bytes:
-    """Serialize a device directory: the sorted names, then the device numbers and row counts of all groups."""
+def encode_whole_names(names: Sequence[str]) -> bytes:
+    """Serialize the sorted names with which a device directory begins."""
     steps = (names[begin : begin + NAMES_PER_STEP] for begin in range(0, len(names), NAMES_PER_STEP))
     text = b"[%b]" % b",".join([msgspec.json.encode(step)[1:-1] for step in steps])  # other threads run in between
-    pages = [
-        encode_bytes(text, THOROUGH_LEVEL),
-        *(encode_values(DataType.INT64, part, level) for part in (devices, counts)),
-    ]
-    return struct.pack("<Q", len(text)) + b"".join(map(pack_nested, pages))
+    return struct.pack("<Q", len(text)) + pack_nested(encode_bytes(text, THOROUGH_LEVEL))
+
+
+def encode_whole_directory(names: bytes, devices: Int64Array, counts: Int64Array, level: int) -> bytes:
+    """Serialize a device directory: the encoded names, then the device numbers and row counts of all groups."""
+    return names + b"".join(pack_nested(encode_values(DataType.INT64, part, level)) for part in (devices, counts))
 
 
 def convert_whole_directory(

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import compress
 
-import lz4.block
 import numpy as np
 from crc32c import crc32c
 
@@ -15,6 +14,7 @@ from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.directory import encode_directory
 from iotdb_cluster.storage.chunk.file_names import encode_names
+from iotdb_cluster.storage.chunk.index import encode_file_end
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
 from iotdb_cluster.storage.chunk.multi_device_writer import (
     LONG_PAGE_SECONDS_MAX,
@@ -25,7 +25,7 @@ from iotdb_cluster.storage.chunk.multi_device_writer import (
 from iotdb_cluster.storage.chunk.page_filters import TextPages
 from iotdb_cluster.storage.chunk.stored_devices import StoredDevices
 from iotdb_cluster.storage.chunk.summary_writer import SummaryWriter
-from iotdb_cluster.storage.chunk.whole_directory import encode_whole_directory
+from iotdb_cluster.storage.chunk.whole_directory import encode_whole_directory, encode_whole_names
 from iotdb_cluster.storage.codecs.numbers import EncodingHints
 from iotdb_cluster.storage.disk.durable import SyncedWriter
 
@@ -151,7 +151,7 @@ class ChunkWriter:
         if self.version >= layout.SUMMARIES_VERSION:
             data, index = encode_directory(encode_names(names), *entries, list(map(len, devices)))
         else:
-            data, index = encode_whole_directory(names, *entries, self.level), b""
+            data, index = encode_whole_directory(encode_whole_names(names), *entries, self.level), b""
         head = layout.DIRECTORY.pack(len(records), self._out.append(data), len(data), crc32c(data))
         return head + b"".join([layout.MULTI_DEVICE_RECORD.pack(*record) for record in records]) + index
 
@@ -160,11 +160,8 @@ class ChunkWriter:
 
     def finish(self) -> tuple[int, int]:
         """Write the index and sync the file. Return its size and CRC32C."""
-        plain = self._encode_index()
-        packed: bytes = lz4.block.compress(plain, store_size=False)
-        offset = self._out.append(packed)
-        trailer = layout.TRAILER.pack(offset, len(packed), len(plain), crc32c(packed), self.version, layout.END_MAGIC)
-        self._out.append(trailer + crc32c(trailer).to_bytes(4, "little"))
+        index = self._encode_index()
+        self._out.append(encode_file_end(index, self.size, self.version))
         self._out.file.close_synced()
         return self.size, self._out.crc
 

@@ -6,7 +6,8 @@ value may be deleted, overwritten or not part of the snapshot.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Sequence
 
 import numpy as np
 
@@ -29,15 +30,24 @@ from iotdb_cluster.storage.statistics.states import Needs
 
 def count_points(reader: SnapshotReader) -> int:
     """Return the number of a shard's points that are neither deleted nor overwritten. Raises CorruptData."""
+    return count_by_measurement(reader).total()
+
+
+def count_by_measurement(reader: SnapshotReader) -> Counter[str]:
+    """Return the number of a shard's live points for each measurement. Raises CorruptData."""
     disjoint_files, other_files = _divide_files(file_uses([reader]))
     disjoint = scan_sources((), disjoint_files, None, None)
     others = scan_sources([reader], other_files, None, None)
-    total = sum(source.device_set.cell_count(key) for source in disjoint for key in source.device_set.keys)
+    counts = Counter[str]()
+    for source in disjoint:
+        for key in source.device_set.keys:
+            counts[key[0]] += source.device_set.cell_count(key)
     with reporting_corruption([reader]):
         if uncertain := _uncertain_devices(disjoint, others):
-            total -= sum(map(_stored_values, ScanSelection(uncertain).locate(disjoint)))
-            total += sum(_live_points(reader, uncertain))
-    return total
+            for located in ScanSelection(uncertain).locate(disjoint):
+                counts.subtract(_stored_values(located))
+            counts.update(count_device_points(reader, uncertain))
+    return counts
 
 
 def _divide_files(uses: Sequence[FileUse]) -> tuple[list[FileUse], list[FileUse]]:
@@ -71,25 +81,30 @@ def _uncertain_devices(disjoint: Sequence[ScanSource], others: Sequence[ScanSour
     return sorted_union(names_at(names.names, np.flatnonzero(marked)) for names, marked in marks.items())
 
 
-def _stored_values(located: LocatedDevices) -> int:
+def _stored_values(located: LocatedDevices) -> Counter[str]:
     """Return how many values some devices have in a group, including the deleted and overwritten ones."""
     group = located.source.device_set
     begins, ends = group.row_bounds(located.indexes)
     rows = int((ends - begins).sum())
-    return sum(
-        rows if group.cell_count(key) == group.row_count else int(group.cell_counts(key)[located.indexes].sum())
-        for key in interruptible(group.keys)
-    )
+    counts = Counter[str]()
+    for key in interruptible(group.keys):
+        is_complete = group.cell_count(key) == group.row_count
+        counts[key[0]] += rows if is_complete else int(group.cell_counts(key)[located.indexes].sum())
+    return counts
 
 
-def _live_points(reader: SnapshotReader, devices: list[str]) -> Iterator[int]:
-    """Yield numbers that add up to the live points of some devices, from summaries where these apply."""
-    window = np.array([INT64_MIN]), np.array([INT64_MAX])
+def count_device_points(reader: SnapshotReader, devices: list[str], high: int = INT64_MAX) -> Counter[str]:
+    """Count the live points of sorted devices up to a time, by measurement. Uses summaries where these apply."""
+    counts = Counter[str]()
+    window = np.array([INT64_MIN]), np.array([high])
     for group in Inventory([reader], devices).groups():
         request = WindowRequest(*window, [Needs.COUNT] * len(group.keys), with_times=False, merges_devices=True)
-        for part in summarize_shards(ShardRead([reader], pick(devices, group.positions), group.keys), request):
-            if isinstance(part, SummarizedRows):
-                columns = (part.states(number, Needs.COUNT) for number in range(len(group.keys)))
-                yield sum(int(states.count.sum()) for states in columns if states is not None)
-            else:
-                yield sum(len(part) if column.valid is None else int(column.valid.sum()) for column in part.columns)
+        read = ShardRead([reader], pick(devices, group.positions), group.keys, high=high)
+        for part in summarize_shards(read, request):
+            for number, (name, _) in enumerate(group.keys):
+                if not isinstance(part, SummarizedRows):
+                    valid = part.columns[number].valid
+                    counts[name] += len(part) if valid is None else int(valid.sum())
+                elif (states := part.states(number, Needs.COUNT)) is not None:
+                    counts[name] += int(states.count.sum())
+    return counts

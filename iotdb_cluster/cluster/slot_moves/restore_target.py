@@ -1,0 +1,94 @@
+"""A replica's side of a restore: it fetches shards into its staging area, and removes those that are not installed."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from iotdb_cluster.cluster.replicas import NodeContext, local_replica
+from iotdb_cluster.cluster.slot_moves.file_copy import FileFetcher, listed_files
+from iotdb_cluster.cluster.transport import STAGE_SHARD, Deadline, StageShard
+from iotdb_cluster.common.errors import CallerError, Status, SystemFault
+from iotdb_cluster.common.wording import format_size
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.storage.disk.restore_stage import RestoredCopy, RestoreStage
+
+logger = logging.getLogger(__name__)
+
+SWEEP_MS = 2_000
+
+
+class RestoreTarget:
+    """Stages restored shards for the replicas of one node."""
+
+    def __init__(self, node: NodeContext, fetcher: FileFetcher) -> None:
+        self._node = node
+        self._fetcher = fetcher
+        self._incoming: dict[str, int] = {}  # the final size of each directory that is being filled, by name
+        self._empty: set[str] = set()  # the staging areas that need no sweep
+        node.calls.serve(STAGE_SHARD, self._handle_stage)
+
+    async def _handle_stage(self, request: StageShard, _: Deadline) -> None:
+        """Respond once this node's replica has a verified and durable copy of the shard."""
+        node = self._node
+        stage = node.machines[local_replica(node.driver, request.group).id].data.restore_stage
+        try:
+            if await node.world.workers.run(stage.find, request.shard) is None:
+                await self._fetch(stage, request)
+            await node.world.workers.run(stage.sync)
+        except (OSError, SystemFault) as error:
+            raise CallerError(Status.INTERNAL_SERVER_ERROR, f"node {node.id}: {error}") from None
+
+    async def _fetch(self, stage: RestoreStage, request: StageShard) -> None:
+        world = self._node.world
+        files = listed_files(request)
+        name = f"incoming-{world.random.getrandbits(64):016x}"  # an abandoned request may still be writing
+        self._incoming[name] = sum(file.size for file in files)
+        try:
+            await world.workers.run(self._check_disk_space, sum(self._incoming.values()))
+            directory = await world.workers.run(stage.begin, name)
+            targets = [(file, f"{directory}/{file.name}") for file in files]
+            await self._fetcher.fetch(request.source, request.copy, targets)
+            await world.workers.run(stage.finish, directory, request.shard, bytes(request.buffers[0]))
+        finally:
+            del self._incoming[name]
+            self._empty.discard(stage.directory)
+
+    def _check_disk_space(self, size: int) -> None:
+        node = self._node
+        if node.world.files.free_bytes(node.settings.data_paths[0]) - size < node.settings.disk_free_min_bytes:
+            text = f"node {node.id} has no room for {format_size(size)}: free some space, and run the restore again"
+            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
+
+    async def run(self) -> None:
+        """Remove the leftovers of restores, until cancelled."""
+        while True:
+            await asyncio.sleep(SWEEP_MS / 1000)
+            machines = self._node.machines.values()
+            replicas = {machine.data.restore_stage.directory: machine.data for machine in machines}
+            self._empty.intersection_update(replicas)
+            for directory in sorted(replicas.keys() - self._empty):
+                self._empty.add(directory)  # first, because a fetch may end during the sweep
+                try:
+                    await self._sweep(replicas[directory])
+                except SystemFault as error:
+                    self._empty.discard(directory)
+                    logger.warning("the leftovers of a restore cannot be removed yet: %s", error)
+
+    async def _sweep(self, data: DataGroup) -> None:
+        workers = self._node.world.workers
+        stage = data.restore_stage
+        for name, copy in (await workers.run(stage.contents)).items():
+            if name in self._incoming or (copy is not None and _may_be_installed(data, copy)):
+                self._empty.discard(stage.directory)
+            else:
+                await workers.run(stage.remove, name)
+
+
+def _may_be_installed(data: DataGroup, copy: RestoredCopy) -> bool:
+    """Return whether an entry that a replica has not applied yet may install a copy.
+
+    Only the replica's own log decides: one that lags or replays still needs the files after the restore has ended.
+    """
+    is_open = (copy.database_id, copy.shard_key) in data.shards()
+    return not (is_open or data.is_dropped(copy.database_id) or data.logged_epoch(copy.slot) > copy.epoch)

@@ -1,0 +1,51 @@
+"""A restore loses nothing under a power cut at any disk call, or under random faults."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+
+from tests.backup.restore_faults import run_seed
+from tests.backup.scenario import Fleet
+from tests.support.simulated_backups import wait_for_job
+
+pytestmark = pytest.mark.slow
+PARTS = 16
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_random_faults(seed: int) -> None:
+    assert run_seed(seed)
+
+
+@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("victim", [1, 2], ids=["contacted", "remote"])
+def test_a_power_cut_at_every_disk_call(victim: int, part: int) -> None:
+    """Each shard has one replica, so no repair can hide a loss. The cuts continue through the next checkpoint."""
+    with Fleet(victim, partition_shards=victim, shard_min_devices=2, memtable_flush_age_ms=500) as fleet:
+        fleet.write([0], 16)
+        fleet.sql("FLUSH")
+        fleet.delete(1, 0, 5)
+        fleet.write([0], 4)
+        fleet.job("backup")
+        disk = fleet.disk(victim)
+
+        def is_checkpointed() -> bool:
+            data = fleet.machines(victim)[victim].data
+            return fleet.state().tables.get("plant", "m") is not None and data.published == data.applied
+
+        for cut in count(1 + part, PARTS):
+            fleet.sql("DROP TABLE m")
+            fleet.start("restore", database="plant")
+            disk.cut_at = disk.calls + cut
+            fleet.until(lambda: not fleet.is_up(victim) or is_checkpointed())
+            if fleet.is_up(victim):
+                break
+            fleet.start_stopped()
+            if victim != 1:
+                assert not wait_for_job(fleet)["failure"], cut
+            elif not fleet.sql("SHOW TABLES"):
+                assert fleet.job("restore", database="plant")["installed_points"] == len(fleet.model), cut
+            fleet.check()
+        assert cut > 2 * PARTS
