@@ -29,6 +29,7 @@ QUIET_S = 10
 BUSY_CORES = 0.05  # for each node
 IDLE_S = 60
 LOG_WAIT_S_MAX = 40  # leaders keep entries for a node until they consider it down
+LOAD_SETTLES_S = 130  # until loaded rows are consolidated, which would otherwise be charged to a later step
 SHORT_LOG_BYTES = 128 * MIB
 HEADINGS = {"cpu_s": "CPU, s", "backups": "backups", "written": "written / table", "wall_s": "elapsed, s"}
 
@@ -83,7 +84,7 @@ class Operations:
             return sum(row["first"] > applied[row["group"]] + 1 for row in leaders)
 
         _wait_until(passed_groups, LOG_WAIT_S_MAX)
-        self._finish_background_work()
+        self._finish_background_work(0 if self._options.quiet_s else LOAD_SETTLES_S)
         snapshots = passed_groups()
         with self._measured("outage", note=f"the logs of {snapshots} groups had passed the node"):
             cluster.loopback.start()
