@@ -162,7 +162,7 @@ class MultiDeviceWriter:
         def listed(row: int | None) -> list[tuple[int, ...]]:
             return [NO_PAGE] * count if row is None or is_empty[row] else records[row].tolist()
 
-        is_empty = ~records["length"].any(axis=1)
+        is_empty = np.asarray(~records["length"].any(axis=1))
         self._times += listed(0)
         for number, key in enumerate(self._keys):
             column = head.columns.get(key)
