@@ -522,12 +522,13 @@ class Checkpointer:
 
     async def flush_matching(self, group_id: int, matches: Callable[[ShardId], bool]) -> bool:
         """Flush the matching shards of a group, without a checkpoint. Return False if the disk is full."""
-        async with self._status(group_id).lock:
-            if group_id not in self._node.machines:
-                return True
+
+        async def seal_and_flush() -> None:  # together, because a job that never runs blocks its memtable's flush
             store = self._node.machines[group_id].data.store
-            shards = list(filter(matches, store.shards()))
-            return await self._try_flush(group_id, self._flush(store.seal(shards)))
+            await self._flush(store.seal(filter(matches, store.shards())))
+
+        async with self._status(group_id).lock:
+            return group_id not in self._node.machines or await self._try_flush(group_id, seal_and_flush())
 
     async def flush_shards(self, group_id: int, shards: Sequence[ShardId]) -> bool:
         """Flush shards into their own files, without a checkpoint. Return False if the disk is full.

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.disk import SimulatedDisk
@@ -179,3 +180,16 @@ def test_a_full_follower_that_is_behind_frees_a_dropped_database() -> None:
         trial.simulation.run_until(5_000)
         trial.verify()
         assert trial.read("root.other.d") == trial.points["root.other.d"]
+
+
+def test_rows_whose_flush_was_refused_on_a_full_disk_are_flushed_once_there_is_room() -> None:
+    with Space() as trial:
+        trial.fill("root.p.d", rows=10)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(trial.disk(1), "free_bytes", lambda _: 0)
+            with pytest.raises(CallerError, match="the disk is full"):
+                trial.sql("FLUSH root.p", version=None)
+        assert trial.sizes()[0] == 0
+        assert trial.flush() > 0
+        assert trial.read("root.p.d") == trial.points["root.p.d"]
+        trial.verify()
