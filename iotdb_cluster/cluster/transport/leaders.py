@@ -252,8 +252,7 @@ class Leaders:
             self._record_wait(deadline, f"group {group}: {failure.message}", began_ms)
             hops += 1
             if hint and hint != node and hops <= FORWARD_HOPS_MAX and not search.passed:
-                self._hints[group] = hint
-                node = hint
+                node = self._hints[group] = hint
                 continue
             hops = 0  # two nodes that name each other as leader: pause
             failures += 1
