@@ -23,6 +23,8 @@ MERGED_ROWS_MAX = tunable(1 << 18, tiny_pages=50)  # larger merged runs would ta
 SMALL_RUN_ROWS = tunable(2_048, tiny_pages=2)
 TIDY_MERGE_FACTOR = 8  # the merge factor in the background, once reads have paid for it
 READ_COST_ROWS = 2_000  # merging this many rows costs as much as one more run adds to a read
+# A sort copies its rows and needs half as much again, so more are sorted into several runs, one after another.
+SORTED_BYTES_MAX = tunable(80 * MIB, tests=(5_000,), tiny_pages=20_000)
 WIDENING_MAX = 2  # a buffer has at most this many times the columns of its narrowest shape
 # A larger array is not extended, because moving it would block the event loop.
 PACKED_BYTES_MAX = tunable(4 * MIB, tiny_pages=100)
@@ -87,7 +89,7 @@ class WriteBuffer:
 
     __slots__ = (
         *("_growing", "device", "keys", "narrowest", "newest", "oldest"),
-        *("packed", "picks", "read_cost", "runs", "sorting", "tablets", "unsorted"),
+        *("packed", "picks", "read_cost", "runs", "sorting", "tablets", "unsorted", "unsorted_bytes"),
     )
 
     def __init__(self, shape: Shape, device: int | None, sequence: int) -> None:
@@ -99,6 +101,7 @@ class WriteBuffer:
         self.packed: list[PackedRows] = []
         self._growing: dict[Shape, PackedRows] = {}  # the arrays in `packed` that accept more rows
         self.unsorted = 0  # rows in `tablets` and `packed`
+        self.unsorted_bytes = 0
         self.sorting: tuple[list[WrittenRows], list[PackedRows]] = ([], [])  # rows that are being sorted into a run
         self.picks = 0  # calls of `runs_of` that extracted rows since the last sort
         self.read_cost = 0  # rows that reads have paid to merge; see `READ_COST_ROWS`
@@ -149,7 +152,7 @@ class WriteBuffer:
         return [*runs, SortedRun.of(names, extracted)]
 
     def sort(self, names: GrowingNames, append_lock: threading.Lock, *, briefly: bool = False) -> list[SortedRun]:
-        """Sort the new rows into a run, merge runs of similar size, and return all runs.
+        """Sort the new rows, merge runs of similar size, and return all runs.
 
         The caller holds the sorting lock. On the event loop, or with `briefly`, large merges are left to `merge_due`.
         """
@@ -158,24 +161,41 @@ class WriteBuffer:
         if is_inline() and self.unsorted > self._inline_rows_max:
             raise Abandoned
         with append_lock:
-            tablets, packed, count = self.tablets, self.packed, self.unsorted
-            self.tablets, self.packed, self._growing, self.unsorted, self.picks = [], [], {}, 0, 0
-            self.sorting = tablets, packed
+            count = self.unsorted
+            size = self.unsorted_bytes
+            self.sorting = self.tablets, self.packed
+            self.tablets, self.packed, self._growing = [], [], {}
+            self.unsorted = self.unsorted_bytes = self.picks = 0
+        run_count = 1 + size // SORTED_BYTES_MAX
+        remaining = count
         try:
-            runs = [*self.runs, SortedRun.of(names, tablets + [rows.written() for rows in packed])]
+            while any(self.sorting):
+                remaining -= self._sort_next(names, append_lock, count / run_count if run_count > 1 else None)
         except MemoryError:  # the query fails, but the rows must reach the flush
             with append_lock:
-                self.tablets += tablets
-                self.packed += packed
-                self.unsorted += count
+                self.tablets += self.sorting[0]
+                self.packed += self.sorting[1]
+                self.unsorted += remaining
+                self.unsorted_bytes += size * remaining // count
                 self.sorting = [], []
             raise
-        with append_lock:
-            self.runs, self.sorting = runs, ([], [])
         rows_max = self._inline_rows_max // 2 if briefly or is_inline() else MERGED_ROWS_MAX
-        if inputs := _last_similar_runs(runs, MERGE_FACTOR, min(rows_max, MERGED_ROWS_MAX)):
+        if run_count == 1 and (inputs := _last_similar_runs(self.runs, MERGE_FACTOR, min(rows_max, MERGED_ROWS_MAX))):
             self.replace_runs(inputs, SortedRun.merge(inputs))
         return self.runs
+
+    def _sort_next(self, names: GrowingNames, append_lock: threading.Lock, rows: float | None) -> int:
+        """Replace the first blocks of `sorting` with a run of about this many rows (None: all); return its length."""
+        tablets, packed = self.sorting
+        blocks = len(tablets) + len(packed)
+        if rows is not None:
+            lengths = [len(item.tablet.times) for item in tablets] + [len(item.sequences) for item in packed]
+            blocks = 1 + int(np.cumsum(lengths).searchsorted(rows))
+        packed_blocks = max(0, blocks - len(tablets))
+        run = SortedRun.of(names, tablets[:blocks] + [item.written() for item in packed[:packed_blocks]])
+        with append_lock:
+            self.runs, self.sorting = [*self.runs, run], (tablets[blocks:], packed[packed_blocks:])
+        return len(run)
 
     @property
     def _inline_rows_max(self) -> int:

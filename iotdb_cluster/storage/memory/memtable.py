@@ -162,6 +162,7 @@ class Memtable:
         if buffer is None:
             buffer = self._shared_buffer(shape, device, sequence)
         buffer.newest = sequence
+        bytes_before = self.bytes
         if isinstance(block, RowBlock):
             check(
                 len(block.packed) == count * shape.row_bytes,
@@ -179,6 +180,7 @@ class Memtable:
                 else:
                     self.bytes += column.values.nbytes + (0 if column.valid is None else count)
         buffer.unsorted += count
+        buffer.unsorted_bytes += self.bytes - bytes_before
         if self.newest is not None:
             self.newest.add(devices, times_of(block), len(self.names))
         self.time_floor = min(self.time_floor, span_of(block)[0]) if self.bytes <= SHARED_MEMTABLE_BYTES else INT64_MIN
