@@ -18,6 +18,7 @@ import numpy as np
 import numpy.typing as npt
 
 from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType, DataType
 
 Array: TypeAlias = npt.NDArray[Any]
@@ -31,8 +32,10 @@ _PADDED_GATHER_BYTES_MIN = 32_768
 LONG_STRING_BYTES = 64  # bytes; longer strings are copied one by one, as an index per byte takes 8 times their memory
 SIZED_CODES_MAX = 4_096  # the size of more short strings from a dictionary is estimated, ...
 SIZE_SAMPLE_STEP = 61  # ... from cells at this distance
-SHARED_DICTIONARY_BYTES_MAX = 1_024  # pages with the same dictionary of at most this size share one object
+SHARED_DICTIONARY_BYTES_MAX = 4_096  # pages with the same dictionary of at most this size share one object
 SHARED_DICTIONARIES_MAX = 256
+# Dictionaries with this many cells for each entry lose their repeats when they are joined, which keeps codes narrow.
+MERGED_REPEATS_MIN = tunable(64, tests=(0, 1_000_000))
 _LOW_BYTES = np.array([(1 << 8 * size) - 1 for size in range(9)], np.uint64)  # masks, by the bytes that they keep
 
 
@@ -215,7 +218,17 @@ class DictionaryText(TextColumn):
         return coded_text(self.dictionary, self.codes[index])
 
     def equal_to(self, text: bytes) -> BoolArray:
-        return self.dictionary.equal_to(text).take(self.codes)
+        return look_up(self.dictionary.equal_to(text), self.codes)
+
+
+def look_up(table: Array, codes: Array) -> Array:
+    """Return `table[codes]` for valid codes. It is fastest if both have single bytes."""
+    if not table.any():
+        return np.zeros(len(codes), table.dtype)
+    if table.itemsize == codes.itemsize == 1:  # numpy would first widen each code to eight bytes
+        translation = table[:256].tobytes().ljust(256, b"\0")
+        return np.frombuffer(bytearray(codes.data).translate(translation), table.dtype)
+    return table.take(codes)
 
 
 def text_words(strings: TextColumn, width: int) -> Iterator[Array]:
@@ -245,25 +258,38 @@ def _with_empty(dictionary: TextColumn) -> TextColumn:
 _shared_with_empty = cached(None, SHARED_DICTIONARIES_MAX)(_with_empty)
 
 
-def _concat_text(parts: Sequence[TextColumn]) -> TextColumn:
+def concat_text(parts: Sequence[TextColumn]) -> TextColumn:
     """Concatenate strings, as codes if nearly all have a dictionary. Any other part serves as its own dictionary."""
-    own = [part.dictionary if isinstance(part, DictionaryText) else part for part in parts]
-    is_coded = DictionaryText in map(type, parts)
-    dictionaries = list(dict.fromkeys(own)) if is_coded else own  # pages with the same strings share one object
-    joined = TextColumn(
-        offsets_of(np.concatenate([part.lengths for part in dictionaries])),
-        b"".join(memoryview(part.data)[part.offsets.item(0) : part.offsets.item(-1)] for part in dictionaries),
-    )
-    if not is_coded:
-        return joined
+    if DictionaryText not in map(type, parts) or not any(map(len, parts)):
+        return _concat_bytes(parts)
+    coded = [part if isinstance(part, DictionaryText) else DictionaryText(part, np.arange(len(part))) for part in parts]
+    # Pages with the same strings share one dictionary. The longest part keeps its codes.
+    dictionaries = list(dict.fromkeys(part.dictionary for part in (max(coded, key=len), *coded)))
+    if len(dictionaries) == 1:
+        return coded_text(dictionaries[0], np.concatenate([part.codes for part in coded]))
     firsts = dict(zip(dictionaries, accumulate(map(len, dictionaries), initial=0), strict=False))
+    joined = _concat_bytes(dictionaries)
+    merged = None
+    if len(joined) * MERGED_REPEATS_MIN <= sum(map(len, parts)):
+        distinct, merged = factorize(joined.tolist())
+        joined = TextColumn.of(distinct)
     code_type = np.min_scalar_type(len(joined))
     codes = []
-    for part, dictionary in zip(parts, own, strict=True):
-        numbers = part.codes if isinstance(part, DictionaryText) else np.arange(len(part))
-        numbers = numbers.astype(code_type, copy=False)
-        codes.append(numbers + firsts[dictionary] if firsts[dictionary] else numbers)
+    for part in filter(len, coded):
+        first = firsts[part.dictionary]
+        last = first + len(part.dictionary) - 1
+        if merged is None or merged[last] == last:  # no repeat precedes the dictionary's end
+            codes.append(part.codes.astype(code_type, copy=False) + first)
+        else:
+            codes.append(look_up(merged[first : last + 1].astype(code_type), part.codes))
     return coded_text(joined, np.concatenate(codes))
+
+
+def _concat_bytes(parts: Sequence[TextColumn]) -> TextColumn:
+    return TextColumn(
+        offsets_of(np.concatenate([part.lengths for part in parts])),
+        b"".join(memoryview(part.data)[part.offsets.item(0) : part.offsets.item(-1)] for part in parts),
+    )
 
 
 def encode_blobs(column: TextColumn) -> TextColumn:
@@ -307,7 +333,7 @@ def native(values: Values) -> Values:
 def concat_values(parts: Sequence[Values]) -> Values:
     """Concatenate one or more value arrays of the same type."""
     if isinstance(parts[0], TextColumn):
-        return _concat_text([part for part in parts if isinstance(part, TextColumn)])
+        return concat_text([part for part in parts if isinstance(part, TextColumn)])
     return np.concatenate(list(parts))
 
 

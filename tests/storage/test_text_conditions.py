@@ -30,9 +30,9 @@ from iotdb_cluster.storage.chunk import index, layout, page_filters
 from iotdb_cluster.storage.codecs.compression import encode_bytes
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, pack_nested, take_nested
 from iotdb_cluster.storage.codecs.string_hashes import string_hashes
-from iotdb_cluster.storage.codecs.strings import decode_strings, encode_strings, take_dictionary
+from iotdb_cluster.storage.codecs.strings import decode_string_pages, decode_strings, encode_strings, take_dictionary
 from iotdb_cluster.storage.disk.verification import verify_chunk_file
-from iotdb_cluster.storage.read import rare_values, text_matching
+from iotdb_cluster.storage.read import rare_values, text_matching, value_bounds
 from iotdb_cluster.storage.read.text_matching import may_match
 from tests.storage.old_files import OldFormat, old_files
 from tests.storage.scan_checks import Cells, ScanCheck, cells_of
@@ -127,6 +127,46 @@ def test_byte_codes_that_do_not_fit_their_page_are_corrupt(codes: bytes) -> None
     changed = data[: take_dictionary(data)[1]] + pack_nested(encode_bytes(codes, 3))
     with pytest.raises(CorruptData):
         decode_strings(Codec.DICTIONARY, CODEC_VERSION, changed, len(cells))
+    with pytest.raises(CorruptData):
+        decode_string_pages([(Codec.DICTIONARY, CODEC_VERSION, page, len(cells)) for page in (data, changed, data)])
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_pages_keep_their_strings_when_joined_and_encoded_again(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("iotdb_cluster.common.columns.MERGED_REPEATS_MIN", (0, 64, END)[seed % 3])
+    rng = random.Random(seed)
+    words = [b"", b"\0", b"x" * (seed % 2 * 200), *(b"%d" % number for number in range(300))]
+    contents = [
+        rng.choices(words[: rng.choice((2, 5, 5, 256, 300))], k=rng.choice((9, 2_000, 2_000))) for _ in range(6)
+    ]
+    pages = []
+    for cells in contents:
+        codec, data = encode_strings(TextColumn.of(cells), rng.choice((4, 4, 8)), byte_codes=rng.random() < 0.7)
+        pages.append((codec, CODEC_VERSION, data, len(cells)))
+    joined = concat_values([TextColumn.empty(), decode_string_pages(pages), TextColumn.empty()])
+    expected = [cell for cells in contents for cell in cells]
+    assert isinstance(joined, TextColumn)
+    codec, data = encode_strings(joined[5:2_500], 4, byte_codes=True)
+    assert decode_strings(codec, CODEC_VERSION, data, len(expected[5:2_500])).tolist() == expected[5:2_500]
+    assert joined.tolist() == expected
+
+
+def test_adjacent_pages_parse_their_common_dictionary_once() -> None:
+    cells, data = status_page(200, byte_codes=True)
+    _, other = status_page(201, byte_codes=True)
+    pages = [(Codec.DICTIONARY, CODEC_VERSION, page, len(cells)) for page in (data, data, data, other, other)]
+    with patch("iotdb_cluster.storage.codecs.strings.take_dictionary", wraps=take_dictionary) as parsed:
+        joined = decode_string_pages(pages)
+    assert isinstance(joined, DictionaryText)
+    assert (parsed.call_count, len(joined.dictionary), joined.codes.itemsize) == (2, 201, 1)
+
+
+def test_hundreds_of_strings_get_a_dictionary_unless_their_hashes_collide() -> None:
+    cells = random.Random(1).choices([b"alarm %d" % number for number in range(600)], k=8_192)
+    assert encode_strings(TextColumn.of(cells), 4)[0] == Codec.DICTIONARY
+    with patch("iotdb_cluster.storage.codecs.strings.HASH_FACTOR", np.uint64(0)):
+        codec, data = encode_strings(TextColumn.of(cells), 4)
+    assert decode_strings(codec, CODEC_VERSION, data, len(cells)).tolist() == cells
 
 
 class TextHistory(History):
@@ -220,6 +260,18 @@ def test_a_lookup_decodes_few_pages_and_finds_every_string(serials: TextHistory)
         pages_read += counters.pages_read - 2
     assert pages_read < 21 * PAGES / 10
     assert len(serials.search(one_of(f"SN-3-{time}" for time in range(0, 1_000, 100)))[0]) == 10
+
+
+def test_a_lookup_of_a_frequent_string_reads_few_filters(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(layout, "MULTI_DEVICE_PAGE_ROWS", PAGE_ROWS)
+    monkeypatch.setattr("iotdb_cluster.storage.maintenance.jobs.PAGE_ROWS", PAGE_ROWS)
+    monkeypatch.setattr(value_bounds, "FREQUENT_PAGES", 4)
+    history = TextHistory()
+    history.write_text([(n, t, "off" if n == 4 else "on", t**0.5) for n in range(6) for t in range(4 * PAGE_ROWS)])
+    history.flush()
+    with patch.object(value_bounds, "filter_admits", wraps=page_filters.filter_admits) as tested:
+        rows, _ = history.search(one_of(["on"]))
+    assert (len(rows), tested.call_count) == (20 * PAGE_ROWS, PAGES - 9)
 
 
 def test_filters_take_a_bounded_share_and_prefer_identifiers() -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, Int64Array
+from iotdb_cluster.common.columns import Column, DictionaryText, Int64Array
 from iotdb_cluster.common.time_ranges import Intervals, intersect
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.device_states import rows_where
@@ -25,6 +25,7 @@ from iotdb_cluster.query.shard_reads.value_bounds import text_bounds, value_boun
 from iotdb_cluster.runtime.cancellation import interruptible, is_inline
 from iotdb_cluster.sql.ast.expressions import reads_time
 from iotdb_cluster.storage import DeviceRows, ScanCounters, ShardRead
+from iotdb_cluster.storage.read.device_scan import CODED_TEXT_DIVISOR
 from iotdb_cluster.storage.read.request import SLICE_CELLS
 from iotdb_cluster.storage.statistics.sums import round_column
 
@@ -92,7 +93,7 @@ def part_rows(
     read = replace(read, low=low, high=high, with_times=read.with_times or len(intervals) > 1)
     with Reservation("the rows of a scan") as reservation:
         for scanned in interruptible(scan(read)):
-            reservation.resize(slice_bytes(scanned))
+            reservation.resize(slice_bytes(scanned, takes_codes=read.takes_codes))
             read.counters.rows_read += len(scanned)
             rows = round_rows(scanned, part, read.presence_only)
             if len(intervals) > 1:
@@ -104,9 +105,13 @@ def part_rows(
                 yield rows
 
 
-def slice_bytes(rows: DeviceRows) -> int:
+def slice_bytes(rows: DeviceRows, *, takes_codes: bool = False) -> int:
     """Return the memory to reserve while a slice is processed."""
-    return SLICE_COPIES * batch_bytes(batch_of(rows))
+    size = batch_bytes(batch_of(rows))
+    if takes_codes:
+        coded = [column.values for column in rows.columns if isinstance(column.values, DictionaryText)]
+        size -= sum(strings.nbytes - strings.nbytes // CODED_TEXT_DIVISOR for strings in coded)
+    return SLICE_COPIES * size
 
 
 def round_rows(rows: DeviceRows, part: DevicePart, presence_only: Collection[int]) -> DeviceRows:

@@ -7,13 +7,13 @@ from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import chain, groupby, pairwise
+from itertools import chain, groupby, pairwise, starmap
 from operator import itemgetter
 from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, concat_values, offsets_of
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, concat_values, offsets_of, spread
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS, SparseColumn, concat_optional, is_sparse
 from iotdb_cluster.common.tunables import tunable
@@ -25,6 +25,7 @@ from iotdb_cluster.storage.chunk.directory import DeviceDirectory, GroupDevices
 from iotdb_cluster.storage.chunk.multi_device_statistics import MultiDeviceStatistics
 from iotdb_cluster.storage.chunk.pages import NO_BITMAP, FieldReader, PageReader, PageRecord, page_record
 from iotdb_cluster.storage.chunk.summaries import ArraySummaries, Summaries, device_totals
+from iotdb_cluster.storage.codecs.ids import Codec
 from iotdb_cluster.storage.rows.device_set import (
     RowIndex,
     RowRanges,
@@ -42,6 +43,8 @@ ENTRY_BYTES = 300  # memory of a cache entry besides its arrays
 ROWS_PER_STEP = tunable(1 << 20, tiny_pages=7)
 # A read of this share of the pages may decode all times, to index them.
 INDEXED_PAGES_SHARE_MIN = tunable(1 / 4, tests=(0, 2))
+JOINED_PAGES_MIN = tunable(2, tests=(1, 1_000_000))  # so many dictionary pages are decoded faster together
+PLAIN_TEXT_SHARE_MAX = 1 / 64  # of a column with dictionaries, whose short pages have none
 _TIMES = -1  # the column number of the timestamps
 
 _PagePart = tuple[int, int, RowIndex]  # a page, its number of rows, and those that are wanted
@@ -136,6 +139,13 @@ class MultiDeviceGroup(GroupDevices):
         totals = [self.head.text_bytes[key] for key in wanted if key[1] is DataType.TEXT and key in self.keys]
         return np.interp(rows, self.head.page_starts, np.sum(totals, axis=0)).astype(np.int64) if totals else None
 
+    def has_dictionaries(self, key: SeriesKey) -> bool:
+        """Return whether a column has strings, nearly all of which are in DICTIONARY pages."""
+        if (totals := self.head.text_bytes.get(key)) is None:
+            return False
+        is_plain = self.head.values[self.head.columns[key]]["codec"] != Codec.DICTIONARY
+        return bool(np.diff(totals)[is_plain].sum() <= PLAIN_TEXT_SHARE_MAX * totals[-1])
+
     def held_cells(self, wanted: Sequence[SeriesKey], rows: Int64Array) -> Int64Array:
         head = self.head
         numbers = [head.columns[key] for key in wanted if key in head.columns]
@@ -169,13 +179,38 @@ class MultiDeviceGroup(GroupDevices):
         elif kind.is_numeric and not self._is_sparse(number):
             column = self._read_numbers(kind, number, plan)
         else:
-            pieces = []
-            for page, size, part in plan:
-                interruption_point()
-                cells = self.page_cells(kind, number, page, size)
-                pieces.append((row_count(part), None if cells is None else cells[part]))
-            column = concat_optional(pieces)
+            column = concat_optional(self._read_pieces(kind, number, plan))
         return column if column is None or restore is None else column[restore]
+
+    def _read_pieces(self, kind: DataType, number: int, plan: list[_PagePart]) -> list[tuple[int, Column | None]]:
+        """Read parts of several pages, and return the row count and the cells of consecutive pieces."""
+
+        def read_part(page: int, size: int, part: RowIndex) -> tuple[int, Column | None]:
+            interruption_point()
+            cells = self.page_cells(kind, number, page, size)
+            return row_count(part), None if cells is None else cells[part]
+
+        # The first and the last page may be shared with the neighboring reads.
+        if kind is DataType.TEXT and (inner := self._read_dictionary_pages(number, plan[1:-1])) is not None:
+            return [read_part(*plan[0]), (len(inner), inner), read_part(*plan[-1])]
+        return list(starmap(read_part, plan))
+
+    def _read_dictionary_pages(self, number: int, plan: list[_PagePart]) -> Column | None:
+        """Decode whole DICTIONARY pages together, unless the plan has others or they should be cached."""
+        if len(plan) < JOINED_PAGES_MIN or self._cached or self._is_sparse(number):
+            return None
+        records = self.head.values[number][[page for page, _, _ in plan]]
+        rows = sum([size for _, size, _ in plan])
+        wanted_rows = sum([part.stop - part.start for _, _, part in plan if isinstance(part, slice)])
+        if wanted_rows < rows or (records["codec"] != Codec.DICTIONARY).any():
+            return None
+        interruption_point()
+        self._count_pages(number, len(plan))
+        strings = self.pages.strings(records)
+        if len(strings) == rows:
+            return Column(DataType.TEXT, strings)
+        valid = self._read_presence(number, plan)
+        return Column(DataType.TEXT, spread(strings, valid, rows), valid)
 
     def _is_sparse(self, number: int) -> bool:
         return number != _TIMES and is_sparse(self.head.cell_counts[number], self.head.page_starts[-1])
@@ -254,13 +289,16 @@ class MultiDeviceGroup(GroupDevices):
         if self.head.cell_counts[number] == self.head.page_starts[-1]:
             return None
         plan, restore = self._plan(rows)
+        valid = self._read_presence(number, plan)
+        return valid if restore is None else valid[restore]
+
+    def _read_presence(self, number: int, plan: list[_PagePart]) -> BoolArray:
         pieces = []
         for page, size, part in plan:
             interruption_point()
             valid = self.pages.presence(*self._records(number, page), size)
             pieces.append((np.ones(size, np.bool_) if valid is None else valid)[part])
-        valid = np.concatenate(pieces)
-        return valid if restore is None else valid[restore]
+        return np.concatenate(pieces)
 
     def valued_rows_near(self, key: SeriesKey, rows: Int64Array) -> ValuedRows:
         offsets = self.head.page_offsets

@@ -10,7 +10,7 @@ import lz4.block
 import numpy as np
 from crc32c import crc32c
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, spread
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, spread
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.sparse_columns import SparseColumn, is_sparse
 from iotdb_cluster.common.tunables import tunable
@@ -21,6 +21,7 @@ from iotdb_cluster.storage.chunk.page_filters import WORD_BYTES
 from iotdb_cluster.storage.codecs.ids import Codec, take_nested
 from iotdb_cluster.storage.codecs.numbers import decode_slice
 from iotdb_cluster.storage.codecs.pages import decode_bits, decode_marks, decode_values
+from iotdb_cluster.storage.codecs.strings import decode_string_pages
 from iotdb_cluster.storage.disk.durable import read_fault
 
 LZ4_FACTOR_MAX = 260  # LZ4 never shrinks data by more, which bounds what a corrupt length can allocate
@@ -168,6 +169,17 @@ class PageReader:
             return Column(kind, values)
         valid.flags.writeable = False
         return Column(kind, spread(values, valid, rows), valid)
+
+    def strings(self, records: Array) -> TextColumn:
+        """Decode the values of the pages with these PAGE records into one column, bypassing the cache."""
+        pages = [
+            (codec, version, self.read(offset, length, crc, "a page"), count)
+            for offset, length, crc, count, codec, version, _ in records.tolist()
+        ]
+        try:
+            return decode_string_pages(pages)
+        except CorruptData as error:
+            raise CorruptData(f"{self.path}: the pages from {page_record(records, 0).offset} on: {error}") from error
 
     def valued_rows(self, record: PageRecord, bitmap: PageRecord, rows: int) -> Array:
         """Return the rows of a page that have a value. They are cached, because sparse columns can share a bitmap."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import deque
+
 import lz4.block
 import zstandard
 
@@ -13,6 +15,9 @@ LZ4_BYTES_MIN = 64
 ZSTD_BYTES_MIN = 4096  # a flush uses LZ4 for smaller pages
 ZSTD_LEVEL = 1
 ZSTD_LEVELS_THOROUGH = (1, 9)  # strings of random digits compress better at the lower level
+SPARE_DECOMPRESSORS_MAX = 8  # of about 100 KB each; creating one costs as much as decoding a small page
+
+_spare_decompressors: deque[zstandard.ZstdDecompressor] = deque(maxlen=SPARE_DECOMPRESSORS_MAX)
 
 
 def encode_bytes(plain: bytes, level: int) -> Encoded:
@@ -38,11 +43,21 @@ def decode_bytes(codec: int, version: int, data: bytes, size: int) -> bytes:
                 raise CorruptData(f"an lz4 page declares more than {size} bytes")
             return bytes(lz4.block.decompress(data))
         if codec == Codec.ZSTD:
-            if zstandard.frame_content_size(data) > size:  # a declared size overrides `max_output_size`
-                raise CorruptData(f"a zstd page declares more than {size} bytes")
-            return zstandard.ZstdDecompressor().decompress(data, max_output_size=size)
+            return _decode_zstd(data, size)
     except (lz4.block.LZ4BlockError, zstandard.ZstdError) as error:
         raise CorruptData(f"a page of {len(data)} bytes cannot be decoded: {error}") from error
     if codec != Codec.PLAIN:
         raise CorruptData(f"a page has unsupported codec {codec}")
     return data
+
+
+def _decode_zstd(data: bytes, size: int) -> bytes:
+    if zstandard.frame_content_size(data) > size:  # a declared size overrides `max_output_size`
+        raise CorruptData(f"a zstd page declares more than {size} bytes")
+    try:
+        decompressor = _spare_decompressors.pop()  # only one thread may use it at a time
+    except IndexError:
+        decompressor = zstandard.ZstdDecompressor()
+    plain = decompressor.decompress(data, size)
+    _spare_decompressors.append(decompressor)
+    return plain

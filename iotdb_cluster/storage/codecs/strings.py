@@ -8,6 +8,8 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Sequence
+from typing import TypeAlias
 
 import numpy as np
 
@@ -16,26 +18,35 @@ from iotdb_cluster.common.columns import (
     SHARED_DICTIONARIES_MAX,
     SHARED_DICTIONARY_BYTES_MAX,
     Array,
+    DictionaryText,
     Int64Array,
     TextColumn,
     coded_text,
+    concat_text,
     offsets_of,
+    text_words,
 )
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL, decode_bytes, encode_bytes
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec, Encoded, pack_nested, take_nested
-from iotdb_cluster.storage.codecs.numbers import NumberEncoder, decode_numbers
+from iotdb_cluster.storage.codecs.numbers import SLOW_PLAN_FACTOR, NumberEncoder, decode_numbers
 
 INT32 = np.dtype(np.int32)
 PACKED_BYTES_MIN = 4096  # smaller pages compress lengths and bytes together
 TEXT_BYTES_MAX = 1 << 31  # decoded size of one page
 DICTIONARY_CELLS_MIN = tunable(64, tiny_pages=2)
 DICTIONARY_BYTES_MAX = 8 << 20  # larger pages get no dictionary: building one takes 40 times their size
-DICTIONARY_SAMPLE = 256  # evenly spaced cells; no dictionary is built if more than half are distinct
+DICTIONARY_SAMPLE = 256  # evenly spaced cells; a dictionary is built if at most half are distinct, ...
+SAMPLE_REPEATED_MIN = 24  # ... or this many strings recur, as they do among a thousand equally frequent ones
 BYTE_CODES_MAX = 256  # the indexes into a dictionary of this size can be compressed bytes, which decode faster, ...
-BYTE_CODES_SHARE_MAX = 1 / 3  # ... if they shrink to this share
+BYTE_CODES_SHARE_MAX = 1 / 3  # ... if they shrink to this share, or about as much as numbers
+REPEATS_MIN = 16  # with so many cells for each string of such a dictionary, no other codec is tried
+WORD_HASHED_BYTES_MAX = 128  # strings up to this length are hashed eight bytes at a time
 HASH_FACTOR = np.uint64(0x9E3779B97F4A7C15)
+_BYTE_CODECS = Codec.LZ4, Codec.ZSTD
+
+StringPage: TypeAlias = tuple[int, int, bytes, int]  # the codec, its version, the bytes and the number of strings
 
 
 def encode_strings(strings: TextColumn, level: int, *, byte_codes: bool = False) -> Encoded:
@@ -43,11 +54,14 @@ def encode_strings(strings: TextColumn, level: int, *, byte_codes: bool = False)
 
     `byte_codes` allows a form of dictionary pages that only files of version 5 may have.
     """
+    best = None
+    if (coded := _with_dictionary(strings)) is not None:
+        size = len(coded.dictionary)
+        best = _encode_dictionary(coded, level, byte_codes and size <= BYTE_CODES_MAX)
+        if best is not None and (level < THOROUGH_LEVEL or size <= min(BYTE_CODES_MAX, len(strings) // REPEATS_MIN)):
+            return best
     data = strings.packed()
     lengths = strings.lengths
-    best: Encoded | None = _encode_dictionary(strings, data, level, byte_codes)
-    if best is not None and level < THOROUGH_LEVEL:
-        return best
     if 4 * len(strings) + len(data) < PACKED_BYTES_MIN:
         plain = encode_bytes(lengths.astype("<u4").tobytes() + data, level)
     else:
@@ -58,56 +72,83 @@ def encode_strings(strings: TextColumn, level: int, *, byte_codes: bool = False)
     return plain if best is None or len(plain[1]) <= len(best[1]) else best
 
 
-def _encode_dictionary(strings: TextColumn, data: bytes, level: int, byte_codes: bool) -> Encoded | None:
-    """Dictionary-encode a page of strings. Return None if too few strings repeat."""
+def _with_dictionary(strings: TextColumn) -> DictionaryText | None:
+    """Return a page as its distinct strings and their indexes, or None if too few strings repeat."""
     count = len(strings)
-    if count < DICTIONARY_CELLS_MIN or len(data) > DICTIONARY_BYTES_MAX:
+    if count < DICTIONARY_CELLS_MIN or strings.lengths.sum() > DICTIONARY_BYTES_MAX:
         return None
-    sample = strings[np.arange(0, count, -(-count // DICTIONARY_SAMPLE))]
-    if len(np.unique(_hashes(sample, sample.packed()))) > len(sample) // 2:
-        return None
-    _, firsts, codes = np.unique(_hashes(strings, data), return_index=True, return_inverse=True)
-    if 2 * len(firsts) > count:
-        return None
-    dictionary = strings[firsts]
-    numbers = codes.astype(np.int32)
-    # Rule out hash collisions.
-    decoded = dictionary[numbers]
-    if decoded.packed() != data or not np.array_equal(decoded.lengths, strings.lengths):
-        return None
-    coded = _encode_codes(numbers, level, byte_codes and len(dictionary) <= BYTE_CODES_MAX)
+    coded = _distinct_strings(strings) if isinstance(strings, DictionaryText) or _seems_to_repeat(strings) else None
+    return None if coded is None or 2 * len(coded.dictionary) > count else coded
+
+
+def _seems_to_repeat(strings: TextColumn) -> bool:
+    sample = strings[:: -(-len(strings) // DICTIONARY_SAMPLE)]
+    _, counts = np.unique(_hashes(sample), return_counts=True)
+    return len(counts) <= len(sample) // 2 or int(np.count_nonzero(counts > 1)) >= SAMPLE_REPEATED_MIN
+
+
+def _distinct_strings(strings: TextColumn) -> DictionaryText | None:
+    """Number the strings in an order that is the same for any page that has them. Return None if hashes collide."""
+    if isinstance(strings, DictionaryText):
+        is_used = np.bincount(strings.codes) > 0
+        if (used := _distinct_strings(strings.dictionary[np.flatnonzero(is_used)])) is None:
+            return None
+        return DictionaryText(used.dictionary, used.codes[is_used.cumsum() - 1].take(strings.codes))
+    hashes, codes = np.unique(_hashes(strings), return_inverse=True)
+    examples = np.empty(len(hashes), np.intp)
+    examples[codes] = np.arange(len(codes))
+    coded = DictionaryText(strings[examples], codes)
+    return coded if np.array_equal(coded.lengths, strings.lengths) and coded.packed() == strings.packed() else None
+
+
+def _encode_dictionary(strings: DictionaryText, level: int, may_be_bytes: bool) -> Encoded | None:
+    """Encode a DICTIONARY page. Return None if it is no smaller than the plain strings."""
+    dictionary = strings.dictionary
+    codes = _encode_codes(strings.codes, level, may_be_bytes)
     inner = encode_bytes(dictionary.lengths.astype("<u4").tobytes() + dictionary.packed(), level)
-    packed = struct.pack("<I", len(dictionary)) + pack_nested(inner) + pack_nested(coded)
-    return (Codec.DICTIONARY, packed) if len(packed) < 4 * count + len(data) else None
+    packed = struct.pack("<I", len(dictionary)) + pack_nested(inner) + pack_nested(codes)
+    return (Codec.DICTIONARY, packed) if len(packed) < 4 * len(strings) + strings.lengths.sum() else None
 
 
 def _encode_codes(codes: Array, level: int, may_be_bytes: bool) -> Encoded:
-    if may_be_bytes:
-        codec, data = encode_bytes(codes.astype(np.uint8).tobytes(), level)
-        if len(data) <= BYTE_CODES_SHARE_MAX * len(codes):
-            return codec, data
-    return NumberEncoder(level).encode(codes)
+    codec, data = encode_bytes(codes.astype(np.uint8).tobytes(), level) if may_be_bytes else (Codec.PLAIN, b"")
+    is_compressed = codec != Codec.PLAIN  # a PLAIN page of indexes has INT32
+    if is_compressed and len(data) <= BYTE_CODES_SHARE_MAX * len(codes):
+        return codec, data
+    numbers = NumberEncoder(level).encode(codes.astype(np.int32))
+    return (codec, data) if is_compressed and len(data) <= SLOW_PLAN_FACTOR * len(numbers[1]) else numbers
 
 
-def _decode_codes(codec: int, version: int, data: bytes, count: int) -> Array:
+def _decode_codes(data: bytes, offset: int, count: int) -> Array:
     """Decode the indexes of a dictionary page as unsigned numbers, so that a negative one is out of range."""
-    if codec in (Codec.LZ4, Codec.ZSTD):
-        return np.frombuffer(decode_bytes(codec, version, data, count), np.uint8)
-    return decode_numbers(INT32, codec, version, data, count).view(np.uint32)
+    codec, version, inner, end = take_nested(data, offset)
+    codes: Array
+    if codec in _BYTE_CODECS:
+        codes = np.frombuffer(decode_bytes(codec, version, inner, count), np.uint8)
+    else:
+        codes = decode_numbers(INT32, codec, version, inner, count).view(np.uint32)
+    if end != len(data) or len(codes) != count or not count:
+        raise CorruptData(f"a page of {count} strings does not match its declared content")
+    return codes
 
 
-def _hashes(strings: TextColumn, data: bytes) -> Int64Array:
-    """Return a 64-bit hash of each string. `data` is their concatenation."""
+def _hashes(strings: TextColumn) -> Array:
+    """Return a 64-bit hash of each string. Only those of one call can be compared."""
     lengths = strings.lengths
-    starts = np.cumsum(lengths) - lengths
     hashes = lengths.astype(np.uint64) * HASH_FACTOR
+    if (longest := int(lengths.max())) <= WORD_HASHED_BYTES_MAX:
+        for word in text_words(strings, longest):
+            hashes += word
+            hashes ^= hashes >> np.uint64(32)
+            hashes *= HASH_FACTOR
+        return hashes
+    data = np.frombuffer(strings.packed(), np.uint8)
+    starts = np.cumsum(lengths) - lengths
     filled = np.flatnonzero(lengths)
-    if len(filled):
-        powers = np.cumprod(np.full(int(lengths.max()), HASH_FACTOR))
-        byte_indexes = np.arange(len(data)) - np.repeat(starts, lengths)
-        weighted = (np.frombuffer(data, np.uint8).astype(np.uint64) + np.uint64(1)) * powers[byte_indexes]
-        hashes[filled] += np.add.reduceat(weighted, starts[filled])
-    return hashes.view(np.int64)
+    powers = np.cumprod(np.full(longest, HASH_FACTOR))
+    byte_indexes = np.arange(len(data)) - np.repeat(starts, lengths)
+    hashes[filled] += np.add.reduceat((data.astype(np.uint64) + np.uint64(1)) * powers[byte_indexes], starts[filled])
+    return hashes
 
 
 def _column(offsets: Int64Array, data: bytes, start: int) -> TextColumn:
@@ -146,22 +187,46 @@ def take_dictionary(data: bytes) -> tuple[TextColumn, int]:
     return decode(plain, int.from_bytes(data[:4], "little")), offset
 
 
-def _decode_dictionary(data: bytes, count: int) -> TextColumn:
+def _decode_dictionary(pages: Sequence[StringPage], first: int) -> tuple[TextColumn, int]:
+    """Decode a DICTIONARY page and the following ones with the same dictionary. Also return how many these are."""
+    own_codec, own_version, data, _ = pages[first]
     dictionary, offset = take_dictionary(data)
-    size = len(dictionary)
-    codec, version, inner, end = take_nested(data, offset)
-    numbers = _decode_codes(codec, version, inner, count)
-    if end != len(data) or len(numbers) != count or not count or int(numbers.max()) >= size:
-        raise CorruptData(f"a page of {count} strings has a dictionary of {size} that does not fit")
-    if count * dictionary.nbytes > TEXT_BYTES_MAX and int(dictionary.lengths[numbers].sum()) > TEXT_BYTES_MAX:
-        raise CorruptData(f"a page of {count} strings declares more than {TEXT_BYTES_MAX} bytes")
-    return coded_text(dictionary, numbers)
+    prefix = data[:offset]
+    dictionary_bytes = dictionary.nbytes
+    parts = []
+    for codec, version, data, count in pages[first:]:
+        if codec != own_codec or version != own_version or not data.startswith(prefix):
+            break
+        parts.append(codes := _decode_codes(data, offset, count))
+        may_be_huge = count * dictionary_bytes > TEXT_BYTES_MAX
+        if may_be_huge and int(dictionary.lengths.take(codes, mode="clip").sum()) > TEXT_BYTES_MAX:
+            raise CorruptData(f"a page of {count} strings declares more than {TEXT_BYTES_MAX} bytes")
+    codes = parts[0] if len(parts) == 1 else np.concatenate(parts)
+    if int(codes.max()) >= len(dictionary):
+        raise CorruptData(f"{len(codes)} strings have a dictionary of {len(dictionary)} that does not fit")
+    return coded_text(dictionary, codes.astype(np.min_scalar_type(len(dictionary) - 1), copy=False)), len(parts)
 
 
 def decode_strings(codec: int, version: int, data: bytes, count: int) -> TextColumn:
     """Decode a page of exactly `count` strings. Raises CorruptData if it is malformed."""
-    if codec not in (Codec.TEXTS, Codec.DICTIONARY):
-        return _plain_column(decode_bytes(codec, version, data, TEXT_BYTES_MAX), count)
-    if version != CODEC_VERSION:
-        raise CorruptData(f"a page has unsupported codec version {version} (supported: {CODEC_VERSION})")
-    return _decode_packed(data, count) if codec == Codec.TEXTS else _decode_dictionary(data, count)
+    return decode_string_pages([(codec, version, data, count)])
+
+
+def decode_string_pages(pages: Sequence[StringPage]) -> TextColumn:
+    """Decode one or more pages into one column. Raises CorruptData if any is malformed."""
+    parts = []
+    done = 0
+    while done < len(pages):
+        codec, version, data, count = pages[done]
+        if version != CODEC_VERSION:
+            raise CorruptData(f"a page has unsupported codec version {version} (supported: {CODEC_VERSION})")
+        page_count = 1
+        if codec == Codec.DICTIONARY:
+            strings, page_count = _decode_dictionary(pages, done)
+        elif codec == Codec.TEXTS:
+            strings = _decode_packed(data, count)
+        else:
+            strings = _plain_column(decode_bytes(codec, version, data, TEXT_BYTES_MAX), count)
+        parts.append(strings)
+        done += page_count
+    return parts[0] if len(parts) == 1 else concat_text(parts)

@@ -45,6 +45,7 @@ COMBINED_CELLS_MAX = tunable(1 << 16, tests=(8,))  # of its pages that are combi
 UNCACHED_ROWS_MIN = tunable(1 << 16, tests=(1,))  # that a slice reads from one group
 KEPT_PAGE_CELLS_MAX = 8 << 20  # of the pages that a single pass keeps from one slice to the next
 PLACEHOLDER_CELLS_DIVISOR = 4  # a column without its values takes an eighth of its memory, or half if it is sparse
+CODED_TEXT_DIVISOR = tunable(4, tests=(1,))  # codes are far smaller still, but a large dictionary is expanded
 _FIRST_POSITION = np.zeros(1, np.int64)
 _NO_ROWS = np.empty(0, np.int64)
 _NO_CELLS = {kind: Column.nulls(kind, 0).values for kind in DataType}
@@ -94,6 +95,7 @@ class MultiDeviceScan(NamedTuple):
     keeps_sparse: bool = False
     counters: ScanCounters | None = None
     is_single_pass: bool = False  # nobody will read these pages again soon, so they should not be cached
+    coded: Sequence[SeriesKey] = ()  # the strings that will probably stay codes
 
     @classmethod
     def of(
@@ -112,7 +114,7 @@ class MultiDeviceScan(NamedTuple):
 
     def cells_before(self, source: ScanSource, rows: Int64Array) -> Int64Array:
         """Estimate the size of the kept rows of a source that precede each of these rows, in 8-byte cells."""
-        decoded = [key for key in self.wanted if key not in self.presence_only]
+        decoded = [key for key in self.wanted if key not in self.presence_only and key not in self.coded]
         undecoded = [key for key in self.wanted if key in self.presence_only]
         device_set = source.device_set
 
@@ -124,11 +126,13 @@ class MultiDeviceScan(NamedTuple):
                 cells = rows * (1 + len(decoded) + len(undecoded) // 8)
             with reporting_corruption(source.readers):
                 text_bytes = device_set.text_bytes(decoded, rows)
+            if self.coded and (coded_bytes := device_set.text_bytes(self.coded, rows)) is not None:
+                cells += coded_bytes // (8 * CODED_TEXT_DIVISOR)
             return cells if text_bytes is None else cells + text_bytes // 8
 
         kept_rows = source.kept_rows
         # Rare rows may have far longer strings than the average of their pages.
-        if source.rare is not None and all(kind is not DataType.TEXT for _, kind in decoded):
+        if source.rare is not None and not self.coded and all(kind is not DataType.TEXT for _, kind in decoded):
             kept_rows = source.rare.rows, source.rare.rows + 1
         if kept_rows is None:
             return all_before(rows)

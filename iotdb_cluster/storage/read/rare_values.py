@@ -18,16 +18,20 @@ from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, concat_c
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
+from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup, MultiDeviceHead
+from iotdb_cluster.storage.codecs.ids import Codec
 from iotdb_cluster.storage.memory.runs import SortedRun
 from iotdb_cluster.storage.read.value_bounds import ColumnFilter, RangeFilter, admitted_pages
 from iotdb_cluster.storage.rows.device_set import DeviceSetRows
+from iotdb_cluster.storage.rows.grouping import SeriesKey
 
 RARE_SHARE_MAX = 1 / 128  # of a source's rows ...
 RARE_ROWS_ALLOWED = tunable(16, tiny_pages=8)  # ... plus this many
 GROUP_ROWS_MIN = tunable(32_768, tests=(8,), tiny_pages=12)  # smaller groups of files are not indexed
 TEXT_INDEXES_MAX = 4  # of one column
 RARE_TEXT_BYTES_MAX = 256 << 10  # of the strings in one index
+STEP_BYTES_MAX = tunable(16 << 20, tests=(0,), tiny_pages=800)  # of the strings whose codes are searched at once
+FIRST_STEP_DIVISOR = 8  # a short first step often shows that the matches are too many
 
 
 class RareRows(NamedTuple):
@@ -91,10 +95,7 @@ def _find_rows(device_set: DeviceSetRows, condition: ColumnFilter) -> RareRows |
 def _matches(
     device_set: DeviceSetRows, condition: ColumnFilter
 ) -> Iterator[tuple[Int64Array, Callable[[], Column | None]]]:
-    """Yield the matching rows of each page that may have any, and a function that copies their cells.
-
-    A run is one page.
-    """
+    """Yield the matching rows of the pages that may have any, in steps, and a function that copies their cells."""
     key = condition.key
     if isinstance(device_set, SortedRun):
         (rows,) = device_set.rows_passing(key, condition.matches).nonzero()
@@ -103,8 +104,30 @@ def _matches(
     group = cast(MultiDeviceGroup, device_set)
     head = group.head
     admitted = admitted_pages(group, condition, np.ones(len(head.times), np.bool_))
-    for page in interruptible(admitted.nonzero()[0].tolist()):
-        begin, end = head.page_starts[page : page + 2]
-        if (column := group.page_cells(key[1], head.columns[key], page, end - begin)) is not None:
+    for first, stop in interruptible(_steps(head, key, admitted)):
+        begin, end = head.page_starts[first], head.page_starts[stop]
+        if stop == first + 1:
+            column = group.page_cells(key[1], head.columns[key], first, end - begin)
+        else:
+            with group.sequential(cached=False, single_read=True):
+                column = group.column(key, slice(begin, end))
+        if column is not None:
             (rows,) = condition.matches(column).nonzero()
             yield rows + begin, partial(column.__getitem__, rows)
+
+
+def _steps(head: MultiDeviceHead, key: SeriesKey, pages: BoolArray) -> Iterator[tuple[int, int]]:
+    """Yield the marked pages as ranges. Adjacent dictionary pages share one, so that their strings are tested once."""
+    is_coded = [*(pages & (head.values[head.columns[key]]["codec"] == Codec.DICTIONARY)).tolist(), False]
+    bytes_max = STEP_BYTES_MAX // FIRST_STEP_DIVISOR
+    stop = 0
+    for first in pages.nonzero()[0].tolist():
+        if first < stop:
+            continue
+        stop = first + 1
+        if is_coded[first]:
+            sizes = head.text_bytes[key]
+            fitting = int(sizes.searchsorted(sizes[first] + bytes_max, "right")) - 1
+            stop = max(stop, min(is_coded.index(False, first), fitting))
+            bytes_max = min(2 * bytes_max, STEP_BYTES_MAX)
+        yield first, stop

@@ -36,4 +36,6 @@ class ShardRead:
     presence_only: Collection[int] = ()  # the numbers of the columns of which only the nulls matter
     bounds: Sequence[ValueBounds] = ()  # rows outside any of them may be left out
     with_times: bool = True  # otherwise the times of unordered rows may be meaningless
+    # The caller works on the codes of strings that have a dictionary, so they take less room, and need no filtering.
+    takes_codes: bool = False
     keeps_sparse: bool = False  # columns that are mostly null may stay sparse, and their nulls take no room in a slice

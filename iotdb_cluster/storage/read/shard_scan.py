@@ -218,6 +218,9 @@ class _ShardScan:
         """
         self._read.counters.paths.add(ReadPath.ROWS)
         source, positions, indexes = located
+        if self._read.takes_codes and isinstance(group := source.device_set, MultiDeviceGroup):
+            decoded = (key for key in scan.wanted if key not in scan.presence_only)
+            scan = scan._replace(coded=list(filter(group.has_dictionaries, decoded)))
         is_shuffled = (
             len(indexes) > 1 and isinstance(source.device_set, MultiDeviceGroup) and (indexes[1:] < indexes[:-1]).any()
         )

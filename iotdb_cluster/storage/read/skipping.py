@@ -61,6 +61,7 @@ class PageSkipper:
     filters: Sequence[ColumnFilter]
     counters: ScanCounters
     presence_only: Collection[SeriesKey]
+    keeps_codes: bool = False  # see `ScanSource`
 
     @classmethod
     def of(cls, read: ShardRead) -> PageSkipper:
@@ -68,7 +69,8 @@ class PageSkipper:
         wanted = read.wanted
         undecoded = set(wanted) - {key for number, key in enumerate(wanted) if number not in read.presence_only}
         filters = column_filters(read.bounds, wanted, undecoded) if statistics_enabled() else []
-        return cls(wanted, read.low, read.high, filters, read.counters, undecoded)
+        keeps_codes = read.takes_codes and not read.with_times and len(wanted) - len(undecoded) == 1
+        return cls(wanted, read.low, read.high, filters, read.counters, undecoded, keeps_codes)
 
     @property
     def is_wide(self) -> bool:
@@ -127,7 +129,7 @@ class PageSkipper:
                 result += indexed
                 continue
             source, device_set = (
-                replace(item.source, filters=filters) if filters else item.source,
+                replace(item.source, filters=filters, keeps_codes=self.keeps_codes) if filters else item.source,
                 item.source.device_set,
             )
             if (

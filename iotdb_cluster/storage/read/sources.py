@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, offsets_of
+from iotdb_cluster.common.columns import Array, BoolArray, Column, DictionaryText, Int64Array, offsets_of
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.sparse_columns import SparseColumn, compact, is_sparse, take_rows_of
@@ -51,7 +51,7 @@ DENSE_SHARE = tunable(0.7, tests=(0.1, 0.99))
 
 # Rows per device outside a time range from which the time index saves work.
 INDEXED_ROWS_MIN = tunable(48, tiny_pages=0)
-_ZERO_TIMES = np.frombuffer(bytes(8 << 19), np.int64)  # read-only, so it occupies no physical memory
+_ZERO_TIMES = np.frombuffer(bytes(8 << 21), np.int64)  # read-only, so it occupies no physical memory
 
 
 class ScanDeletion(NamedTuple):
@@ -209,6 +209,7 @@ class ScanSource:
     distinct: bool = True  # no device has a time twice
     kept_rows: tuple[Int64Array, Int64Array] | None = None  # begins and ends of the unskipped ranges; None: all rows
     filters: Sequence[ColumnFilter] = ()  # only if the rows that are read need no merge
+    keeps_codes: bool = False  # `filters` spare strings with a dictionary, because no other column would gain
     rare: RareRows | None = None  # the only rows that can match, under the same condition as `filters`
     live: LiveRowMask | None = None  # replaces `deletions`, for the wanted columns of rows that need no merge
 
@@ -350,7 +351,10 @@ class ScanSource:
             column = rows.columns.get(condition.key) or self.device_set.column(condition.key, rows.index)
             if column is None:
                 return False
-            rows.columns[condition.key], matches = column, condition.matches(column)
+            rows.columns[condition.key] = column
+            if self.keeps_codes and not isinstance(column, SparseColumn) and isinstance(column.values, DictionaryText):
+                continue
+            matches = condition.matches(column)
             share = SELECTIVE_TEXT_SHARE if column.type is DataType.TEXT else SELECTIVE_SHARE
             if np.count_nonzero(matches) <= share * len(matches) and not rows.keep(matches):
                 return False

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, DictionaryText, Int64Array, TextColumn
+from iotdb_cluster.common.columns import Array, BoolArray, DictionaryText, Int64Array, TextColumn, look_up
 from iotdb_cluster.common.text_patterns import COMPARED_BYTES_MAX, TextPatterns
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
@@ -31,7 +31,7 @@ CASE_BIT = 0x20  # set in the lower case of an ASCII letter
 def may_match(strings: TextColumn, patterns: TextPatterns) -> BoolArray:
     """Return a mask that includes all strings that match one of the patterns."""
     if isinstance(strings, DictionaryText):
-        return may_match(strings.dictionary, patterns).take(strings.codes)
+        return look_up(may_match(strings.dictionary, patterns), strings.codes)
     if len(strings) >= SAMPLED_CELLS_MIN:
         sample = strings[:: len(strings) // SAMPLE_CELLS]
         if np.count_nonzero(may_match(sample, patterns)) > FREQUENT_SHARE * len(sample):
@@ -52,7 +52,7 @@ def may_match(strings: TextColumn, patterns: TextPatterns) -> BoolArray:
 def matches_exactly(strings: TextColumn, pieces: tuple[bytes, ...], case: str) -> BoolArray:
     """Return which strings match the result of `exact_pieces`, in "lower" or "upper" `case` if one is named."""
     if isinstance(strings, DictionaryText):
-        return matches_exactly(strings.dictionary, pieces, case).take(strings.codes)
+        return look_up(matches_exactly(strings.dictionary, pieces, case), strings.codes)
     matches = np.zeros(len(strings), np.bool_)
     text = b"".join(pieces)
     if not case:

@@ -13,6 +13,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, BoolArray, Column, TextColumn, spread
 from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.text_patterns import ANY_TEXT, TextPatterns
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
@@ -20,6 +21,9 @@ from iotdb_cluster.storage.chunk.page_filters import filter_admits, probes_of
 from iotdb_cluster.storage.chunk.pages import page_record
 from iotdb_cluster.storage.read.text_matching import may_match
 from iotdb_cluster.storage.rows.grouping import SeriesKey
+
+# A string that so many pages in a row may have is frequent, so only one filter in as many is read until one lacks it.
+FREQUENT_PAGES = tunable(16, tests=(1, 2))
 
 
 class ValueBounds(NamedTuple):
@@ -105,8 +109,13 @@ def admitted_pages(group: MultiDeviceGroup, condition: ColumnFilter, pages: Bool
     records = head.values[head.columns[condition.key]]
     admitted: BoolArray = pages & (records["count"] > 0)
     if isinstance(condition, TextFilter) and condition.is_lookup:
+        streak = 0  # of admitted pages
         for page in interruptible(np.flatnonzero(admitted & (records["filter_words"] > 0)).tolist()):
-            admitted[page] = condition.admits(group.pages.page_filter(page_record(records, page)))
+            is_tested = streak < FREQUENT_PAGES or streak % FREQUENT_PAGES == 0
+            streak += 1
+            if is_tested and not condition.admits(group.pages.page_filter(page_record(records, page))):
+                admitted[page] = False
+                streak = 0
     elif isinstance(condition, RangeFilter) and head.statistics is not None:
         admitted &= condition.admits(*head.statistics.value_bounds[condition.key])
     return admitted

@@ -158,7 +158,11 @@ class _Runs:
     def _open(self, regions: list[InputRegion]) -> None:
         self._regions = regions
         self._slices = self._input.slices(regions, ordered=self._is_paged or self._neighbors is not None)
-        self._slice, self._offset = next(self._slices, None), 0
+        self._parts: list[InputSlice] = []  # the rest of a divided slice
+        self._slice, self._offset = self._next_slice(), 0
+
+    def _next_slice(self) -> InputSlice | None:
+        return self._parts.pop(0) if self._parts else next(self._slices, None)
 
     def _decline(self) -> None:
         self._results.clear()
@@ -251,7 +255,7 @@ class _Runs:
             missing -= len(piece.rows)
             self._last_row = piece, len(piece.rows) - 1
             yield piece.classes
-            self._slice = next(self._slices, None)
+            self._slice = self._next_slice()
 
     def _source(self, connection: EngineConnection) -> EngineInput:
         if self._neighbors is None:
@@ -262,6 +266,10 @@ class _Runs:
     def _batches(self) -> Iterator[DeviceRuns]:
         missing = self._run_rows
         while missing > 0 and not self.is_finished and (piece := self._slice) is not None:
+            if self._fragment.tally and not self._is_paged and not self._offset:  # it was sized for its codes
+                piece, *rest = piece.parts()
+                self._slice = piece
+                self._parts[:0] = rest
             count = len(piece.rows) - self._offset
             count = count if self._keeps_slices_whole else min(count, missing)
             if self._is_paged:
@@ -272,4 +280,4 @@ class _Runs:
             self._last_row = piece, self._offset - 1
             yield runs
             if self._offset == len(piece.rows):
-                self._slice, self._offset = next(self._slices, None), 0
+                self._slice, self._offset = self._next_slice(), 0

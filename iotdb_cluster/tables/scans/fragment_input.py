@@ -11,13 +11,13 @@ import numpy as np
 import pyarrow as pa
 from msgspec import structs
 
-from iotdb_cluster.common.columns import Column, Int64Array
+from iotdb_cluster.common.columns import Column, DictionaryText, Int64Array, offsets_of
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import DevicePart
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard
-from iotdb_cluster.query.shard_reads.rows import groups_of, part_read, part_rows
+from iotdb_cluster.query.shard_reads.rows import groups_of, part_read, part_rows, slice_cells_max
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import DeviceRows, ScanCounters, ValueBounds, scan_cost, scan_devices, scan_shards
 from iotdb_cluster.storage.rows.name_lists import name_range
@@ -30,7 +30,7 @@ from iotdb_cluster.tables.scans.tallies import tally_rows
 # More devices are read shard by shard, so that each page is decoded once, ...
 SPANNING_DEVICES_MAX = tunable(16, tests=(1,))
 SPANNED_BYTES_MAX = MIB  # ... unless the shards share their pages, or their files are this small together
-TALLIED_TEXT_SLICES = 3  # read at once: slices are sized by their strings, of which a tally mostly holds only codes
+TALLIED_TEXT_SLICES = 3  # read at once, because each call of a tally has a high fixed cost
 MEMTABLE_COMPRESSION = 16  # the usual size of a memtable, relative to its file
 
 
@@ -64,6 +64,23 @@ class InputSlice:
     def classes(self) -> pa.RecordBatch | None:
         """The input of the fragment's tally, or None if it has none or the rows do not suit it."""
         return self.source.classes_of(self)
+
+    def parts(self) -> list[InputSlice]:
+        """Divide the slice so that the strings of each part have a bounded size once their codes are expanded."""
+        size = sum(column.nbytes for column in self.columns.values() if isinstance(column.values, DictionaryText))
+        step = max(1, len(self.rows) * 8 * slice_cells_max() // max(1, size))
+        if 2 * step > len(self.rows):
+            return [self]
+        return [self._part(slice(begin, begin + step)) for begin in range(0, len(self.rows), step)]
+
+    def _part(self, kept: slice) -> InputSlice:
+        whole = self.rows
+        counts = np.diff(whole.starts.clip(kept.start, kept.stop))
+        (present,) = counts.nonzero()
+        series = [column[kept] for column in whole.columns]
+        rows = DeviceRows(whole.devices[present], offsets_of(counts[present]), whole.times[kept], series)
+        columns = {name: column[kept] for name, column in self.columns.items()}
+        return InputSlice(self.region, rows, self.indexes[present], columns, self.source)
 
     def regions_after(self, regions: Sequence[InputRegion], row: int) -> list[InputRegion]:
         """Return the regions that remain unread if an ordered scan stops after this row of the slice."""
@@ -214,6 +231,7 @@ class FragmentInput:
         has_strings = any(not column.type.stored_type.width for column in self._fragment.stored_inputs.values())
         if self._fragment.tally and has_strings and not ordered:
             read.slice_cells *= TALLIED_TEXT_SLICES
+            read.takes_codes = True
         return part_rows(read, part, scan_devices if ordered else scan_shards)
 
     def batch_of(self, piece: InputSlice) -> pa.RecordBatch:

@@ -68,7 +68,7 @@ def _tally(
     owners = indexes if has_labels else to_int64(devices.column(0))[indexes]  # of the rows: devices, or their groups
     distinct = np.sort(owners)
     distinct = distinct[run_starts(distinct)]
-    classes = _Classes(distinct.searchsorted(owners), counts, list(keys.values()))
+    classes = _Classes(distinct.searchsorted(owners), counts, list(keys.values()), has_measures=bool(tally.measures))
     owner_codes, *codes = classes.codes
     owner = integer_array(distinct[owner_codes])
     arrays = dict(zip(devices.schema.names, devices.take(owner).columns if has_labels else [owner], strict=True))
@@ -87,19 +87,26 @@ def _array(column: Column) -> pa.Array:
 class _Classes:
     """The combinations of codes that occur in some rows: their `codes`, first the device's, and their `sizes`."""
 
-    def __init__(self, device_codes: Int64Array, counts: Int64Array, keys: Sequence[CodedKey]) -> None:
+    def __init__(
+        self, device_codes: Int64Array, counts: Int64Array, keys: Sequence[CodedKey], *, has_measures: bool
+    ) -> None:
         shape = int(device_codes.max()) + 1, *(len(key.values) for key in keys)
         self._slot_count = math.prod(shape)
         if self._slot_count > INT64_MAX:
             raise UnsuitableRowsError
         slot_type = code_type(self._slot_count)
-        slots = device_codes.astype(slot_type).repeat(counts) if shape[0] > 1 else np.zeros(counts.sum(), slot_type)
+        if shape[0] == 1 and keys:
+            slots = keys[0].codes.astype(slot_type)
+            keys = keys[1:]
+        else:
+            slots = device_codes.astype(slot_type).repeat(counts) if shape[0] > 1 else np.zeros(counts.sum(), slot_type)
         for key in keys:
             slots *= len(key.values)
             slots += key.codes.astype(slots.dtype, copy=False)
         rows = len(slots)
         classes_max = max(FEW_ROWS, rows // ROWS_PER_CLASS_MIN)
-        self._run_starts = _long_run_starts(slots)
+        are_runs_useful = has_measures or self._slot_count > COMPARED_CLASSES_MAX
+        self._run_starts = _long_run_starts(slots) if are_runs_useful else None
         self._slots = slots if self._run_starts is None else slots[self._run_starts]
         combinations = None
         if self._slot_count > max(FEW_ROWS, rows):  # too many for an array of all, so those that occur are sorted
@@ -118,7 +125,8 @@ class _Classes:
         if self._run_starts is not None:
             return self._by_slot(np.add, np.diff(self._run_starts, append=rows), 0)
         if self._slot_count <= COMPARED_CLASSES_MAX:
-            return np.array([np.count_nonzero(self._slots == slot) for slot in range(self._slot_count)])
+            sizes = [np.count_nonzero(self._slots == slot) for slot in range(1, self._slot_count)]
+            return np.array([rows - sum(sizes), *sizes])
         self._slots = self._slots.astype(np.intp, copy=False)
         return np.bincount(self._slots)
 

@@ -14,7 +14,7 @@ from iotdb_cluster.tables.arrays import column_of, to_arrow
 from iotdb_cluster.tables.scans.terms import UnsuitableRowsError
 
 FEW_ROWS = tunable(4_096, tests=(4,))  # so few are tallied even if all differ, which is cheaper than changing the query
-UNMERGED_STRINGS_MAX = tunable(16, tests=(0,))  # repeats in so small a dictionary only add a few classes
+UNMERGED_STRINGS_MAX = tunable(256, tests=(0,))  # so small a dictionary rarely has repeats, which only add classes
 TIME_MAX = 1 << 61  # differences of smaller times and widths cannot overflow
 
 
