@@ -106,11 +106,16 @@ class RecordFile:
         self._checkpoint_bytes = 0
 
     def load(self, apply: Callable[[dict[str, Any]], None]) -> None:
-        """Apply the records of an existing file, and truncate a torn tail. Raises CorruptData."""
+        """Apply the records of an existing file, and repair an unfinished end. Raises CorruptData."""
         with open_file(self._files, self.path) as file:
             data = file.read(0, file.size())
             self._size, self._checkpoint_bytes = replay(self.path, self._header, data, apply)
             # Sync even an intact file: its last records may only be in the page cache.
+            if self._size == len(data) and data.endswith(_CLOSE):
+                file.sync()
+                self._crc = crc32c(data)
+                self._appendable = True
+                return
             file.truncate(self._size)
             try:
                 append_and_sync(file, self.path, self._size, _CLOSE)
