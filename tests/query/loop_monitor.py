@@ -6,9 +6,13 @@ import asyncio
 import threading
 import time
 from asyncio.events import Handle
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
+from weakref import WeakValueDictionary
 
+from iotdb_cluster.common import cache
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.arguments import parse_arguments, read_settings
@@ -77,11 +81,16 @@ class WatchedNode:
             self._serves.set()
 
     async def _serve(self) -> None:
-        world = real_world()
+        # A real node has its process to itself. This one must not manage the memory and caches of earlier tests.
+        process = real_world()
+        earlier_bytes = process.resident_bytes()
+        world = replace(process, resident_bytes=lambda: max(0, process.resident_bytes() - earlier_bytes))
         self._loop = asyncio.get_running_loop()
         settings: Any = self._settings.settings
-        self._node = ClusterNode(world, settings)
         try:
-            await self._node.run(on_serving=self._serves.set)
+            with patch.object(cache, "_caches", WeakValueDictionary()) as own_caches:
+                self._node = ClusterNode(world, settings)
+                await self._node.run(on_serving=self._serves.set)
+            cache._caches.update(own_caches)  # those of modules that the node has imported
         finally:
             world.workers.close()

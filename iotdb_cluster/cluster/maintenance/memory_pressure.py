@@ -102,19 +102,23 @@ class MemoryPressure:
         def room_bytes(margins: float) -> int:
             return memory.limit_bytes - int(margins * memory.margin_bytes) - resident
 
-        over_budget = memory.root.measure() - int(memory.root.limit() * SHRINK_BUDGET_SHARE)
-        surplus = memory.caches.measure() - int(memory.caches.limit() * LARGE_CACHE_SHARE)
+        cached = memory.caches.measure()  # only once, because this visits every cache
+        used = cached + sum(account.measure() for account in memory.root.children if account is not memory.caches)
+        over_budget = used - int(memory.root.limit() * SHRINK_BUDGET_SHARE)
+        surplus = cached - int(memory.caches.limit() * LARGE_CACHE_SHARE)
         early = min(surplus, -room_bytes(LARGE_CACHE_MARGINS))
-        freed = self._reclaim(max(over_budget, early, -room_bytes(CACHE_MARGINS)))
+        freed = self._reclaim(cached, max(over_budget, early, -room_bytes(CACHE_MARGINS)))
         self.reclaimed_bytes += freed
-        reclaimable = memory.caches, memory.log
-        memory.reclaimable_bytes = sum(max(0, each.measure() - each.guaranteed_bytes) for each in reclaimable)
+        if freed:
+            cached = memory.caches.measure()
+        reclaimable = (memory.caches, cached), (memory.log, memory.log.measure())
+        memory.reclaimable_bytes = sum(max(0, size - account.guaranteed_bytes) for account, size in reclaimable)
         for account, margins in ((memory.buffers, BUFFER_MARGINS), (memory.memtables, MEMTABLE_MARGINS)):
             account.ceiling_bytes = account.measure() + room_bytes(margins) + memory.reclaimable_bytes + freed
         memory.root.expire_approvals()
         if room_bytes(GARBAGE_MARGINS) < 0:
             self._collect_garbage()
-        self._release(is_large=room_bytes(CACHE_MARGINS) < 0)
+        self._release(cached, is_large=room_bytes(CACHE_MARGINS) < 0)
         delay_ms = CHECK_AGAIN_MS if freed else CHECK_EVERY_MS
         self._timer = asyncio.get_running_loop().call_later(delay_ms / 1000, self._check)
 
@@ -128,20 +132,19 @@ class MemoryPressure:
             self._next_collection_ms = began_ms + max(COLLECT_EVERY_MS_MIN, pause_ms / COLLECT_TIME_SHARE_MAX)
             self._node.query_budget.on_pressure()
 
-    def _release(self, *, is_large: bool) -> None:
+    def _release(self, cached: int, *, is_large: bool) -> None:
         """Return freed memory to the system if that is due. The allocator would keep it for the same thread."""
         memory, now_ms = self._node.memory, self._node.world.clock.monotonic_ms()
-        held = memory.caches.measure() + memory.buffers.measure()
+        held = cached + memory.buffers.measure()
         self._high_bytes = max(self._high_bytes, held)
         if self._high_bytes - held >= RELEASE_BYTES or (is_large and now_ms - self._released_ms >= RELEASE_EVERY_MS):
             self._high_bytes = held
             self._released_ms = now_ms
             self._node.query_budget.on_pressure()
 
-    def _reclaim(self, excess: int) -> int:
+    def _reclaim(self, cached: int, excess: int) -> int:
         """Evict up to `excess` bytes from the caches, or else from the log's memory. Return the bytes evicted."""
         caches, log = self._node.memory.caches, self._node.memory.log
-        cached = caches.measure()
         target = min(caches.limit(), max(caches.guaranteed_bytes, cached - excess))
         if cached > target:
             return self._node.world.caches.shrink(target)
