@@ -187,8 +187,11 @@ def bytes_per_day(
     since = (now // interval - 1) * interval
     databases: dict[int, _DatabaseGrowth] = {}
     for shard, info in files:
-        database = databases.setdefault(shard.database_id, _DatabaseGrowth(info.first_time, now))
-        database.oldest = min(database.oldest, info.first_time)
+        database = databases.get(shard.database_id)
+        if database is None:
+            database = databases[shard.database_id] = _DatabaseGrowth(info.first_time, now)
+        elif info.first_time < database.oldest:
+            database.oldest = info.first_time
         if since <= info.first_time <= now:
             database.recent_from = min(database.recent_from, info.first_time)
             database.recent_bytes += info.bytes

@@ -11,10 +11,9 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import Finding
-from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.common.wording import rounded_duration
 from iotdb_cluster.meta import DatabaseRecord, commands
-from iotdb_cluster.storage import ShardId
+from iotdb_cluster.storage import Store
 
 REPORTED_STEP_MS_MIN = 3_600_000  # every stop of the whole cluster looks like a step, so short ones are not reported
 NAMES_SHOWN_MAX = 5
@@ -56,19 +55,19 @@ class PendingExpiry:
             item.database.id: node.valid_from(now_ms, node.meta.state.ttl_policy(item.database).shortest)
             for item in pending
         }
-        affected: set[int] = set()
-        for machine in node.machines.values() if pending else ():
-            store = machine.data.store
-            for database_id, key in machine.data.shards():
-                if (cutoff := cutoffs.get(database_id)) is None or database_id in affected:
-                    continue
-                shard = ShardId(database_id, key)
-                if key_partition(key) * node.partition_interval < cutoff and (
-                    store.oldest_unflushed(shard) is not None
-                    or any(info.first_time < cutoff for info in store.files_of(shard))
-                ):
-                    affected.add(database_id)
+        stores = [machine.data.store for machine in node.machines.values()]
+        affected = {
+            database_id
+            for database_id, cutoff in cutoffs.items()
+            if any(self._may_have_points(store, database_id, cutoff) for store in stores)
+        }
         return [item for item in pending if item.database.id in affected]
+
+    def _may_have_points(self, store: Store, database_id: int, before: int) -> bool:
+        return any(
+            store.oldest_unflushed(shard) is not None or any(info.first_time < before for info in store.files_of(shard))
+            for shard in store.shards_up_to(database_id, (before - 1) // self._node.partition_interval)
+        )
 
     def _names(self) -> dict[str, str]:
         """Return the names of the tables, by the paths of their hidden databases."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from iotdb_cluster.cluster.maintenance.cleanup_steps import STEP_TIMEOUT_MS, DatabaseCleanup, RemovalPolicy
+from iotdb_cluster.cluster.maintenance.cleanup_steps import NO_HASHES, STEP_TIMEOUT_MS, DatabaseCleanup, RemovalPolicy
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.messages import DELETIONS, GroupRequest, LastDeletions
 from iotdb_cluster.common.columns import Array
@@ -39,6 +39,8 @@ class _SearchState:
     full_search_ms: float  # when the next full search is due
     not_before_ms: float = 0.0
     inputs: object = None  # the deletions and settings that the last complete search has seen
+    # Hashes of the devices that had points under `inputs`. They keep them until a deletion, which changes `inputs`.
+    live_devices: Array = field(default_factory=NO_HASHES.copy)
     empty_devices: Array | None = None  # hashes of the tree devices that had no points
     removable_ms: float = 0.0  # when the grace period of those devices ends
 
@@ -121,6 +123,8 @@ class MetadataCleanup:
         grace_ended = progress.empty_devices is not None and now_ms >= progress.removable_ms
         if now_ms < progress.not_before_ms or not (inputs != progress.inputs or is_full or grace_ended):
             return
+        if inputs != progress.inputs:
+            progress.live_devices = NO_HASHES
         steps, self._searching = DatabaseCleanup(node, *key), key
         try:
             retired = await steps.finish() + await steps.retire_partitions()
@@ -151,12 +155,12 @@ class MetadataCleanup:
         ttl, longest = held.ttl_ms, held.longest
         has_ttl = (lambda device: rules.of(device, database.path, ttl) is not None) if longest is None else None
         policy = RemovalPolicy(mode == "all", has_ttl)
-        hashes = await steps.expired_devices(policy)
+        share_min = EXPIRED_SHARE_MIN if is_table and not is_full else 0
+        count_min = max(1, share_min * steps.state.tree.device_count())
+        progress.live_devices, hashes = await steps.expired_devices(policy, progress.live_devices, count_min)
         if not is_table:
             ttls = [longest] if longest is not None else [ttl, *(rule for _, rule in rules)]
             hashes = self._after_grace(progress, hashes, min(max(filter(None, ttls), default=0), SERIES_GRACE_MS_MAX))
-        elif not is_full and len(hashes) < EXPIRED_SHARE_MIN * steps.state.tree.device_count():
-            return 0
         before = self.removed_devices
         for start in range(0, len(hashes), LOCKED_DEVICES_MAX):
             self.removed_devices += await steps.remove_devices(policy, hashes[start : start + LOCKED_DEVICES_MAX])

@@ -43,6 +43,16 @@ LOCKED_STEPS_IN_FLIGHT = 16  # while devices are locked; one per round trip outl
 STEP_TIMEOUT_MS = 5_000
 CENSUS_TIMEOUT_MS = 60_000  # for reading the shards of one step
 DEVICE_LOCK_SHARE = 0.3  # share of the write timeout for which writes to locked devices may wait
+FIRST_PARTITIONS = 2  # read by the first step of a search for devices; the newest one may have just begun
+PARTITIONS_GROWTH = 8  # from step to step
+NO_HASHES: Array = np.empty(0, HASH)
+
+
+class DeviceCensus(NamedTuple):
+    """The sorted hashes of the devices that a search has found with points, and without any."""
+
+    live: Array
+    expired: Array
 
 
 class RemovalPolicy(NamedTuple):
@@ -146,11 +156,12 @@ class DatabaseCleanup:
             closed += await self.propose(request.group, CloseShards(cleanup.number, shards, tuple(empty)))
         return await self._propose_at_schema_slot(EndCleanup(cleanup.number, tuple(closed)))
 
-    async def _without_points(self, hashes: Array, timeout_ms: Callable[[], float], in_flight: int = 1) -> Array:
-        """Filter device hashes, keeping the devices that have no points in any shard."""
+    async def _without_points(
+        self, hashes: Array, keys: Iterable[int], timeout_ms: Callable[[], float], in_flight: int = 1
+    ) -> Array:
+        """Filter device hashes, keeping the devices that have no points in any of these shards."""
         node = self._node
-        newest_first = sorted(self.state.directory, key=key_partition, reverse=True)
-        async for requests in paced_batches(self._requests(newest_first), in_flight):
+        async for requests in paced_batches(self._requests(keys), in_flight):
             if not len(hashes):
                 break
             deadline = node.deadline(timeout_ms())
@@ -159,10 +170,24 @@ class DatabaseCleanup:
                 hashes = hashes[~await node.world.workers.run(contains_each, np.frombuffer(live, HASH), hashes)]
         return hashes
 
-    async def expired_devices(self, policy: RemovalPolicy) -> Array:
-        """Return the sorted hashes of the devices that have no points and may be removed."""
-        hashes = await self._node.world.workers.run(policy.hashes, self.state.tree.snapshot(), pool=Pool.LONG)
-        return await self._without_points(hashes, lambda: CENSUS_TIMEOUT_MS)
+    async def expired_devices(self, policy: RemovalPolicy, known_live: Array, count_min: float) -> DeviceCensus:
+        """Search for removable devices without points, among those whose hash is not in the sorted `known_live`.
+
+        The newest partitions usually have most devices, so they come first. The search ends without expired devices as
+        soon as fewer than `count_min` are left.
+        """
+        workers = self._node.world.workers
+        removable = await workers.run(policy.hashes, self.state.tree.snapshot(), pool=Pool.LONG)
+        unseen = removable[~await workers.run(contains_each, known_live, removable)]
+        partitions = self.state.partitions()
+        step = FIRST_PARTITIONS
+        while partitions and len(unseen) >= count_min:
+            keys = chain.from_iterable(map(self.state.shards_of, reversed(partitions[-step:])))
+            unseen = await self._without_points(unseen, keys, lambda: CENSUS_TIMEOUT_MS)
+            partitions = partitions[:-step]
+            step *= PARTITIONS_GROWTH
+        live = removable[~await workers.run(contains_each, unseen, removable)]
+        return DeviceCensus(live, unseen if len(unseen) >= count_min else NO_HASHES)
 
     async def remove_devices(self, policy: RemovalPolicy, hashes: Array) -> int:
         """Remove the devices with these sorted hashes that still have no points. Return their number."""
@@ -178,7 +203,8 @@ class DatabaseCleanup:
                 self.propose(request.group, MarkShards(begin.number, tuple(request.shards), floor))
                 for request in requests
             )
-        hashes = await self._without_points(hashes, lambda: lock_deadline.left_ms, LOCKED_STEPS_IN_FLIGHT)
+        newest_first = sorted(self.state.directory, key=key_partition, reverse=True)
+        hashes = await self._without_points(hashes, newest_first, lambda: lock_deadline.left_ms, LOCKED_STEPS_IN_FLIGHT)
 
         async def remove(batch: list[str]) -> int:
             devices = tuple(compress(batch, contains_each(hashes, hash_devices(batch))))

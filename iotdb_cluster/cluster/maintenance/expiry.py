@@ -43,6 +43,8 @@ logger = logging.getLogger(__name__)
 EXPIRY_MS = 5_000  # interval between rounds
 PROPOSAL_MS = 5_000
 UNFLUSHED_MS_MIN = 20_000  # minimum wait before a shard is flushed because its rows have expired
+# Shards outlive a TTL that covers only some devices. Fruitless searches visit this many per round on average.
+PATH_SHARDS_PER_ROUND = 50
 ENTRIES_MAX = 100  # entries proposed per group and round
 READ_TTL_MS = SETTLE_MS / 2  # longest time from reading the TTLs to proposing entries based on them, ...
 READ_TTL_ROUND_TRIPS = 2  # ... plus this many of a majority's round trips; `MetaAccess.settle` allows for more
@@ -68,6 +70,7 @@ class PathExpiry:
     _rules: TtlRules = field(init=False)
     _patterns: Mapping[int, str] = field(init=False)
     _extents: dict[str, dict[int, _Extent]] = field(default_factory=dict)  # by file path and TTL; current files only
+    pause_ms: range = range(0)  # the erasure times at which no search is due; a clock step leaves it
 
     def __post_init__(self) -> None:
         self._rules = TtlRules.load(self.policy.rules.items())
@@ -241,9 +244,14 @@ class Expiry:
             return
         previous, current = self._by_path[group.id], {}
         for database_id, policy in policies.items():
+            path_expiry = previous.get(database_id)
+            if path_expiry is not None and path_expiry.policy == policy:
+                if clock_ms in path_expiry.pause_ms:
+                    current[database_id] = path_expiry
+                    continue
+                path_expiry.pause_ms = range(0)
             if not group.leads or not (shards := self._expiring_shards(group, database_id, clock_ms, policy.shortest)):
                 continue
-            path_expiry = previous.get(database_id)
             if path_expiry is None or path_expiry.policy != policy:
                 path_expiry = await self._node.world.workers.run(PathExpiry, policy)
             current[database_id] = path_expiry
@@ -270,15 +278,20 @@ class Expiry:
         self, group: RaftGroup, database_id: int, policy: TtlPolicy, clock_ms: int, unsent: UnsentRows
     ) -> Iterator[Expire | ExpirePaths]:
         store = self._node.machines[group.id].data.store
-        shards = self._expiring_shards(group, database_id, clock_ms, policy.shortest)
         valid_from = partial(self._node.valid_from, clock_ms)
         capped = Memo[int, int](lambda ttl: unsent.cap(database_id, valid_from(ttl)))
         longest = policy.longest
-        if longest is not None and any(store.is_expiry_worthwhile(shard, capped[longest]) for shard in shards):
-            yield Expire(capped[longest], unsent.spared(database_id, valid_from(longest)))
+        if longest is not None:
+            shards = self._expiring_shards(group, database_id, clock_ms, longest)
+            if any(store.is_expiry_worthwhile(shard, capped[longest]) for shard in shards):
+                yield Expire(capped[longest], unsent.spared(database_id, valid_from(longest)))
         path_expiry = self._by_path[group.id].get(database_id)
-        if path_expiry is not None and path_expiry.policy == policy:
-            for ttl, entry in path_expiry.due_entries(store, shards, capped.__getitem__).items():
+        if path_expiry is not None and path_expiry.policy == policy and not path_expiry.pause_ms:
+            shards = self._expiring_shards(group, database_id, clock_ms, policy.shortest)
+            due = path_expiry.due_entries(store, shards, capped.__getitem__)
+            if not due:
+                path_expiry.pause_ms = range(clock_ms, clock_ms + EXPIRY_MS * len(shards) // PATH_SHARDS_PER_ROUND)
+            for ttl, entry in due.items():
                 yield replace(entry, spared=unsent.spared(database_id, valid_from(ttl)))
 
     def _unsent_rows(self, group: RaftGroup, clock_ms: int) -> UnsentRows:
