@@ -76,8 +76,8 @@ def flush(store: Store) -> None:
 def compact(store: Store) -> float:
     """Merge each shard's files into one, as FULL MERGE does. Return the CPU time in seconds."""
     began = time.process_time()
-    store.request_merge(MergeRequest.FULL)
-    while (job := store.pick_compaction()) is not None:
+    store.compaction.request_merge(MergeRequest.FULL)
+    while (job := store.compaction.pick()) is not None:
         job.run()
         job.finish()
         store.collect_garbage()

@@ -291,7 +291,7 @@ class Outages:
         name = self._random.choice(list(filter(self.cluster.simulation.is_running, NAMES)))
         self.cluster.flush([name])
         for data in self.cluster.replicas(name).values():
-            data.store.request_merge(MergeRequest.FULL)
+            data.store.compaction.request_merge(MergeRequest.FULL)
 
     # --- accidents of the stopped victim ------------------------------------------------------------------------------
 

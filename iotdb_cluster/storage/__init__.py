@@ -9,7 +9,7 @@ snapshot of a shard: `ShardReader` reads one device. A `ShardRead` selects many 
 Each subpackage imports only those before it: `codecs`, `disk`, `rows`, `statistics`, `chunk`, `memory`, `shared`,
 `shards`, `read`, `latest`, `maintenance`.
 
-Call `write`, `delete`, `expire`, `open_shard`, `drop_shard`, `seal`, `reader`, `pick_compaction` and a job's `finish`
+Call `write`, `delete`, `expire`, `open_shard`, `drop_shard`, `seal`, `reader`, `compaction.pick` and a job's `finish`
 on the event loop. A job's `run` and all methods of a reader may be called on any thread.
 
 Methods raise `SystemFault` if the disk fails, its subclass `CorruptData` if stored bytes are corrupt, and

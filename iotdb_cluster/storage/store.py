@@ -7,8 +7,8 @@ import posixpath
 import re
 import threading
 from bisect import bisect_left, insort
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from itertools import filterfalse, groupby, islice
+from collections.abc import Container, Iterable, Mapping, Sequence
+from itertools import filterfalse
 from typing import Self
 
 from iotdb_cluster.common.blocks import Block
@@ -16,8 +16,6 @@ from iotdb_cluster.common.errors import CorruptData, SystemFault, check
 from iotdb_cluster.common.limits import (
     INT64_MAX,
     INT64_MIN,
-    SHARED_COMPACTED_MAX,
-    SHARED_FLUSH_BYTES,
     SHARED_MEMTABLE_BYTES,
 )
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
@@ -36,29 +34,20 @@ from iotdb_cluster.storage.disk.filenames import (
 )
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState, manifest_bytes
 from iotdb_cluster.storage.maintenance.compaction_policy import (
-    CompactionInput,
-    Conditions,
-    choose_files,
     expired_up_to,
     is_expiry_worthwhile,
-    is_small,
 )
-from iotdb_cluster.storage.maintenance.conversion import choose_conversion
-from iotdb_cluster.storage.maintenance.file_runs import total_bytes
 from iotdb_cluster.storage.maintenance.jobs import CompactionJob, FlushJob
+from iotdb_cluster.storage.maintenance.scheduler import CompactionScheduler, sharing_key
 from iotdb_cluster.storage.maintenance.shared_jobs import (
-    AnyCompactionJob,
     AnyFlushJob,
-    SharedCompactionJob,
     sparse_flush_jobs,
 )
 from iotdb_cluster.storage.maintenance.spill_job import SpillJob
-from iotdb_cluster.storage.maintenance.survey import SURVEY_SHARDS_MAX, CompactionSurvey, SurveyTarget, unsurveyed_files
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.flushed_shard import FlushedShard
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.row_keys import RowKeys
-from iotdb_cluster.storage.shards.backlog import CompactionBacklog
 from iotdb_cluster.storage.shards.copies import PinnedShard, RepairedShard
 from iotdb_cluster.storage.shards.fingerprint import ShardFingerprint
 from iotdb_cluster.storage.shards.latest_cache import LatestCache
@@ -74,18 +63,10 @@ from iotdb_cluster.storage.types import (
     NO_POSITION,
     ExpectedShard,
     FileInfo,
-    MergeRequest,
     Position,
     ShardId,
     StoreOptions,
 )
-
-VISITED_SHARDS_MAX = 256  # shards that one search for compaction work examines, on the event loop
-
-
-def _sharing_key(shard_id: ShardId) -> tuple[int, int]:
-    """Return a shard's (database id, bucket). Only shards with equal pairs, so disjoint times, may share a file."""
-    return shard_id.database_id, key_bucket(shard_id.shard_key)
 
 
 class Store:
@@ -124,12 +105,10 @@ class Store:
         self._mark_lock = threading.Lock()
         self._marked: set[int] = set()  # instance ids of the shards that are durably marked as corrupt
         self._repairing: dict[ShardId, Shard] = {}  # corrupt shards for which a copy is being fetched
-        self.is_search_incomplete = False  # the last `pick_compaction` left databases for the next call
         self.repairs_finished = 0  # since the store was opened
         self._by_partition: dict[int, list[tuple[int, ShardId]]] = {}  # by database: sorted (time partition, shard)
         self._read_and_written: dict[ShardId, None] = {}  # an ordered set
-        self._backlog = CompactionBacklog()
-        self._postponed_under: tuple[float, ...] = ()  # the settings under which compactions were postponed
+        self.compaction = CompactionScheduler(self, self._shards)
         self._retired: set[int] = set()  # id() of flushed memtables that readers still pin
 
     @classmethod
@@ -204,6 +183,21 @@ class Store:
         """Return the sorted ids of all open shards, including corrupt ones."""
         return sorted(self._shards)
 
+    def shards_of(self, database_id: int) -> list[ShardId]:
+        """Return the ids of a database's open shards, by ascending time partition."""
+        return [shard_id for _, shard_id in self._by_partition.get(database_id, ())]
+
+    def unflushed_shards(self) -> list[ShardId]:
+        """Return the ids of the shards for which `oldest_unflushed` may not be None. May be called from any thread."""
+        return [shard.id for shard in self._unflushed()]
+
+    def _unflushed(self) -> list[Shard]:
+        return [
+            shard
+            for shard in list(self._shards.values())
+            if shard.active.low or shard.sealed or (shard.manifest is None and shard.adopted_index is not None)
+        ]
+
     def shards_up_to(self, database_id: int, partition: int) -> list[ShardId]:
         """Return the ids of a database's open shards in this time partition and in earlier ones."""
         shards = self._by_partition.get(database_id, [])
@@ -216,7 +210,7 @@ class Store:
                 self._by_partition.setdefault(shard.id.database_id, []), (key_partition(shard.id.shard_key), shard.id)
             )
         self._shards[shard.id] = shard
-        shard.backlog = self._backlog
+        shard.backlog = self.compaction.backlog
         shard.report_outdated()
         shard.mark_changed()
 
@@ -226,9 +220,7 @@ class Store:
         del shards[bisect_left(shards, (key_partition(shard_id.shard_key), shard_id))]
         if not shards:
             del self._by_partition[shard_id.database_id]
-        self._backlog.remove(shard_id)
-        self._backlog.unsurveyed.pop(shard_id, None)
-        self._backlog.outdated.set_bytes(shard_id, 0)
+        self.compaction.backlog.drop(shard_id)
 
     def _shard(self, shard_id: ShardId) -> Shard:
         shard = self._shards.get(shard_id)
@@ -670,7 +662,10 @@ class Store:
         shard = self._shard(shard_id)
         if shard.log_generation < shard.generation:  # the log has not reached the shard that is stored
             return NO_POSITION
-        return max(shard.flushed, shard.required, *[memtable.high for memtable in shard.memtables()])
+        position = max(shard.flushed, shard.required, shard.active.high)
+        for sealed in shard.sealed:
+            position = max(position, sealed.memtable.high)
+        return position
 
     def position(self, shard_id: ShardId) -> Position:
         """Return the position of a shard's latest write."""
@@ -690,7 +685,7 @@ class Store:
 
     def sealed_count(self) -> int:
         """Return the number of sealed memtables that are being flushed or waiting for a flush."""
-        return sum(len(shard.sealed) for shard in self._shards.values())
+        return sum(len(shard.sealed) for shard in self._unflushed())
 
     def shard_memory(self, shard_id: ShardId) -> int:
         return sum(memtable.bytes for memtable in self._shard(shard_id).memtables())
@@ -704,10 +699,10 @@ class Store:
         return [(shard.id, file.info) for shard in list(self._shards.values()) for file in list(shard.files)]
 
     def memtable_sizes(self) -> list[tuple[ShardId, int]]:
-        """Return the size in bytes of every memtable. May be called from any thread."""
+        """Return the size in bytes of the memtables that are in use. May be called from any thread."""
         return [
             (shard.id, memtable.bytes)
-            for shard in list(self._shards.values())
+            for shard in self._unflushed()
             for memtable in (*(sealed.memtable for sealed in list(shard.sealed)), shard.active)
         ]
 
@@ -747,7 +742,7 @@ class Store:
                 if sealed.has_job:
                     continue
                 if self._may_share(shard, sealed):
-                    sparse.setdefault(_sharing_key(shard_id), []).append((shard, sealed))
+                    sparse.setdefault(sharing_key(shard_id), []).append((shard, sealed))
                 else:
                     jobs.append(FlushJob(self, shard, sealed))
         return [*jobs, *sparse_flush_jobs(self, list(sparse.values()), self.shared_shards_min)]
@@ -908,167 +903,22 @@ class Store:
 
     # --- compaction ---------------------------------------------------------------------------------------------------
 
-    def survey(self) -> CompactionSurvey | None:
-        """Return a job that estimates deleted data and checks file versions for compaction, or None if none is due."""
-        unsurveyed = self._backlog.unsurveyed
-        targets: list[SurveyTarget] = []
-        for shard_id in list(islice(unsurveyed, SURVEY_SHARDS_MAX)):
-            shard = self._shards[shard_id]
-            del unsurveyed[shard_id]
-            is_changed = not shard.is_compacted or len(shard.outdated) < len(shard.files)
-            if is_changed and (files := unsurveyed_files(shard)):
-                unsurveyed[shard_id] = None  # until a survey has succeeded
-                if not (shard.compacting or shard_id in self.corrupt):
-                    targets.append(SurveyTarget(shard, self._open_reader(shard, files, ())))
-        return CompactionSurvey(targets) if targets else None
-
-    def abandon(self, is_dropped: Callable[[int], bool]) -> None:
-        """Let compaction delete the files of databases whose drop is committed but not yet applied by this replica."""
-        for shard in self._shards.values():
-            if not shard.abandoned and is_dropped(shard.id.database_id):
-                shard.abandoned = True
-                shard.mark_changed()
-
     @property
-    def _writes_latest_version(self) -> bool:
+    def writes_latest_version(self) -> bool:
         return self.file_version == VERSIONS[-1]
 
     @property
     def first_open_partition(self) -> float:
         """Earlier time partitions get their final form. None does while that would have to be converted later."""
-        return self.current_partition if self._writes_latest_version else -math.inf
+        return self.current_partition if self.writes_latest_version else -math.inf
 
-    @property
-    def outdated_bytes(self) -> int:
-        """The size of the surveyed files that await conversion to the latest version."""
-        return self._backlog.outdated.bytes if self._writes_latest_version else 0
+    def may_compact(self, shard: Shard) -> bool:
+        is_paused = shard.id in self.compaction_paused or shard.id in self.kept_for_snapshot
+        return not (is_paused or shard.id in self.corrupt or shard.compacting)
 
-    def newest_outdated_partition(self) -> float:
-        """Return the latest time partition that awaits conversion, or minus infinity."""
-        return next((key_partition(shard.shard_key) for shard in self._backlog.outdated.newest_first()), -math.inf)
-
-    def pick_conversion(self, room_bytes: float = math.inf) -> AnyCompactionJob | None:
-        """Return a job that converts the newest outdated files which fit into `room_bytes` of disk, or None."""
-        outdated = self._backlog.outdated
-        if not self.outdated_bytes or room_bytes <= 0:
-            return None
-        for key in dict.fromkeys(map(_sharing_key, islice(outdated.newest_first(), VISITED_SHARDS_MAX))):
-            shards = (
-                self._shards[shard_id]
-                for _, shard_id in reversed(self._by_partition[key[0]])
-                if shard_id in outdated and _sharing_key(shard_id) == key and self._may_compact(shard_id)
-            )
-            if inputs := choose_conversion(shards, self.options.compaction_bytes_max, room_bytes):
-                return (
-                    self._shared_job(inputs) if self._is_worth_sharing(inputs) else self._single_shard_job(*inputs[0])
-                )
-        return None
-
-    def _may_compact(self, shard_id: ShardId) -> bool:
-        is_paused = shard_id in self.compaction_paused or shard_id in self.kept_for_snapshot
-        return not (is_paused or shard_id in self.corrupt or self._shards[shard_id].compacting)
-
-    def next_compaction_ms(self, now_ms: float) -> float:
-        """Return the next time at which a wait for compaction ends, or infinity."""
-        return self._backlog.next_due_ms(now_ms)
-
-    def pick_compaction(self, now_ms: float = 0.0, room_bytes: float = math.inf) -> AnyCompactionJob | None:
-        """Return the next compaction job, or None. Run it on a worker, then call `finish` on the event loop.
-
-        `now_ms` comes from any monotonic clock. Databases, and the shards of each, are served round-robin. Work on
-        shared files is combined across the shards of a database. A search ends with the database in which it reaches
-        `VISITED_SHARDS_MAX`; see `is_search_incomplete`. Merges that can wait use at most `room_bytes` of disk space.
-        """
-        for shard in map(self._shards.get, self.shared.take_stranded()):
-            if shard is not None:
-                shard.mark_changed()
-        conditions = Conditions(
-            self.options, now_ms, room_bytes, self.first_open_partition, self._writes_latest_version
-        )
-        settings = self.shared_shards_min, self.current_partition, self.file_version
-        if self._postponed_under != settings:
-            self._postponed_under = settings
-            self._backlog.make_all_due()
-        visited = 0
-        self.is_search_incomplete = False
-        for database_id in self._backlog.due_databases(now_ms):
-            if visited >= VISITED_SHARDS_MAX:
-                self.is_search_incomplete = True
-                break
-            shard_ids = self._backlog.shards_of(database_id)
-            visited += len(shard_ids)
-            if (job := self._database_compaction(shard_ids, conditions)) is not None:
-                return job
-        return None
-
-    def _database_compaction(self, shard_ids: Sequence[ShardId], conditions: Conditions) -> AnyCompactionJob | None:
-        """Return a job for some of a database's changed shards, or postpone the database until there can be one."""
-        due_ms = math.inf
-        for _, bucket in groupby(shard_ids, _sharing_key):
-            shared_inputs: list[tuple[Shard, CompactionInput]] = []
-            spare_bytes = min(self.options.compaction_bytes_max, max(conditions.room_bytes, SHARED_FLUSH_BYTES))
-            fallback: tuple[Shard, CompactionInput] | None = None  # the first shard that can be compacted by itself
-            for shard in map(self._shards.__getitem__, bucket):
-                if not self._may_compact(shard.id):
-                    due_ms = -math.inf
-                    continue
-                chosen = choose_files(shard, conditions)
-                if chosen is None:
-                    due_ms = min(due_ms, shard.activity.due_ms)
-                    if shard.is_compacted:
-                        self._backlog.remove(shard.id)
-                    continue
-                if chosen.sparse or all(isinstance(file, FilePart) for file in chosen.files):
-                    spare_bytes -= total_bytes(chosen.files)
-                    if shared_inputs and spare_bytes < 0:
-                        break
-                    shared_inputs.append((shard, chosen))
-                elif fallback is None:
-                    return self._single_shard_job(shard, chosen)
-                if not chosen.sparse:
-                    fallback = fallback or (shard, chosen)
-                if len(shared_inputs) == SHARED_COMPACTED_MAX:
-                    break
-            if self._is_worth_sharing(shared_inputs):
-                return self._shared_job(shared_inputs)
-            if fallback is not None:
-                return self._single_shard_job(*fallback)
-        self._backlog.postpone(shard_ids[0].database_id, due_ms)
-        return None
-
-    def _is_worth_sharing(self, inputs: Sequence[tuple[Shard, CompactionInput]]) -> bool:
-        """Return whether compacting shards into a shared file saves files, or saves a small shard a directory."""
-        if not self.shared_shards_min:
-            return False
-        if len(inputs) == 1 and inputs[0][1].sparse and inputs[0][0].manifest is None:
-            return False  # the result would be sparse again
-        return len(inputs) >= self.shared_shards_min or any(
-            shard.manifest is None and not chosen.sparse and is_small(shard) for shard, chosen in inputs
-        )
-
-    def _shared_job(self, inputs: Sequence[tuple[Shard, CompactionInput]]) -> SharedCompactionJob:
-        self._backlog.record_served(inputs[-1][0].id)
-        ordered = sorted(inputs, key=lambda item: item[0].id)
-        return SharedCompactionJob(self, [(*item, self._take_input(*item)) for item in ordered])
-
-    def _single_shard_job(self, shard: Shard, chosen: CompactionInput) -> CompactionJob:
-        self._backlog.record_served(shard.id)
-        return CompactionJob(self, shard, chosen.files, self._take_input(shard, chosen), interim=chosen.interim)
-
-    def _take_input(self, shard: Shard, chosen: CompactionInput) -> ShardReader | None:
-        """Record that a job takes these files, and return the reader that pins them, unless they have expired."""
-        shard.activity.consolidations += chosen.consolidates
-        return None if chosen.expired else self._open_reader(shard, chosen.files, ())
-
-    def request_merge(self, request: MergeRequest) -> None:
-        """Request a MERGE or FULL MERGE of all shards. `pick_compaction` then returns the necessary jobs."""
-        for shard in self._shards.values():
-            shard.merge = max(shard.merge, request)
-            shard.mark_changed()
-
-    def pending_merges(self) -> list[ShardId]:
-        """Return the sorted ids of the shards with an unfinished MERGE request."""
-        return [shard_id for shard_id in self.shards() if self._shards[shard_id].merge and shard_id not in self.corrupt]
+    def pin_for_job(self, shard: Shard, files: Sequence[ShardFile]) -> ShardReader:
+        """Return a reader of some of a shard's files, without its memtables."""
+        return self._open_reader(shard, files, ())
 
     def is_expiry_worthwhile(self, shard_id: ShardId, before: int) -> bool:
         """Return whether expiring the points before a timestamp would let compaction rewrite or drop another file."""

@@ -205,8 +205,8 @@ def group_subject(seed: int, compacted: bool) -> Subject:
     if compacted:
         from iotdb_cluster.storage import MergeRequest
 
-        group.store.request_merge(MergeRequest.FULL)
-        while (job := group.store.pick_compaction()) is not None:
+        group.store.compaction.request_merge(MergeRequest.FULL)
+        while (job := group.store.compaction.pick()) is not None:
             job.run()
             job.finish()
         group.store.collect_garbage()

@@ -13,8 +13,9 @@ import pytest
 
 from iotdb_cluster.common.cache import clear_caches
 from iotdb_cluster.simulation.thresholds import preset, use_thresholds
-from iotdb_cluster.storage import Store, describe_chunk_file
+from iotdb_cluster.storage import describe_chunk_file
 from iotdb_cluster.storage.chunk.pages import PageReader
+from iotdb_cluster.storage.maintenance.scheduler import CompactionScheduler
 from tests.query.test_statistics import SHARD_TICKS, TICK, History, queries
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -64,7 +65,7 @@ def test_a_query_reports_every_page_that_it_reads_from_a_file(old_share: float) 
         }
 
     total: Counter[str | None] = Counter()
-    with loaded_history(3, old_share) as history, patch.object(Store, "pick_compaction", return_value=None):
+    with loaded_history(3, old_share) as history, patch.object(CompactionScheduler, "pick", return_value=None):
         history.disturb()
         for session, text in [*queries(history), *cursor_queries(history)]:
             clear_caches()

@@ -385,7 +385,7 @@ def flush(store: Store, shards: Sequence[ShardId] | None = None) -> None:
 
 
 def compact(store: Store) -> bool:
-    job = store.pick_compaction()
+    job = store.compaction.pick()
     if job is None:
         return False
     job.run()

@@ -73,10 +73,10 @@ class Replica:
         """Run the compactions that are due now, and those that are due after a time."""
         for step_ms in (0, duration_ms):
             self.now_ms += step_ms
-            if (survey := self.store.survey()) is not None:
+            if (survey := self.store.compaction.survey()) is not None:
                 survey.run()
                 assert not survey.finish()
-            while self.run(self.store.pick_compaction(self.now_ms, room_bytes)):
+            while self.run(self.store.compaction.pick(self.now_ms, room_bytes)):
                 pass
 
     def sizes(self, partition: int) -> list[int]:
@@ -229,19 +229,19 @@ def test_old_files_are_converted_newest_first_in_one_pass_once_the_version_allow
     for partition, count in ((2, 3), (CURRENT_PARTITION, 2), (1, 1)):
         replica.add_files(partition, count)
     replica.wait(24 * HOUR_MS)
-    assert store.pick_conversion() is None
-    assert store.outdated_bytes == 0
+    assert store.compaction.pick_conversion() is None
+    assert store.compaction.outdated_bytes == 0
     store.file_version = layout.SUMMARIES_VERSION
     replica.wait(24 * HOUR_MS)
     assert not replica.jobs
-    assert store.outdated_bytes == sum(info.bytes for _, info in store.all_files())
-    assert store.pick_conversion(room_bytes=1_000) is None
+    assert store.compaction.outdated_bytes == sum(info.bytes for _, info in store.all_files())
+    assert store.compaction.pick_conversion(room_bytes=1_000) is None
     replica.write(CURRENT_PARTITION)
-    while replica.run(store.pick_conversion()):
+    while replica.run(store.compaction.pick_conversion()):
         replica.wait(0)
     assert [job.shard.shard_key for job in replica.jobs] == [CURRENT_PARTITION, 2, 1]
     assert replica.versions() == [layout.SUMMARIES_VERSION] * 3
-    assert store.outdated_bytes == 0
+    assert store.compaction.outdated_bytes == 0
     replica.check_values()
 
 
@@ -258,7 +258,7 @@ def test_shared_files_are_converted_into_a_shared_file_without_dropped_shards() 
     replica.wait(0)
     replica.store.drop_shard(ShardId(1, 9))
     del replica.values[9]
-    assert replica.run(replica.store.pick_conversion())
+    assert replica.run(replica.store.compaction.pick_conversion())
     assert replica.versions() == [layout.SUMMARIES_VERSION]
-    assert replica.store.outdated_bytes == 0
+    assert replica.store.compaction.outdated_bytes == 0
     replica.check_values()

@@ -358,14 +358,14 @@ def test_deleted_space_is_reclaimed_once_the_shard_is_idle() -> None:
     store_model.flush(store)
     before = sum(info.bytes for info in store.files_of(SHARD))
     store.delete(SHARD, 1, 2, r".*", 100, MAX)
-    assert store.pick_compaction(0.0) is None
+    assert store.compaction.pick(0.0) is None
     store_model.flush(store)
-    assert store.pick_compaction(1_000.0) is None
-    assert store.pick_compaction(50_000.0) is None  # the idle period began at the previous call
+    assert store.compaction.pick(1_000.0) is None
+    assert store.compaction.pick(50_000.0) is None  # the idle period began at the previous call
     store.delete(SHARD, 1, 3, r".*", 0, 5)
     store_model.flush(store)
-    assert store.pick_compaction(62_000.0) is None
-    job = store.pick_compaction(62_000.0 + 61_000.0)
+    assert store.compaction.pick(62_000.0) is None
+    job = store.compaction.pick(62_000.0 + 61_000.0)
     assert job is not None
     job.run()
     job.finish()
@@ -373,7 +373,7 @@ def test_deleted_space_is_reclaimed_once_the_shard_is_idle() -> None:
     assert store.tombstones_of(SHARD) == []
     assert sum(info.bytes for info in store.files_of(SHARD)) < before / 10
     assert points(store, SHARD, "a", DOUBLE)[0].tolist() == list(range(6, 100))
-    assert store.pick_compaction(1e9) is None
+    assert store.compaction.pick(1e9) is None
 
 
 def test_fully_expired_files_are_removed_without_being_read() -> None:
@@ -391,7 +391,7 @@ def test_fully_expired_files_are_removed_without_being_read() -> None:
     assert not store.is_expiry_worthwhile(SHARD, 120)
     store_model.flush(store)
     reads = disk.reads
-    job = store.pick_compaction()
+    job = store.compaction.pick()
     assert job is not None
     job.run()
     job.finish()
@@ -414,7 +414,7 @@ def test_compaction_serves_databases_in_round_robin_order() -> None:
             store.write(shard, 1, index, [tablet(range(index))])
             store_model.flush(store)
     served = []
-    while (job := store.pick_compaction()) is not None:
+    while (job := store.compaction.pick()) is not None:
         served.append(job.shard)
         job.run()
         job.finish()
@@ -430,15 +430,15 @@ def test_abandoned_compaction_leaves_the_shard_unchanged() -> None:
             store.write(SHARD, 1, index, [tablet(range(index * 50, index * 50 + 90), index)])
             store_model.flush(store)
         digest, files = store.digest(SHARD), store.files_of(SHARD)
-        job = store.pick_compaction()
+        job = store.compaction.pick()
         assert job is not None
         assert not job.step(1)
-        assert store.pick_compaction() is None  # never two on the same files
+        assert store.compaction.pick() is None  # never two on the same files
         job.finish()
         assert (store.digest(SHARD), store.files_of(SHARD)) == (digest, files)
         store.collect_garbage()
         assert sorted(disk.list("/s/1.0.1")) == ["000001.chunk", "000002.chunk", "manifest"]
-        job = store.pick_compaction()
+        job = store.compaction.pick()
         assert job is not None
         steps = 1
         while not job.step(1):
@@ -466,22 +466,22 @@ def test_compaction_examines_only_changed_shards(monkeypatch: pytest.MonkeyPatch
         examined.append(shard.id)
         return choose_files(shard, *others)
 
-    monkeypatch.setattr("iotdb_cluster.storage.store.choose_files", recording)
+    monkeypatch.setattr("iotdb_cluster.storage.maintenance.scheduler.choose_files", recording)
     store = Store.open(SimulatedDisk(random.Random(1)), "/s")
     for shard in (SHARD, OTHER_SHARD):
         store.open_shard(shard, (1, 0))
         store.write(shard, 1, 1, [tablet(range(200_000))])
     store_model.flush(store)
-    assert store.pick_compaction(0.0) is None
+    assert store.compaction.pick(0.0) is None
     examined.clear()
-    assert store.pick_compaction(1e9) is None
+    assert store.compaction.pick(1e9) is None
     assert not examined
     store.delete(OTHER_SHARD, 1, 2, r".*", 100, MAX)
     store_model.flush(store)
-    assert store.pick_compaction(1e9) is None
+    assert store.compaction.pick(1e9) is None
     assert examined == [OTHER_SHARD]
-    assert store.pick_compaction(2e9) is not None
-    store.request_merge(MergeRequest.FULL)
+    assert store.compaction.pick(2e9) is not None
+    store.compaction.request_merge(MergeRequest.FULL)
     examined.clear()
-    assert store.pick_compaction(2e9) is None  # the other shard is being compacted
+    assert store.compaction.pick(2e9) is None  # the other shard is being compacted
     assert examined == [SHARD]

@@ -64,8 +64,8 @@ def test_flushes_compactions_and_replays_do_not_change_a_fingerprint(seed: int) 
         if rng.random() < 0.3:
             flush(store)
         if rng.random() < 0.2:
-            store.request_merge(MergeRequest.FULL)
-            if (job := store.pick_compaction()) is not None:
+            store.compaction.request_merge(MergeRequest.FULL)
+            if (job := store.compaction.pick()) is not None:
                 job.run()
                 job.finish()
         if rng.random() < 0.2:

@@ -131,10 +131,10 @@ def test_overlapping_files_are_merged_at_once_and_late_if_only_their_ends_overla
         meters.write(first, first + 300 + overlap)
         flush(meters.store)
     meters.check_above(2.0)
-    assert meters.store.pick_compaction(0) is None
-    job = meters.store.pick_compaction(120_000)
+    assert meters.store.compaction.pick(0) is None
+    job = meters.store.compaction.pick(120_000)
     assert (job is None) == is_slight
-    assert (job or meters.store.pick_compaction(7_200_000)).file_count == 3
+    assert (job or meters.store.compaction.pick(7_200_000)).file_count == 3
 
 
 @pytest.mark.parametrize(("first", "last"), [(-300, 300), (0, 1 << 50), (INT64_MIN, INT64_MAX)])

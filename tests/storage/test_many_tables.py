@@ -14,8 +14,7 @@ from iotdb_cluster.common.limits import SHARED_SHARDS_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import ScanCounters, ShardId, ShardRead, Store, scan_devices
-from iotdb_cluster.storage import store as store_module
-from iotdb_cluster.storage.maintenance import shared_jobs
+from iotdb_cluster.storage.maintenance import scheduler, shared_jobs
 from iotdb_cluster.storage.maintenance.compaction_policy import IDLE_MS
 from tests.storage.store_model import flush
 
@@ -53,7 +52,7 @@ def read(store: Store, table: int, counters: ScanCounters | None = None) -> list
 
 
 def compact(store: Store, now_ms: float) -> None:
-    while (job := store.pick_compaction(now_ms)) is not None:
+    while (job := store.compaction.pick(now_ms)) is not None:
         job.run()
         job.finish()
     store.collect_garbage()
@@ -107,7 +106,7 @@ def test_weekly_files_are_merged_and_unchanged_shards_are_not_visited() -> None:
         compact(store, 4 * week * IDLE_MS)
         compact(store, (4 * week + 2) * IDLE_MS)
     assert len({info.path for _, info in store.all_files()}) == 3 * len(TABLES)
-    with patch.object(store_module, "choose_files") as visits:
+    with patch.object(scheduler, "choose_files") as visits:
         compact(store, 100 * IDLE_MS)
     assert not visits.called
     assert read(store, 7) == [(100 * week + offset, 2 + week) for week in range(6) for offset in range(2)]

@@ -387,7 +387,7 @@ def test_disk_errors_during_flush_and_compaction_lose_no_data(seed: int) -> None
             operation = rng.choice(["write", "sync", "open", "rename", "sync_directory"])
             disk.inject(operation, skip=rng.randrange(3))
             job: Any
-            for job in [*store.seal(), *filter(None, [store.pick_compaction()])]:
+            for job in [*store.seal(), *filter(None, [store.compaction.pick()])]:
                 try:
                     job.run()
                 except SystemFault:

@@ -76,7 +76,7 @@ class Fleet:
 
     def merge(self) -> int:
         """Merge all files, and return the number of rows that were encoded."""
-        self.store.request_merge(MergeRequest.FULL)
+        self.store.compaction.request_merge(MergeRequest.FULL)
         encode = StatisticsWriter.add_time_page
         with patch.object(StatisticsWriter, "add_time_page", autospec=True, side_effect=encode) as pages:
             while store_model.compact(self.store):

@@ -233,7 +233,7 @@ def test_strided_and_big_endian_columns_are_stored_correctly() -> None:
     store.open_shard(SHARD, (1, 0))
     store.write(SHARD, 1, 1, [Tablet("root.sg.d", shape_of(("a", "b", "c", "d"), kinds), times, columns)])
     for step in ("flush", "compact"):
-        job = store.seal()[0] if step == "flush" else store.pick_compaction()
+        job = store.seal()[0] if step == "flush" else store.compaction.pick()
         assert job is not None
         job.run()
         job.finish()

@@ -37,7 +37,7 @@ def test_compaction_before_log_replay_does_not_resurrect_deleted_points(shard_co
             store.delete(shard, 1, 3, ".*", *(shard.shard_key * INTERVAL + bound for bound in DELETED))
 
     def merge() -> None:
-        store.request_merge(MergeRequest.FULL)
+        store.compaction.request_merge(MergeRequest.FULL)
         assert store_model.compact(store)
         while store_model.compact(store):
             pass

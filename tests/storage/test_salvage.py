@@ -68,8 +68,8 @@ def corrupt_replicas(rng: random.Random, directory: Path, count: int) -> tuple[l
             if rng.random() < 0.25 or index == STEPS - 1:
                 flush(store)
             if rng.random() < 0.05:
-                store.request_merge(MergeRequest.FULL)
-                if (job := store.pick_compaction()) is not None:
+                store.compaction.request_merge(MergeRequest.FULL)
+                if (job := store.compaction.pick()) is not None:
                     job.run()
                     job.finish()
     return stores, model

@@ -145,7 +145,7 @@ class History:
         """Let a long idle time pass, and run the compactions that wait for it."""
         for _ in range(2):
             self.now_ms += 1e9
-            while (job := self.store.pick_compaction(self.now_ms)) is not None:
+            while (job := self.store.compaction.pick(self.now_ms)) is not None:
                 job.run()
                 job.finish()
                 self.store.collect_garbage()

@@ -97,10 +97,10 @@ class History:
 
     def compact(self, now_ms: float) -> int:
         """Run the jobs that are due; return their number."""
-        if (survey := self.store.survey()) is not None:
+        if (survey := self.store.compaction.survey()) is not None:
             survey.run()
             assert not survey.finish()
-        if (job := self.store.pick_compaction(now_ms) or self.store.pick_conversion()) is None:
+        if (job := self.store.compaction.pick(now_ms) or self.store.compaction.pick_conversion()) is None:
             return 0
         job.run()
         job.finish()
@@ -280,7 +280,7 @@ def test_older_files_gain_statistics_once(history: History, shared_shards_min: i
     assert history.facts()[0]["version"] == 3
     assert [history.compact(now_ms) for now_ms in (2, 1e5, 2e5, 3e5)] == [1, 0, 0, 0]
     assert history.summarized() == [12] * 6
-    assert history.store.survey() is None
+    assert history.store.compaction.survey() is None
 
 
 def test_flipped_bits_in_statistics_mark_the_shard_as_corrupt(history: History) -> None:

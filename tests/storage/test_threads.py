@@ -76,7 +76,7 @@ def test_readers_see_consistent_snapshots_during_writes_and_compactions(tmp_path
             checks.append(job)
         if index % 50 == 0:
             work += [(job, pool.submit(job.run)) for job in store.seal()]
-            chosen = store.pick_compaction()
+            chosen = store.compaction.pick()
             work += [(chosen, pool.submit(chosen.run))] if chosen is not None else []
         for entry in [entry for entry in work if entry[1].done()]:
             work.remove(entry)

@@ -11,6 +11,7 @@ import logging
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.maintenance.query_priority import QueryPriority
@@ -22,6 +23,7 @@ from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_text
+from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.query.requests import MergeInfo
 from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.world import disk_is_full
@@ -80,16 +82,32 @@ class Compaction:
     async def _compact(self, group_id: int, store: Store) -> bool:
         """Run a store's next job, and return whether it may have more work."""
         if self._room_bytes() < 0:  # the node may be unable to accept the log up to the drop entry
-            store.abandon(self._is_dropped)
+            store.compaction.abandon(self._is_dropped)
         settings = self._node.settings
         flushed_until_ms = self._node.world.clock.wall_ms() - settings.memtable_flush_age_ms - LAST_FLUSH_MARGIN_MS
         store.current_partition = flushed_until_ms // settings.partition_interval_ms
-        job = store.pick_compaction(self._node.world.clock.monotonic_ms(), self._room_bytes())
+        job = store.compaction.pick(self._node.world.clock.monotonic_ms(), self._room_bytes())
         if job is not None:
             await self._run_job(store, job)
+        if self._room_bytes() > 0:
+            await self._shorten_manifests(group_id, store)
         if store.has_garbage:  # also after drops, and after the last reader of a replaced file has closed
             await self._checkpoints.collect_garbage(group_id)
-        return job is not None or store.is_search_incomplete
+        return job is not None or store.compaction.is_search_incomplete
+
+    async def _shorten_manifests(self, group_id: int, store: Store) -> None:
+        """Rewrite the manifests of finished shards, whose edits each start would otherwise replay and sync."""
+
+        def rewrite(shard: ShardId, data: DataGroup) -> None:
+            data.store.rewrite_manifest(shard)
+
+        for shard in store.compaction.take_settled():
+            try:
+                await self._checkpoints.run_between_flushes(group_id, partial(rewrite, shard))
+            except SystemFault as error:
+                if not disk_is_full(error):
+                    raise
+                logger.warning("cannot shorten the manifest of shard %s, the disk is full: %s", shard, error)
 
     async def _convert(self) -> bool:
         """Convert the node's newest outdated files, if that is due. Return whether a job ran."""
@@ -97,8 +115,10 @@ class Compaction:
         began_ms = clock.monotonic_ms()
         if began_ms < self._convert_from_ms:
             return False
-        for store in sorted(self._stores(), key=Store.newest_outdated_partition, reverse=True):
-            if (job := store.pick_conversion(self._room_bytes())) is not None:
+        for store in sorted(
+            self._stores(), key=lambda store: store.compaction.newest_outdated_partition(), reverse=True
+        ):
+            if (job := store.compaction.pick_conversion(self._room_bytes())) is not None:
                 await self._run_job(store, job)
                 self._convert_from_ms = began_ms + CONVERSION_PAUSE_FACTOR * (clock.monotonic_ms() - began_ms)
                 return True
@@ -113,13 +133,15 @@ class Compaction:
 
     def _idle_ms(self) -> int:
         now_ms = self._node.world.clock.monotonic_ms()
-        is_waiting = any(store.next_compaction_ms(now_ms) <= now_ms + WAITING_HORIZON_MS for store in self._stores())
+        is_waiting = any(
+            store.compaction.backlog.next_due_ms <= now_ms + WAITING_HORIZON_MS for store in self._stores()
+        )
         return WAITING_MS if is_waiting else IDLE_MS
 
     @property
     def outdated_bytes(self) -> int:
         """The size of the node's chunk files that await conversion to the latest version."""
-        return sum(store.outdated_bytes for store in self._stores())
+        return sum(store.compaction.outdated_bytes for store in self._stores())
 
     def findings(self) -> list[Finding]:
         """Return advice for `iotdb doctor` while files await conversion."""
@@ -138,7 +160,7 @@ class Compaction:
         """Estimate on a worker how much of a store's files is deleted, if a survey is due."""
         clock = self._node.world.clock
         began_ms = clock.monotonic_ms()
-        survey = store.survey() if began_ms >= self._survey_from_ms.get(group_id, began_ms) else None
+        survey = store.compaction.survey() if began_ms >= self._survey_from_ms.get(group_id, began_ms) else None
         if survey is None:
             return
         try:
@@ -161,7 +183,7 @@ class Compaction:
         for group_id, machine in list(self._node.machines.items()):
             if request is MergeRequest.FULL:
                 await self._checkpoints.checkpoint(group_id)
-            machine.data.store.request_merge(request)
+            machine.data.store.compaction.request_merge(request)
 
     async def _run_job(self, store: Store, job: AnyCompactionJob) -> None:
         """Run a compaction job step by step, within the rate limit."""
@@ -215,7 +237,9 @@ class Compaction:
             merges.append(self._merge_info(job.shard, f"{job.file_count}-files", running.since_ms, f"{percent}%"))
         for machine in self._node.machines.values():
             waiting = [
-                shard for shard in machine.data.store.pending_merges() if running is None or shard != running.job.shard
+                shard
+                for shard in machine.data.store.compaction.pending_merges()
+                if running is None or shard != running.job.shard
             ]
             merges += [self._merge_info(shard, "waiting", self._requested_at_ms, "0%") for shard in waiting]
         return sorted(merges, key=lambda info: (info.database, info.task))

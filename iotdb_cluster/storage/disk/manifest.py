@@ -150,6 +150,11 @@ class Manifest:
         self._records.append(_payload(record))
         self.state = state
 
+    @property
+    def has_edits(self) -> bool:
+        """Whether a `rewrite` would make the file quicker to load."""
+        return self._records.has_appended
+
     def verify(self) -> int:
         """Check the file on disk, and return its size. Raises CorruptData or SystemFault."""
         return self._records.verify()

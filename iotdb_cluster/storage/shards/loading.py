@@ -170,7 +170,9 @@ class ShardLoader:
         if manifest is not None:
             listed = {MANIFEST, *(info.name for info in state.files.values() if info.part_of is None)}
             with disk_faults(path):
-                for name in self._files.list(path):
-                    if name not in listed:
-                        self._files.remove(f"{path}/{name}")
+                unlisted = [name for name in self._files.list(path) if name not in listed]
+                if unlisted or state.flushed > required:  # the rename of its manifest may not be durable yet
+                    self._files.sync_directory(path)
+                for name in unlisted:
+                    self._files.remove(f"{path}/{name}")
         return shard

@@ -11,6 +11,8 @@ from iotdb_cluster.cluster.maintenance import cleanup
 from iotdb_cluster.cluster.serving import census
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.node import ClusterNode
+from iotdb_cluster.storage.disk.filenames import MANIFEST
+from iotdb_cluster.storage.maintenance import compaction_policy
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
@@ -96,3 +98,22 @@ def test_search_for_expired_devices_reads_old_shards_only_if_needed(days: int, m
         history.sql(f"DELETE FROM meters WHERE time = {history.times[-1]}")
         history.searched_shards()
         assert history.sql("SHOW DEVICES FROM meters") == [("a",)]
+
+
+@pytest.mark.parametrize("flushes", [2, 8])
+def test_restart_neither_replays_nor_syncs_finished_shards(flushes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(compaction_policy, "TIER_BYTES", 1)  # small shards would move into a shared file
+    with Trial(1, 1, replication=1, partition_interval_ms=DAY_MS, shared_shards_min=0) as trial:
+        tree = SqlSession(trial, tables=False)
+        for time in range(flushes):
+            tree(f"INSERT INTO root.db.d(time, kw) VALUES ({time}, 1), ({DAY_MS + time}, 1)")
+            tree("FLUSH")
+        trial.simulation.run_until(10_000)
+        disk = trial.disk(1)
+        with patch.object(disk, "sync_data", wraps=disk.sync_data) as syncs:
+            trial.restart_all()
+        manifests = {path: size for path, size in disk.files("/data") if path.endswith(MANIFEST)}
+        assert len(manifests) == 2
+        assert max(manifests.values()) < 300
+        assert manifests.keys().isdisjoint(call.args[1] for call in syncs.call_args_list)
+        assert tree("SELECT count(kw) FROM root.db.d") == [(2 * flushes,)]

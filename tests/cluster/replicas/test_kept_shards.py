@@ -202,9 +202,9 @@ def test_a_repeated_transfer_reads_each_file_once_and_its_shards_are_not_compact
         cluster.simulation.restart(cluster.victim)
         cluster.simulation.run_until(lambda: bool(paths))
         ((store, shard),) = by_day(cluster)
-        store.request_merge(MergeRequest.FULL)
+        store.compaction.request_merge(MergeRequest.FULL)
         assert len(store.files_of(shard)) == 2
-        assert store.pick_compaction() is None
+        assert store.compaction.pick() is None
         cluster.catch_up()
         assert cluster.kept_shards > 1
         assert len(paths) == len(set(paths))

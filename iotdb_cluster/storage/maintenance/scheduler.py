@@ -1,0 +1,250 @@
+"""Decides which shards of a store are compacted next, and creates their jobs. It runs on the event loop."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Protocol
+
+from iotdb_cluster.common.limits import (
+    SHARED_COMPACTED_MAX,
+    SHARED_FLUSH_BYTES,
+)
+from iotdb_cluster.common.shard_keys import key_bucket, key_partition
+from iotdb_cluster.storage.maintenance.compaction_policy import (
+    CompactionInput,
+    Conditions,
+    choose_files,
+    is_small,
+)
+from iotdb_cluster.storage.maintenance.conversion import choose_conversion
+from iotdb_cluster.storage.maintenance.file_runs import total_bytes
+from iotdb_cluster.storage.maintenance.jobs import CompactionJob, JobStore
+from iotdb_cluster.storage.maintenance.shared_jobs import (
+    AnyCompactionJob,
+    SharedCompactionJob,
+)
+from iotdb_cluster.storage.maintenance.survey import SURVEY_SHARDS_MAX, CompactionSurvey, SurveyTarget, unsurveyed_files
+from iotdb_cluster.storage.read.reader import ShardReader
+from iotdb_cluster.storage.shards.backlog import CompactionBacklog
+from iotdb_cluster.storage.shards.shard import Shard
+from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
+from iotdb_cluster.storage.types import (
+    MergeRequest,
+    ShardId,
+)
+
+VISITED_SHARDS_MAX = 256  # shards without work that one search examines
+SETTLED_SHARDS_MAX = 16  # manifests that are rewritten between two jobs
+
+
+def sharing_key(shard_id: ShardId) -> tuple[int, int]:
+    """Return a shard's (database id, bucket). Only shards with equal pairs, so disjoint times, may share a file."""
+    return shard_id.database_id, key_bucket(shard_id.shard_key)
+
+
+class ScheduledStore(JobStore, Protocol):
+    """The part of a `Store` that its scheduler uses."""
+
+    corrupt: dict[ShardId, str]
+    shared_shards_min: int
+    current_partition: float
+
+    @property
+    def writes_latest_version(self) -> bool: ...
+    def shards_of(self, database_id: int) -> list[ShardId]: ...
+    def may_compact(self, shard: Shard) -> bool: ...
+    def pin_for_job(self, shard: Shard, files: Sequence[ShardFile]) -> ShardReader: ...
+
+
+class CompactionScheduler:
+    """The source of a store's compactions, conversions and surveys. `shards` are the store's open shards."""
+
+    def __init__(self, store: ScheduledStore, shards: Mapping[ShardId, Shard]) -> None:
+        self.backlog = CompactionBacklog()
+        self.is_search_incomplete = False  # the last `pick` left shards for the next call
+        self._store = store
+        self._shards = shards
+        self._visits_left = 0  # in the running search
+        self._postponed_under: tuple[float, ...] = ()  # the settings under which shards were postponed
+
+    def survey(self) -> CompactionSurvey | None:
+        """Return a job that estimates deleted data and checks file versions for compaction, or None if none is due."""
+        unsurveyed = self.backlog.unsurveyed
+        targets: list[SurveyTarget] = []
+        for shard_id in list(islice(unsurveyed, SURVEY_SHARDS_MAX)):
+            shard = self._shards[shard_id]
+            del unsurveyed[shard_id]
+            is_changed = not shard.is_compacted or len(shard.outdated) < len(shard.files)
+            if is_changed and (files := unsurveyed_files(shard)):
+                unsurveyed[shard_id] = None  # until a survey has succeeded
+                if not (shard.compacting or shard_id in self._store.corrupt):
+                    targets.append(SurveyTarget(shard, self._store.pin_for_job(shard, files)))
+        return CompactionSurvey(targets) if targets else None
+
+    def abandon(self, is_dropped: Callable[[int], bool]) -> None:
+        """Let compaction delete the files of databases whose drop is committed but not yet applied by this replica."""
+        for shard in self._shards.values():
+            if not shard.abandoned and is_dropped(shard.id.database_id):
+                shard.abandoned = True
+                shard.mark_changed()
+
+    @property
+    def outdated_bytes(self) -> int:
+        """The size of the surveyed files that await conversion to the latest version."""
+        return self.backlog.outdated.bytes if self._store.writes_latest_version else 0
+
+    def newest_outdated_partition(self) -> float:
+        """Return the latest time partition that awaits conversion, or minus infinity."""
+        return next((key_partition(shard.shard_key) for shard in self.backlog.outdated.newest_first()), -math.inf)
+
+    def pick_conversion(self, room_bytes: float = math.inf) -> AnyCompactionJob | None:
+        """Return a job that converts the newest outdated files which fit into `room_bytes` of disk, or None."""
+        outdated = self.backlog.outdated
+        if not self.outdated_bytes or room_bytes <= 0:
+            return None
+        for key in dict.fromkeys(map(sharing_key, islice(outdated.newest_first(), VISITED_SHARDS_MAX))):
+            members = (
+                self._shards[shard]
+                for shard in reversed(self._store.shards_of(key[0]))
+                if shard in outdated and sharing_key(shard) == key
+            )
+            shards = filter(self._store.may_compact, members)
+            if inputs := choose_conversion(shards, self._store.options.compaction_bytes_max, room_bytes):
+                return (
+                    self._shared_job(inputs) if self._is_worth_sharing(inputs) else self._single_shard_job(*inputs[0])
+                )
+        return None
+
+    def pick(self, now_ms: float = 0.0, room_bytes: float = math.inf) -> AnyCompactionJob | None:
+        """Return the next compaction job, or None. Run it on a worker, then call `finish` on the event loop.
+
+        `now_ms` comes from any monotonic clock. Databases, and the shards of each, are served round-robin. Work on
+        shared files is combined across the shards of a database. A search ends after `VISITED_SHARDS_MAX` shards
+        without work; see `is_search_incomplete`. Merges that can wait use at most `room_bytes` of disk space.
+        """
+        for shard in map(self._shards.get, self._store.shared.take_stranded()):
+            if shard is not None:
+                shard.mark_changed()
+        conditions = Conditions(
+            self._store.options, now_ms, room_bytes, self._store.first_open_partition, self._store.writes_latest_version
+        )
+        settings = self._store.shared_shards_min, self._store.current_partition, self._store.file_version
+        if self._postponed_under != settings:
+            self._postponed_under = settings
+            self.backlog.make_all_due()
+        self._visits_left = VISITED_SHARDS_MAX
+        self.is_search_incomplete = True
+        for database_id in self.backlog.due_databases(now_ms):
+            job = self._database_job(database_id, conditions)
+            if job is not None or self._visits_left <= 0:
+                return job
+        self.is_search_incomplete = self.backlog.next_due_ms <= now_ms
+        return None
+
+    def _database_job(self, database_id: int, conditions: Conditions) -> AnyCompactionJob | None:
+        """Return a job for some of a database's ready shards, or end the database's turn."""
+        blocked: list[Shard] = []
+        for shard_ids in self.backlog.ready_buckets(database_id):
+            job = self._bucket_job(self._inputs(shard_ids, conditions, blocked), conditions)
+            if job is not None:
+                return job
+        # Nothing reports the end of a block. Sparse shards that are too few for a file stay ready, until another joins.
+        self.backlog.end_turn(database_id, stays_due=bool(blocked) or self._visits_left <= 0)
+        self._visits_left -= 1
+        return None
+
+    def _inputs(
+        self, shard_ids: Sequence[ShardId], conditions: Conditions, blocked: list[Shard]
+    ) -> Iterator[tuple[Shard, CompactionInput]]:
+        """Yield the shards that have work, with their files. Remove or postpone the others, or add them to `blocked`."""
+        for shard in map(self._shards.__getitem__, shard_ids):
+            if self._visits_left <= 0:
+                return
+            if not self._store.may_compact(shard):
+                blocked.append(shard)
+                continue
+            chosen = choose_files(shard, conditions)
+            if chosen is not None and (self._store.shared_shards_min or not chosen.sparse):
+                yield shard, chosen
+                continue
+            self._visits_left -= 1
+            if shard.is_compacted:
+                self._retire(shard)
+            else:
+                self.backlog.postpone(shard.id, shard.activity.due_ms)
+
+    def _retire(self, shard: Shard) -> None:
+        """Take a shard that needs no compaction off the backlog."""
+        self.backlog.remove(shard.id)
+        is_finished = key_partition(shard.id.shard_key) < self._store.current_partition
+        manifest = shard.manifest
+        if is_finished and manifest is not None and manifest.has_edits:
+            self.backlog.settled[shard.id] = None
+
+    def take_settled(self) -> list[ShardId]:
+        """Return some shards that have their final files, but whose manifests still record every flush and merge."""
+        shard_ids = list(islice(self.backlog.settled, SETTLED_SHARDS_MAX))
+        for shard_id in shard_ids:
+            del self.backlog.settled[shard_id]
+        return shard_ids
+
+    def _bucket_job(
+        self, inputs: Iterable[tuple[Shard, CompactionInput]], conditions: Conditions
+    ) -> AnyCompactionJob | None:
+        """Return a job for the first of these shards of one bucket, or for several that can share a file."""
+        shared_inputs: list[tuple[Shard, CompactionInput]] = []
+        spare_bytes = min(conditions.options.compaction_bytes_max, max(conditions.room_bytes, SHARED_FLUSH_BYTES))
+        fallback: tuple[Shard, CompactionInput] | None = None  # the first shard that can be compacted by itself
+        for shard, chosen in inputs:
+            if chosen.sparse or all(isinstance(file, FilePart) for file in chosen.files):
+                spare_bytes -= total_bytes(chosen.files)
+                if shared_inputs and spare_bytes < 0:
+                    break
+                shared_inputs.append((shard, chosen))
+            elif fallback is None:
+                return self._single_shard_job(shard, chosen)
+            if not chosen.sparse:
+                fallback = fallback or (shard, chosen)
+            if len(shared_inputs) == SHARED_COMPACTED_MAX:
+                break
+        if self._is_worth_sharing(shared_inputs):
+            return self._shared_job(shared_inputs)
+        return None if fallback is None else self._single_shard_job(*fallback)
+
+    def _is_worth_sharing(self, inputs: Sequence[tuple[Shard, CompactionInput]]) -> bool:
+        """Return whether compacting shards into a shared file saves files, or saves a small shard a directory."""
+        if not self._store.shared_shards_min:
+            return False
+        if len(inputs) == 1 and inputs[0][1].sparse and inputs[0][0].manifest is None:
+            return False  # the result would be sparse again
+        return len(inputs) >= self._store.shared_shards_min or any(
+            shard.manifest is None and not chosen.sparse and is_small(shard) for shard, chosen in inputs
+        )
+
+    def _shared_job(self, inputs: Sequence[tuple[Shard, CompactionInput]]) -> SharedCompactionJob:
+        self.backlog.record_served(inputs[-1][0].id)
+        ordered = sorted(inputs, key=lambda item: item[0].id)
+        return SharedCompactionJob(self._store, [(*item, self._take_input(*item)) for item in ordered])
+
+    def _single_shard_job(self, shard: Shard, chosen: CompactionInput) -> CompactionJob:
+        self.backlog.record_served(shard.id)
+        return CompactionJob(self._store, shard, chosen.files, self._take_input(shard, chosen), interim=chosen.interim)
+
+    def _take_input(self, shard: Shard, chosen: CompactionInput) -> ShardReader | None:
+        """Record that a job takes these files, and return the reader that pins them, unless they have expired."""
+        shard.activity.consolidations += chosen.consolidates
+        return None if chosen.expired else self._store.pin_for_job(shard, chosen.files)
+
+    def request_merge(self, request: MergeRequest) -> None:
+        """Request a MERGE or FULL MERGE of all shards. `pick` then returns the necessary jobs."""
+        for shard in self._shards.values():
+            shard.merge = max(shard.merge, request)
+            shard.mark_changed()
+
+    def pending_merges(self) -> list[ShardId]:
+        """Return the sorted ids of the shards with an unfinished MERGE request."""
+        return sorted(
+            shard.id for shard in self._shards.values() if shard.merge and shard.id not in self._store.corrupt
+        )
