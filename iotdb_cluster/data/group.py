@@ -655,12 +655,12 @@ class DataGroup:
         Raises InvariantViolation if a shard still has unflushed points up to the checkpoint's index, unless its files
         are absent.
         """
-        for key in self._state.shards:
-            oldest = self.store.oldest_unflushed(ShardId(*key))
+        for key in filter(self._state.shards.__contains__, self.store.unflushed_shards()):
+            oldest = self.store.oldest_unflushed(key)
             if oldest is None or oldest > checkpoint.index:
                 continue
             check(
-                self.store.is_durably_corrupt(ShardId(*key)),  # repair fetches a copy that goes at least up to here
+                self.store.is_durably_corrupt(key),  # repair fetches a copy that goes at least up to here
                 "group %d: checkpoint at %d, but shard %s still has index %s in memory",
                 self.number,
                 checkpoint.index,

@@ -291,10 +291,10 @@ def _expire(entry: EntryContext, body: entries.Expire) -> None:
         return
     entry.erasures.deletions[entry.database_id] = entry.index
     entry.record(PointsExpired(before))
-    for (database_id, shard_key), shard in sorted(state.shards.items()):
-        slot = state.slots[shard.slot]
-        if database_id == entry.database_id and not slot.fence:  # the next owner of a fenced slot expires it
-            entry.store.expire(ShardId(database_id, shard_key), slot.epoch, entry.index, before)
+    for shard_id in sorted(filter(state.shards.__contains__, entry.store.shards_of(entry.database_id))):
+        slot = state.slots[state.shards[shard_id].slot]
+        if not slot.fence:  # the next owner of a fenced slot expires it
+            entry.store.expire(shard_id, slot.epoch, entry.index, before)
 
 
 @_applies(entries.ExpirePaths)

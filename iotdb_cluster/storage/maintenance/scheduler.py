@@ -158,7 +158,7 @@ class CompactionScheduler:
     def _inputs(
         self, shard_ids: Sequence[ShardId], conditions: Conditions, blocked: list[Shard]
     ) -> Iterator[tuple[Shard, CompactionInput]]:
-        """Yield the shards that have work, with their files. Remove or postpone the others, or add them to `blocked`."""
+        """Yield the shards that have work, with their files. The others are removed, postponed or `blocked`."""
         for shard in map(self._shards.__getitem__, shard_ids):
             if self._visits_left <= 0:
                 return

@@ -1,5 +1,7 @@
 """Background work and reports cost about the same with four times the history. Calls and disk accesses are counted."""
 
+from __future__ import annotations
+
 import cProfile
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
@@ -48,7 +50,7 @@ class History(Trial):
     def node(self) -> ClusterNode:
         return self.nodes[1]
 
-    def cost(self, work: "Callable[[History], object]") -> Cost:
+    def cost(self, work: Callable[[History], object]) -> Cost:
         reads = self.disk(1).reads
         with cProfile.Profile() as profile:
             work(self)

@@ -27,6 +27,7 @@ from iotdb_cluster.storage import MergeRequest, ShardId, Store
 from iotdb_cluster.storage.chunk.layout import HEADER
 from iotdb_cluster.storage.disk.filenames import parse_shard_name
 from iotdb_cluster.storage.disk.manifest import Manifest, manifest_bytes
+from iotdb_cluster.storage.maintenance.scheduler import CompactionScheduler
 
 pytestmark = pytest.mark.slow
 
@@ -42,7 +43,7 @@ def kept(monkeypatch: pytest.MonkeyPatch) -> set[ShardId]:
         return names
 
     monkeypatch.setattr(snapshots, "find_unchanged", find_unchanged)
-    monkeypatch.setattr(Store, "pick_compaction", lambda *_: None)
+    monkeypatch.setattr(CompactionScheduler, "pick", lambda *_: None)
     return found
 
 
