@@ -13,11 +13,7 @@ from typing import Self
 
 from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CorruptData, SystemFault, check
-from iotdb_cluster.common.limits import (
-    INT64_MAX,
-    INT64_MIN,
-    SHARED_MEMTABLE_BYTES,
-)
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SHARED_MEMTABLE_BYTES
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.runtime.world import FileSystem, read_file
 from iotdb_cluster.storage.chunk.caches import FileCache
@@ -33,16 +29,10 @@ from iotdb_cluster.storage.disk.filenames import (
     shard_name,
 )
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState, manifest_bytes
-from iotdb_cluster.storage.maintenance.compaction_policy import (
-    expired_up_to,
-    is_expiry_worthwhile,
-)
+from iotdb_cluster.storage.maintenance.compaction_policy import expired_up_to, is_expiry_worthwhile
 from iotdb_cluster.storage.maintenance.jobs import CompactionJob, FlushJob
 from iotdb_cluster.storage.maintenance.scheduler import CompactionScheduler, sharing_key
-from iotdb_cluster.storage.maintenance.shared_jobs import (
-    AnyFlushJob,
-    sparse_flush_jobs,
-)
+from iotdb_cluster.storage.maintenance.shared_jobs import AnyFlushJob, sparse_flush_jobs
 from iotdb_cluster.storage.maintenance.spill_job import SpillJob
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.flushed_shard import FlushedShard
@@ -59,14 +49,7 @@ from iotdb_cluster.storage.shards.spill import SpillDirectory
 from iotdb_cluster.storage.shared.files import SharedFiles
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
 from iotdb_cluster.storage.tombstones import ALL_SERIES, Tombstone
-from iotdb_cluster.storage.types import (
-    NO_POSITION,
-    ExpectedShard,
-    FileInfo,
-    Position,
-    ShardId,
-    StoreOptions,
-)
+from iotdb_cluster.storage.types import NO_POSITION, ExpectedShard, FileInfo, Position, ShardId, StoreOptions
 
 
 class Store:

@@ -3,37 +3,25 @@
 from __future__ import annotations
 
 import math
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Protocol
 
-from iotdb_cluster.common.limits import (
-    SHARED_COMPACTED_MAX,
-    SHARED_FLUSH_BYTES,
-)
+from iotdb_cluster.common.errors import InvariantViolation
+from iotdb_cluster.common.limits import SHARED_COMPACTED_MAX, SHARED_FLUSH_BYTES
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
-from iotdb_cluster.storage.maintenance.compaction_policy import (
-    CompactionInput,
-    Conditions,
-    choose_files,
-    is_small,
-)
+from iotdb_cluster.storage.maintenance.compaction_policy import CompactionInput, Conditions, choose_files, is_small
 from iotdb_cluster.storage.maintenance.conversion import choose_conversion
 from iotdb_cluster.storage.maintenance.file_runs import total_bytes
 from iotdb_cluster.storage.maintenance.jobs import CompactionJob, JobStore
-from iotdb_cluster.storage.maintenance.shared_jobs import (
-    AnyCompactionJob,
-    SharedCompactionJob,
-)
+from iotdb_cluster.storage.maintenance.shared_jobs import AnyCompactionJob, SharedCompactionJob
 from iotdb_cluster.storage.maintenance.survey import SURVEY_SHARDS_MAX, CompactionSurvey, SurveyTarget, unsurveyed_files
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.shards.backlog import CompactionBacklog
 from iotdb_cluster.storage.shards.shard import Shard
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
-from iotdb_cluster.storage.types import (
-    MergeRequest,
-    ShardId,
-)
+from iotdb_cluster.storage.types import MergeRequest, ShardId
 
 VISITED_SHARDS_MAX = 256  # shards without work that one search examines
 SETTLED_SHARDS_MAX = 16  # manifests that are rewritten between two jobs
@@ -64,10 +52,17 @@ class CompactionScheduler:
     def __init__(self, store: ScheduledStore, shards: Mapping[ShardId, Shard]) -> None:
         self.backlog = CompactionBacklog()
         self.is_search_incomplete = False  # the last `pick` left shards for the next call
-        self._store = store
+        self._store_ref = weakref.ref(store)  # a cycle would keep the memtables and caches of a closed store
         self._shards = shards
         self._visits_left = 0  # in the running search
         self._postponed_under: tuple[float, ...] = ()  # the settings under which shards were postponed
+
+    @property
+    def _store(self) -> ScheduledStore:
+        store = self._store_ref()
+        if store is None:
+            raise InvariantViolation("a compaction scheduler has outlived its store")
+        return store
 
     def survey(self) -> CompactionSurvey | None:
         """Return a job that estimates deleted data and checks file versions for compaction, or None if none is due."""
