@@ -416,3 +416,34 @@ def test_losing_both_shared_manifests_marks_all_their_shards_corrupt() -> None:
     store = open_store(disk)
     assert not store.shards()
     assert disk.list("/data/store/shared") == []
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_first_own_manifest_is_durable_before_a_start_deletes_the_shared_file(seed: int) -> None:
+    disk = SimulatedDisk(random.Random(seed))
+    history = History(disk, random.Random(seed))
+    first, last = ShardId(0, 0), ShardId(0, 1)
+    for shard in (first, last):
+        history.add(shard, "open")
+        history.add(shard, "write", blocks_of(history.rng, shard))
+    store_model.flush(history.store)
+    expected = {shard: ExpectedShard(flushed=history.store.flushed(shard)) for shard in (first, last)}
+    history.separate(first)
+
+    def rename_and_die(source: str, target: str) -> None:
+        SimulatedDisk.rename(disk, source, target)
+        if target.endswith("/manifest"):
+            raise SystemExit
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(disk, "rename", rename_and_die)
+        with pytest.raises(SystemExit):
+            history.separate(last)
+    disk.process_crash()
+    store = open_store(disk, expected=expected)
+    assert not store.uses_shared_files(last)
+    disk.sync_directory(store.shared.directory)  # as the next flush would
+    disk.power_cut()
+    store = open_store(disk, expected=expected)
+    assert not store.corrupt
+    history.check(store)

@@ -171,7 +171,8 @@ class ShardLoader:
             listed = {MANIFEST, *(info.name for info in state.files.values() if info.part_of is None)}
             with disk_faults(path):
                 unlisted = [name for name in self._files.list(path) if name not in listed]
-                if unlisted or state.flushed > required:  # the rename of its manifest may not be durable yet
+                # The rename of its manifest may not be durable yet, and the state before it may need other files.
+                if unlisted or state.flushed > required or self._shared.has_entry(shard.name):
                     self._files.sync_directory(path)
                 for name in unlisted:
                     self._files.remove(f"{path}/{name}")
