@@ -22,6 +22,7 @@ from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.schema import PathPattern
+from iotdb_cluster.storage.chunk.renaming import DeviceRenamer
 from tests.backup.scenario import WEEK_MS, Fleet
 from tests.support.simulated_backups import wait_for_job
 
@@ -158,16 +159,16 @@ def test_a_resumed_restore_reads_only_the_missing_shards() -> None:
 
 
 def test_a_file_that_changes_in_the_scratch_directory_gets_no_new_checksum() -> None:
-    prepare = installation.FileInstallation._prepare
+    rename = DeviceRenamer.rename
 
-    def flip_first(self: Any, store: Any, reader: Any, placement: Any) -> Any:
-        fleet.disk(1).flip(reader.snapshot.files[0].info.path, 60)
-        return prepare(self, store, reader, placement)
+    def flip_first(renamer: DeviceRenamer, file: Any) -> Any:
+        fleet.disk(1).flip(file.info.path, 60)
+        return rename(renamer, file)
 
     with Fleet() as fleet:
         fleet.write([0], 100)
         back_up_and_drop(fleet)
-        with patch.object(installation.FileInstallation, "_prepare", flip_first):
+        with patch.object(DeviceRenamer, "rename", flip_first):
             assert "checksum" in fleet.failure("restore", database="plant")
         assert inserted(fleet.job("restore", database="plant")) == {}
         fleet.check()
