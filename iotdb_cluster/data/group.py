@@ -241,6 +241,10 @@ class DataGroup:
         """Return the databases whose schema slot this group owns, by id. Read only."""
         return self._state.databases
 
+    def has_logged_cleanup(self, database_id: int) -> bool:
+        """Return whether a cleanup of a database has reached this group, as of the applied entries."""
+        return database_id in self._state.cleanups
+
     def last_cleanup(self, database_id: int) -> int:
         """Return the highest cleanup number of a database that the state or the files of this replica refer to."""
         shards = [shard.cleanup for (database, _), shard in self._state.shards.items() if database == database_id]

@@ -21,6 +21,7 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.digests import PinnedGroup
 from iotdb_cluster.runtime.tasks import gather_all
+from iotdb_cluster.storage import ShardId, Store
 from iotdb_cluster.storage.read.checksum import CHECKSUM_MODULUS, shard_checksum
 from iotdb_cluster.storage.read.point_count import count_points
 
@@ -79,7 +80,11 @@ class StoredChecksums:
     async def _serve_shards(self, request: RestoredShardsRequest, deadline: Deadline) -> list[RestoredShard]:
         group = await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
         data = self._node.machines[group.id].data
-        installed = {key: shard.installed for key, shard in data.shards().items() if key[0] == request.database_id}
+        installed = {
+            key: None if _has_changes(data.store, ShardId(*key)) else shard.installed
+            for key, shard in data.shards().items()
+            if key[0] == request.database_id
+        }
 
         def count() -> list[RestoredShard]:
             return [
@@ -91,6 +96,12 @@ class StoredChecksums:
             return await read_pinned(self._node.world.workers, pinned, count)
         except CorruptData as error:
             raise corrupt_replica_error(self._node.id, group.id, error) from None
+
+
+def _has_changes(store: Store, shard: ShardId) -> bool:
+    """Return whether a shard may have applied a write or a deletion. A count does not reveal an overwritten value."""
+    fingerprint = store.fingerprint(shard)
+    return fingerprint is None or fingerprint.last_change[1] > 0  # files are installed at log index 0
 
 
 def _checksums(pinned: PinnedGroup) -> list[tuple[int, int]]:

@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.replicas import Health, NodeContext
 from iotdb_cluster.cluster.slot_moves import CopyServer, FileFetcher
-from iotdb_cluster.cluster.transport import STAGE_SHARD, StageShard
+from iotdb_cluster.cluster.transport import STAGE_SHARD, Deadline, StageShard
+from iotdb_cluster.cluster.transport.messages import READ_INDEX, GroupRequest
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data.copies import CopiedFile
@@ -86,9 +87,21 @@ class ShardDelivery:
                 now_ms = clock.monotonic_ms()
                 until_ms = min(until_ms, now_ms + max(GRACE_MS, now_ms - began_ms))
                 is_worth_waiting = now_ms < until_ms and not all(map(self._health.penalty_ms, pending))
-                if not is_worth_waiting and self._node.leaders.guess(group.id) not in pending:
+                if not pending or (not is_worth_waiting and await self._leader_of(group) not in pending):
                     return
             await asyncio.wait(pending.values(), timeout=CHECK_MS / 1000, return_when=asyncio.FIRST_COMPLETED)
+
+    async def _leader_of(self, group: GroupRecord) -> int:
+        """Return the node that leads a group. A node without a replica has to ask, because it sees no elections."""
+        node = self._node
+
+        async def confirm(member: int, deadline: Deadline) -> int:
+            await node.calls.call(member, READ_INDEX, GroupRequest(group.id), deadline)
+            return member
+
+        if leader := node.leaders.leader(group.id):
+            return leader
+        return await node.leaders.run(group.id, confirm, node.deadline(CALL_MS), repeatable=True)
 
 
 def is_transient(error: BaseException) -> bool:

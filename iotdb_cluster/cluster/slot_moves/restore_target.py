@@ -90,5 +90,7 @@ def _may_be_installed(data: DataGroup, copy: RestoredCopy) -> bool:
 
     Only the replica's own log decides: one that lags or replays still needs the files after the restore has ended.
     """
+    if data.has_logged_cleanup(copy.database_id):  # it may have closed the shard again since the last sweep
+        return False
     is_open = (copy.database_id, copy.shard_key) in data.shards()
     return not (is_open or data.is_dropped(copy.database_id) or data.logged_epoch(copy.slot) > copy.epoch)

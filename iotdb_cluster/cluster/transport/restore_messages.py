@@ -24,7 +24,7 @@ class RestoredShardsRequest(PeerMessage, frozen=True):
 
 
 class RestoredShard(PeerMessage, frozen=True):
-    """An open shard, the number of its live points, and what a restore has installed in it."""
+    """An open shard, the number of its live points, and what a restore has installed, unless it changed since."""
 
     key: int
     stored_points: int
