@@ -90,9 +90,9 @@ class OutageCluster:
         """The number of shards that the snapshots from the other nodes have omitted."""
         return sum(self.nodes[name].maintenance.sender.kept_shards for name in self.others)
 
-    def until(self, condition: Callable[[], bool]) -> None:
+    def until(self, condition: Callable[[], bool], limit_ms: int = STAGE_MS) -> None:
         """Run until a condition holds, which is too costly to check at every event."""
-        for _ in range(STAGE_MS // POLL_MS):
+        for _ in range(limit_ms // POLL_MS):
             if condition():
                 return
             self.simulation.run_until(POLL_MS)
@@ -169,7 +169,7 @@ class OutageCluster:
         groups = [group for name in self.others for group in self.nodes[name].replicas() if group.id]
         self.until(lambda: all(group.log.first_index() > self._log_ends[group.id] + 1 for group in groups))
 
-    def catch_up(self, meanwhile: Callable[[], None] = lambda: None) -> None:
+    def catch_up(self, meanwhile: Callable[[], None] = lambda: None, limit_ms: int = STAGE_MS) -> None:
         """Start the victim, again after any power cut, until it has applied what the others have now."""
         targets = {group: data.applied for group, data in self.replicas(self.others[0]).items()}
 
@@ -184,7 +184,7 @@ class OutageCluster:
                 for group, machine in machines.items()
             )
 
-        self.until(has_caught_up)
+        self.until(has_caught_up, limit_ms)
         self.disk.cut_at = None
 
     def verify(self) -> None:

@@ -124,18 +124,35 @@ def test_changed_damaged_and_rolled_back_shards_are_fetched_and_the_others_are_k
         cluster.verify()
 
 
-def test_kept_and_fetched_parts_of_shared_files_with_equal_numbers_survive_a_power_cut(kept: set[ShardId]) -> None:
+def test_kept_and_fetched_parts_of_shared_files_with_equal_numbers_survive_a_power_cut(
+    kept: set[ShardId], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("iotdb_cluster.simulation.disk.PERSISTED", ("none",))
     with filled(12, shared_shards_min=2) as cluster:
         assert all(store.uses_shared_files(shard) for store, shard in by_day(cluster))
         cluster.stop_victim()
         cluster.write(WARM, range(6), "a")
         cluster.outrun_log()
-        cluster.catch_up()
+        cluster.catch_up(limit_ms=10_000)
         assert kept_days(cluster, kept) == list(range(6, 12))
         cluster.stop_victim()
         cluster.simulation.restart(cluster.victim)
         cluster.verify()
         assert not any(data.store.repairs_finished for data in cluster.replicas(cluster.victim).values())
+
+
+def test_damage_that_counting_the_points_does_not_touch_is_found(kept: set[ShardId]) -> None:
+    with filled(1) as cluster:
+        write_noise(cluster, 0, 400)  # a small file would be verified when its index is read
+        cluster.flush(NAMES)
+        ((data, shard),) = cluster.shards(cluster.victim, COLD)
+        (info,) = data.store.files_of(shard)
+        cluster.stop_victim()
+        cluster.disk.flip(info.path, info.bytes // 2)
+        cluster.outrun_log()
+        cluster.catch_up()
+        assert shard not in kept
+        cluster.verify()
 
 
 def test_nothing_is_kept_across_an_accepted_loss(kept: set[ShardId]) -> None:
@@ -215,7 +232,7 @@ def test_a_repeated_transfer_reads_each_file_once_and_its_shards_are_not_compact
 @pytest.mark.usefixtures("kept")
 def test_a_node_whose_disk_is_85_percent_full_catches_up_while_writes_continue() -> None:
     with filled(1, log_segment_bytes=128 * KIB, log_bytes_max=512 * KIB, disk_free_min_bytes=64 * KIB) as cluster:
-        for day in range(48):
+        for day in range(64):
             write_noise(cluster, day, 600)
             cluster.flush([cluster.victim])
         cluster.flush(NAMES)
