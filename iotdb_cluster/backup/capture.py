@@ -221,7 +221,7 @@ class Capturer:
         shared = self._shared.share(files, release, verify, idle_ms_max=COPY_IDLE_MS_MAX)
         self._last_copies[request] = shared.copy
         corrections = _merge_corrections(earlier, corrections_of(data))
-        shard_maps = _shard_maps(data) if self._node.meta.state.features.restored_files else {}
+        shard_maps = shard_maps_of(data) if self._node.meta.state.features.restored_files else {}
         return BackedUpGroup(
             copy=shared.copy,
             files=shared.files,
@@ -235,7 +235,7 @@ class Capturer:
         self._open_copies -= 1
 
 
-def _shard_maps(data: DataGroup) -> dict[int, ShardMap]:
+def shard_maps_of(data: DataGroup) -> dict[int, ShardMap]:
     """Return the buckets of the databases whose schemas are in a group, without slots, which a restore chooses anew."""
     return {
         database_id: ShardMap(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import json
 from typing import Any
@@ -17,6 +16,7 @@ from iotdb_cluster.backup.restore.data import DataRestore
 from iotdb_cluster.backup.restore.delivery import ShardDelivery
 from iotdb_cluster.backup.restore.reasons import InsertReason
 from iotdb_cluster.backup.restore.series import schema_checksum
+from iotdb_cluster.cluster.slot_moves import FileFetcher
 from iotdb_cluster.cluster.slot_moves.repair import ShardRepair
 from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.data.shards import ShardMap
@@ -98,14 +98,14 @@ def test_a_tree_database_keeps_its_buckets_and_counts_expired_points_by_device()
 
 @pytest.mark.parametrize("change", ["unknown", "reordered", "shortened"])
 def test_rows_are_inserted_if_the_recorded_buckets_do_not_fit(change: str) -> None:
-    shard_maps = capture._shard_maps
+    shard_maps = capture.shard_maps_of
 
     def changed(data: Any) -> dict[int, ShardMap]:
         ((database_id, real),) = shard_maps(data).items()
         devices = real.first_devices[4:] + real.first_devices[:4] if change == "reordered" else real.first_devices[:4]
         return {} if change == "unknown" else {database_id: ShardMap(devices, real.partitions)}
 
-    with Fleet(**BUCKETS) as fleet, patch.object(capture, "_shard_maps", changed):
+    with Fleet(**BUCKETS) as fleet, patch.object(capture, "shard_maps_of", changed):
         fleet.write([0], 24)
         back_up_and_drop(fleet)
         reason = InsertReason.UNKNOWN_BUCKETS if change == "unknown" else InsertReason.OTHER_BUCKETS
@@ -114,14 +114,14 @@ def test_rows_are_inserted_if_the_recorded_buckets_do_not_fit(change: str) -> No
 
 
 def test_points_of_undeclared_series_are_not_installed() -> None:
-    schema_of = DataRestore._schema_of
+    schema_of = DataRestore.schema_of
 
     async def without_last_device(*arguments: Any) -> Any:
         schema = await schema_of(*arguments)
         schema.remove_devices(schema.all_devices().paths[-1:], with_labels=True)
         return schema
 
-    with Fleet() as fleet, patch.object(DataRestore, "_schema_of", without_last_device):
+    with Fleet() as fleet, patch.object(DataRestore, "schema_of", without_last_device):
         fleet.write([0, 2], 4)
         fleet.write([1], 8)
         back_up_and_drop(fleet)
@@ -216,19 +216,11 @@ def test_files_are_installed_only_with_a_majority_and_the_other_replica_is_repai
 
 @pytest.mark.parametrize("seed", range(4))
 def test_staged_files_survive_a_power_cut_and_leave_with_an_aborted_restore(seed: int) -> None:
-    stage = ShardDelivery._stage
-
-    async def stage_and_wait(*arguments: Any) -> None:
-        await stage(*arguments)
-        await asyncio.Event().wait()
-
-    with Fleet(seed=seed) as fleet, patch.object(ShardDelivery, "_stage", stage_and_wait):
+    with Fleet(seed=seed) as fleet:
         fleet.write([0])
         back_up_and_drop(fleet)
-        fleet.start("restore", database="plant")
-        fleet.until(lambda: any(fleet.replicas()[0].restore_stage.contents().values()))
-        fleet.simulation.run_until(500)
-        fleet.restart_all()
+        with fleet.stalled((FileFetcher, "end"), "restore", database="plant"):  # just before the proposal
+            fleet.restart_all()
         fleet.simulation.run_until(5_000)
         assert len(fleet.staged_files(1)) == 2
         fleet.send_command(1, "abort-restore", database="plant")

@@ -218,7 +218,7 @@ class DataRestore:
         if target is None:
             raise CallerError(Status.QUERY_PROCESS_ERROR, f"{name} was dropped during the restore")
         loader = DatabaseLoader(node, target, check_attempt)
-        schema = await self._schema_of(source)
+        schema = await self.schema_of(source)
         table = self._tables.get(source.path)
         fields = None if table is None else set(field_series(*table.fields))
         valid_from = self._valid_from(source)
@@ -282,7 +282,7 @@ class DataRestore:
                 self._summary.inserted_points[step.reason] += rows.counts.points
         self._job.note = ""
 
-    async def _schema_of(self, source: DatabaseRecord) -> SchemaTree:
+    async def schema_of(self, source: DatabaseRecord) -> SchemaTree:
         """Read the schema of a backup's database. If it is lost, rebuild it from the shards."""
         world, archive = self._node.world, self.archive
         if MissingData(source.path, is_schema=True) in self._missing:
