@@ -14,7 +14,8 @@ import sys
 import threading
 import weakref
 from collections import OrderedDict, defaultdict
-from collections.abc import Callable, Hashable, Sequence, Sized
+from collections.abc import Callable, Hashable, Iterator, Sequence, Sized
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from random import Random
 from typing import Any, Generic, Protocol, TypeVar
@@ -328,6 +329,19 @@ class ProcessCaches(NoCaches):
 def _registered() -> list[Clearable]:
     with _registry_lock:
         return list(_caches.values())
+
+
+@contextmanager
+def earlier_caches_ignored() -> Iterator[None]:
+    """Leave the existing caches out of the registry meanwhile, for a node in a process that has run other nodes."""
+    with _registry_lock:
+        earlier = _caches.copy()
+        _caches.clear()
+    try:
+        yield
+    finally:
+        with _registry_lock:
+            _caches.update(earlier)
 
 
 def clear_caches() -> None:

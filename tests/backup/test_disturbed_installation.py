@@ -30,17 +30,17 @@ def test_a_resumed_restore_notices_an_overwritten_value() -> None:
 
 
 def test_unused_files_are_removed_if_their_shard_was_closed_before_a_sweep() -> None:
-    stage = ShardDelivery._stage
+    stage = ShardDelivery.stage
 
     async def stage_twice(self: ShardDelivery, group: Any, copy: Any, files: Any) -> None:
         await stage(self, group, copy._replace(token=1), files)  # as an interrupted attempt does
         await stage(self, group, copy, files)
 
-    with Fleet(cleanup_interval_ms=200) as fleet, patch.object(ShardDelivery, "_stage", stage_twice):
+    with Fleet(cleanup_interval_ms=200) as fleet, patch.object(ShardDelivery, "stage", stage_twice):
         fleet.write(range(2))
         fleet.job("backup")
         fleet.sql("DROP TABLE m")
-        with patch.object(RestoreTarget, "_sweep", AsyncMock()):  # a returning replica applies all this at once
+        with patch.object(RestoreTarget, "sweep", AsyncMock()):  # a returning replica applies all this at once
             fleet.job("restore", database="plant")
             fleet.sql(f"DELETE FROM m WHERE time < {WEEK_MS}")
             fleet.until(lambda: len(fleet.replicas()[0].shards()) == 1)
@@ -52,7 +52,7 @@ def test_unused_files_are_removed_if_their_shard_was_closed_before_a_sweep() -> 
 
 
 def test_a_node_outside_a_group_does_not_wait_for_its_former_leader() -> None:
-    fetch = RestoreTarget._fetch
+    fetch = RestoreTarget.fetch
     hanging: list[int] = []
 
     async def hang_and_resign(self: RestoreTarget, stage: Any, request: StageShard) -> None:
@@ -69,7 +69,7 @@ def test_a_node_outside_a_group_does_not_wait_for_its_former_leader() -> None:
     with Fleet(4, 3) as fleet, patch.object(installation, "CONCURRENT_BYTES_MAX", 1):
         fleet.write(range(8))
         fleet.job("backup")
-        with patch.object(RestoreTarget, "_fetch", hang_and_resign):
+        with patch.object(RestoreTarget, "fetch", hang_and_resign):
             began_ms = fleet.simulation.now_ms
             assert fleet.restored_rows() == fleet.model
         assert hanging

@@ -9,8 +9,6 @@ from asyncio.events import Handle
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
-from weakref import WeakValueDictionary
 
 from iotdb_cluster.common import cache
 from iotdb_cluster.node import ClusterNode
@@ -88,9 +86,8 @@ class WatchedNode:
         self._loop = asyncio.get_running_loop()
         settings: Any = self._settings.settings
         try:
-            with patch.object(cache, "_caches", WeakValueDictionary()) as own_caches:
+            with cache.earlier_caches_ignored():
                 self._node = ClusterNode(world, settings)
                 await self._node.run(on_serving=self._serves.set)
-            cache._caches.update(own_caches)  # those of modules that the node has imported
         finally:
             world.workers.close()

@@ -12,10 +12,11 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.common.blocks import Devices, Tablet, shape_of
+from iotdb_cluster.common.cache import cache_statistics, clear_caches
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.storage import ShardId, Store, tombstones
+from iotdb_cluster.storage import ShardId, Store
 from iotdb_cluster.storage.chunk.pages import PageReader
 from iotdb_cluster.storage.read.point_count import count_points
 from iotdb_cluster.storage.tombstones import Tombstone
@@ -133,6 +134,10 @@ def test_search_for_a_literal_node_never_hides_a_match() -> None:
 
 def test_devices_without_the_tag_of_a_deletion_are_not_matched_one_by_one() -> None:
     tombstone = Tombstone((1, 1), r"(?s:root\.[^.]+\.d99\.[^.]+)", 0, 0)
-    with patch.object(tombstones, "_compile") as compile_pattern:
-        assert not tombstone.covers_each(DEVICES, "a").any()
-    compile_pattern.assert_not_called()
+    clear_caches()
+    assert tombstone.prefixes == ("root.",)  # its literals share the cache of compiled patterns
+    entries = cache_statistics()["tombstone_patterns"].entries
+    assert not tombstone.covers_each(DEVICES, "a").any()
+    assert cache_statistics()["tombstone_patterns"].entries == entries
+    assert tombstone.covers_each(["root.sg.d99"], "a").all()
+    assert cache_statistics()["tombstone_patterns"].entries == entries + 1

@@ -42,12 +42,13 @@ class ShardDelivery:
         """Make one attempt to install a shard, and return the outcome of its entry. Raises CallerError."""
         node = self._node
         group, epoch = node.meta.state.owner_of_slot(slot)
-        await self._stage(group, RestoredCopy(*shard, slot, epoch, body.token), files)
+        await self.stage(group, RestoredCopy(*shard, slot, epoch, body.token), files)
         entry = encode(EntryHeader(NO_REQUEST, shard.database_id, slot, epoch, 0, shard.shard_key), body)
         outcome = await node.proposals.propose_when_ready(lambda: group.id, entry, node.deadline(CALL_MS))
         return body.read_outcome(outcome)
 
-    async def _stage(self, group: GroupRecord, copy: RestoredCopy, files: Sequence[FileInfo]) -> None:
+    async def stage(self, group: GroupRecord, copy: RestoredCopy, files: Sequence[FileInfo]) -> None:
+        """Have the leader and a majority of a group store the files of a shard, without installing them."""
         node = self._node
         numbered = {parse_chunk_name(info.name) or 0: info for info in files}
         begin = (copy.epoch, 0)  # as after a slot move; the index of the entry is not known yet

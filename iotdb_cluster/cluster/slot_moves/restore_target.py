@@ -34,12 +34,13 @@ class RestoreTarget:
         stage = node.machines[local_replica(node.driver, request.group).id].data.restore_stage
         try:
             if await node.world.workers.run(stage.find, request.shard) is None:
-                await self._fetch(stage, request)
+                await self.fetch(stage, request)
             await node.world.workers.run(stage.sync)
         except (OSError, SystemFault) as error:
             raise CallerError(Status.INTERNAL_SERVER_ERROR, f"node {node.id}: {error}") from None
 
-    async def _fetch(self, stage: RestoreStage, request: StageShard) -> None:
+    async def fetch(self, stage: RestoreStage, request: StageShard) -> None:
+        """Copy the files of a shard into a staging area. Raises CallerError if the disk has no room for them."""
         world = self._node.world
         files = listed_files(request)
         name = f"incoming-{world.random.getrandbits(64):016x}"  # an abandoned request may still be writing
@@ -70,12 +71,13 @@ class RestoreTarget:
             for directory in sorted(replicas.keys() - self._empty):
                 self._empty.add(directory)  # first, because a fetch may end during the sweep
                 try:
-                    await self._sweep(replicas[directory])
+                    await self.sweep(replicas[directory])
                 except SystemFault as error:
                     self._empty.discard(directory)
                     logger.warning("the leftovers of a restore cannot be removed yet: %s", error)
 
-    async def _sweep(self, data: DataGroup) -> None:
+    async def sweep(self, data: DataGroup) -> None:
+        """Remove the staged shards of a replica that no entry can install any more."""
         workers = self._node.world.workers
         stage = data.restore_stage
         for name, copy in (await workers.run(stage.contents)).items():
