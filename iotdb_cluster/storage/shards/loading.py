@@ -172,8 +172,7 @@ class ShardLoader:
             with disk_faults(path):
                 unlisted = [name for name in self._files.list(path) if name not in listed]
                 # The rename of its manifest may not be durable yet, and the state before it may need other files.
-                if unlisted or state.flushed > required or self._shared.has_entry(shard.name):
-                    self._files.sync_directory(path)
+                self._files.sync_directory(path)
                 for name in unlisted:
                     self._files.remove(f"{path}/{name}")
         return shard
