@@ -105,13 +105,14 @@ class RecordFile:
         self._size = 0
         self._crc = 0  # of the whole file, while it is appendable
         self._checkpoint_bytes = 0  # without its `close` record
-        self._is_name_durable = False  # an earlier process may have ended right after the rename of a rewrite
 
     def load(self, apply: Callable[[dict[str, Any]], None]) -> None:
         """Apply the records of an existing file, and repair an unfinished end. Raises CorruptData."""
         with open_file(self._files, self.path) as file:
             data = file.read(0, file.size())
             self._size, self._checkpoint_bytes = replay(self.path, self._header, data, apply)
+            # A process may have ended right after the rename of a rewrite, which a power cut could still undo.
+            self._files.sync_directory(posixpath.dirname(self.path))
             if self._size == len(data) and data.endswith(_CLOSE):
                 if self.has_appended:  # such records may only be in the page cache; a checkpoint never is
                     file.sync()
@@ -151,9 +152,6 @@ class RecordFile:
             raise SystemFault(f"{self.path}: is not open")
         self._appendable = False  # after a failed sync the content is unknown, so the next change rewrites it
         with open_file(self._files, self.path) as file:
-            if not self._is_name_durable:
-                self._files.sync_directory(posixpath.dirname(self.path))
-                self._is_name_durable = True
             for frame in (_frame(record), _CLOSE):
                 append_and_sync(file, self.path, self._size, frame)
                 self._size += len(frame)
@@ -165,7 +163,6 @@ class RecordFile:
         data = checkpoint_file_bytes(self._header, checkpoint)
         self._appendable = False
         replace_atomically(self._files, self.path, f"{self.path}.new", data)
-        self._is_name_durable = True
         self._size = len(data)
         self._checkpoint_bytes = len(data) - len(_CLOSE)
         self._crc = crc32c(data)

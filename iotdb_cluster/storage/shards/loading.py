@@ -170,9 +170,7 @@ class ShardLoader:
         if manifest is not None:
             listed = {MANIFEST, *(info.name for info in state.files.values() if info.part_of is None)}
             with disk_faults(path):
-                unlisted = [name for name in self._files.list(path) if name not in listed]
-                # The rename of its manifest may not be durable yet, and the state before it may need other files.
-                self._files.sync_directory(path)
-                for name in unlisted:
-                    self._files.remove(f"{path}/{name}")
+                for name in self._files.list(path):
+                    if name not in listed:
+                        self._files.remove(f"{path}/{name}")
         return shard
