@@ -59,7 +59,7 @@ class Fakes(SchemaCatalog):
             raise CallerError(Status.STORAGE_GROUP_NOT_EXIST, "deleted")
         if header.slot_epoch < 2:
             raise Moved("slot 3 has epoch 2 here")
-        return {"series": [None]}
+        return {"epoch": 1, "series": [None]}
 
 
 def test_alias_resolves_to_its_series_and_the_last_duplicate_column_wins() -> None:
@@ -163,7 +163,7 @@ class _Groups(SchemaCatalog):
 
 
 def _group(name: str) -> Any:
-    return SimpleNamespace(id=ord(name), path=f"root.{name}", ttl_ms=None, dropping=False)
+    return SimpleNamespace(id=ord(name), path=f"root.{name}", ttl_ms=None, dropping=False, hashed_path="")
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,7 @@ class OneGroup:
     slot_map = SimpleNamespace(schema_slot_of=lambda _: 0)
 
     def databases_touched(self, _: object) -> list[Any]:
-        return [SimpleNamespace(id=1, path="root.a", ttl_ms=None, dropping=False)]
+        return [SimpleNamespace(id=1, path="root.a", ttl_ms=None, dropping=False, hashed_path="")]
 
     def owner_of_slot(self, _: int) -> tuple[Any, int]:
         return SimpleNamespace(id=1), 1
