@@ -151,6 +151,7 @@ def test_results_larger_than_a_response_are_continued(plant, monkeypatch):
 def test_requests_with_small_responses_have_more_devices(plant, monkeypatch):
     _, sql, rows = plant
     monkeypatch.setattr(fragment_scans, "CHUNK_DEVICES_MAX", 2)
+    monkeypatch.setattr("iotdb_cluster.query.devices.sets.CHUNK_GROWTH_MAX", 4)
     with patch.object(fragment_scans, "RunFragment", wraps=fragment_scans.RunFragment) as requests:
         assert sql("SELECT a % 5, count(*) FROM m WHERE a > 7 GROUP BY 1 ORDER BY 1") == grouped(
             [((row[3] % 5,), row) for row in rows if row[3] > 7], len
