@@ -236,7 +236,7 @@ class Capturer:
 
 
 def shard_maps_of(data: DataGroup) -> dict[int, ShardMap]:
-    """Return the buckets of the databases whose schemas are in a group, without slots, which a restore chooses anew."""
+    """Return the buckets of the databases whose schemas are in a group, without slots: a restore assigns new ones."""
     return {
         database_id: ShardMap(
             schema.sharding.first_devices,

@@ -25,7 +25,7 @@ def standalone_files(store: JobStore, shard: ShardSnapshot) -> Iterator[list[Chu
     """Yield files that have the live points of a flushed shard without any tombstone, in write order. Blocks.
 
     Their positions are in epoch 0, so they precede all writes and deletions of any log. A file that is shared or may
-    have deleted points is rewritten next to the original.
+    have deleted points is rewritten to a new file in the same directory.
     """
     files: list[ChunkFile] = []
     with ExitStack() as opened:

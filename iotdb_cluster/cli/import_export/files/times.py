@@ -18,7 +18,7 @@ from iotdb_cluster.cli.import_export.files.zone_offsets import offset_at_local_t
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import PER_SECOND
-from iotdb_cluster.common.time_units import DAY_S
+from iotdb_cluster.common.time_units import DAY_MS, DAY_S
 
 Fields: TypeAlias = dict[str, Any]
 NEXT_DAY = " (+1)"  # follows a time of day that is on the day after its date
@@ -201,12 +201,7 @@ def _compare_steps(cells: Any, evidence: TimeEvidence) -> None:
     for day_first in (True, False):
         times, valid = _parse_dates(cells, TimeRule(zone=UTC, precision="ms", day_first=day_first))
         steps = np.diff(times[valid])
-        if (
-            len(steps) > 3
-            and (steps == steps[0]).all()
-            and 0 < steps[0] < DAY_S * 1000
-            and times[-1] - times[0] > DAY_S * 1000
-        ):
+        if len(steps) > 3 and (steps == steps[0]).all() and 0 < steps[0] < DAY_MS and times[-1] - times[0] > DAY_MS:
             even.add(day_first)
     evidence.evenly_spaced_orders = (
         even if evidence.evenly_spaced_orders is None else evidence.evenly_spaced_orders & even
