@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from iotdb_cluster.server.postgres.resources import SessionMemory
+from iotdb_cluster.rpc.session_memory import SessionMemory
 
 if TYPE_CHECKING:
     from iotdb_cluster.coordinator.table_queries.postgres_writer import TableBatch

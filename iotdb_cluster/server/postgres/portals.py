@@ -13,6 +13,7 @@ import pyarrow as pa
 from iotdb_cluster.common.limits import KIB, SESSION_QUERIES_MAX
 from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresColumn
 from iotdb_cluster.common.postgres.types import PostgresType
+from iotdb_cluster.rpc.session_memory import SessionMemory
 from iotdb_cluster.server.postgres.commands import (
     CopyIn,
     CopyOut,
@@ -23,7 +24,6 @@ from iotdb_cluster.server.postgres.commands import (
 )
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
 from iotdb_cluster.server.postgres.queries import QueryEnvironment
-from iotdb_cluster.server.postgres.resources import SessionMemory
 from iotdb_cluster.server.postgres.settings import settings_bytes
 
 if TYPE_CHECKING:

@@ -7,9 +7,9 @@ from sys import getsizeof
 from typing import NamedTuple
 
 from iotdb_cluster.common.errors import check
+from iotdb_cluster.rpc.session_memory import SessionMemory
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
 from iotdb_cluster.server.postgres.pending_rows import PendingRows
-from iotdb_cluster.server.postgres.resources import SessionMemory
 from iotdb_cluster.server.postgres.settings import SessionSettings, SettingValues, settings_bytes
 
 
