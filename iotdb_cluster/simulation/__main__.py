@@ -69,6 +69,8 @@ def main(
     level: str,
 ) -> None:
     """Run simulated clusters. If a seed fails, print its last events and how to repeat it, and exit with 1."""
+    if (outages or links) and precision != "ms":
+        raise click.UsageError("--outages and --links use milliseconds: leave out --precision")
     if level:
         logging.basicConfig(level=level.upper(), format="%(levelname)s %(name)s: %(message)s")
     else:

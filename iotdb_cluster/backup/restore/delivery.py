@@ -15,7 +15,7 @@ from iotdb_cluster.cluster.transport.messages import READ_INDEX, GroupRequest
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data.copies import CopiedFile
-from iotdb_cluster.data.entries import EntryHeader, InstallShard, encode
+from iotdb_cluster.data.entries import EntryHeader, InstallShard
 from iotdb_cluster.meta import GroupRecord
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.storage import FileInfo, ShardId
@@ -43,9 +43,8 @@ class ShardDelivery:
         node = self._node
         group, epoch = node.meta.state.owner_of_slot(slot)
         await self.stage(group, RestoredCopy(*shard, slot, epoch, body.token), files)
-        entry = encode(EntryHeader(NO_REQUEST, shard.database_id, slot, epoch, 0, shard.shard_key), body)
-        outcome = await node.proposals.propose_when_ready(lambda: group.id, entry, node.deadline(CALL_MS))
-        return body.read_outcome(outcome)
+        header = EntryHeader(NO_REQUEST, shard.database_id, slot, epoch, 0, shard.shard_key)
+        return await node.proposals.propose_body(group.id, header, body, node.deadline(CALL_MS))
 
     async def stage(self, group: GroupRecord, copy: RestoredCopy, files: Sequence[FileInfo]) -> None:
         """Have the leader and a majority of a group store the files of a shard, without installing them."""

@@ -20,6 +20,7 @@ from iotdb_cluster.backup.restore.scratch import open_store
 from iotdb_cluster.backup.workers import TRANSFERS_MAX, blocking, for_each
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import RestoredShard
+from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
@@ -36,7 +37,7 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 CONCURRENT_BYTES_MAX = 256 * MIB  # of the shards in the scratch directory, unless there is only one
 RETRY_MS = 60_000  # how long a step is repeated after its first failure
-RETRY_PAUSE_S = 0.5
+_BACKOFF = Backoff(first_ms=200, longest_ms=1_000)
 
 
 class RestoreServices(NamedTuple):
@@ -186,6 +187,7 @@ class FileInstallation:
     async def _retry(self, step: Callable[[], Awaitable[T]]) -> T:
         """Repeat a step while leaders change, slots move or replicas are repaired."""
         patience = None
+        failures = 0
         while True:
             self._loader.target()
             try:
@@ -195,4 +197,5 @@ class FileInstallation:
                 if patience.passed or not is_transient(error):
                     raise
                 logger.info("a step of the restore is repeated: %s", error.message)
-            await asyncio.sleep(RETRY_PAUSE_S)
+            failures += 1
+            await asyncio.sleep(_BACKOFF.pause_ms(failures, self._node.world.random) / 1000)

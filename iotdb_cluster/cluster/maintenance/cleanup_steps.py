@@ -27,7 +27,7 @@ from iotdb_cluster.data.cleanup_entries import (
     contains_each,
     hash_devices,
 )
-from iotdb_cluster.data.entries import EntryHeader, encode
+from iotdb_cluster.data.entries import EntryHeader
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.runtime.tasks import gather_all
@@ -110,9 +110,8 @@ class DatabaseCleanup:
         return await self.propose(self._group, body, slot, epoch)
 
     async def propose(self, group: int, body: EntryBody[Outcome_co], slot: int = 0, epoch: int = 0) -> Outcome_co:
-        entry = encode(EntryHeader(NO_REQUEST, self._database_id, slot, epoch), body)
-        deadline = self._node.deadline(STEP_TIMEOUT_MS)
-        return body.read_outcome(await self._node.proposals.propose_when_ready(lambda: group, entry, deadline))
+        header = EntryHeader(NO_REQUEST, self._database_id, slot, epoch)
+        return await self._node.proposals.propose_body(group, header, body, self._node.deadline(STEP_TIMEOUT_MS))
 
     def _requests(self, keys: Iterable[int]) -> Iterator[ShardsRequest]:
         """Yield requests that cover the given shards, each for one owner and at most `SHARDS_PER_STEP` shards."""

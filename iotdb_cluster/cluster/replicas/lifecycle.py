@@ -60,6 +60,7 @@ logger = logging.getLogger(__name__)
 TICKS_PER_HEARTBEAT = 1
 REPROBE_BYTES_MAX = 4_096  # a probe has at least one entry, however large
 ERASE_RETRY_MS = 1_000
+ERASE_ATTEMPTS_MAX = 600
 IDLE_POLL_MS = 50  # polling interval for conditions that have no event
 
 
@@ -470,13 +471,13 @@ class Replicas:
     async def _erase(self, replica: int, meta_index: int) -> None:
         """Delete a removed replica's directories, then its log, so that a restart can finish the deletion."""
         await _poll_until(lambda: self._poll_meta_checkpoint(meta_index))
-        while True:
+        for attempt in range(1, ERASE_ATTEMPTS_MAX + 1):
             try:
                 await self._world.workers.run(self._remove_directories, replica)
                 break
             except OSError as error:
                 # A restore, move or repair may still be fetching files. It fails once its directory is gone.
-                if error.errno not in (errno.ENOENT, errno.ENOTEMPTY):
+                if error.errno not in (errno.ENOENT, errno.ENOTEMPTY) or attempt == ERASE_ATTEMPTS_MAX:
                     raise
                 logger.warning("the files of replica %d changed during their deletion: %s", replica, error)
                 await asyncio.sleep(ERASE_RETRY_MS / 1000)

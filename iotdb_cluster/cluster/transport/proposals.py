@@ -21,6 +21,8 @@ from iotdb_cluster.common.errors import CallerError, Moved, NotLeader, OutcomeUn
 from iotdb_cluster.common.limits import REQUESTS_AHEAD_MAX
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.data.bodies import EntryBody, Outcome_co
+from iotdb_cluster.data.entries import EntryHeader, encode
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 
 Outcomes: TypeAlias = list[tuple[Any, CallerError | None]]  # (value, error) for each entry
@@ -135,6 +137,19 @@ class Proposals:
         self._requests = requests
         self._random = random
         self.propose_locally: LocalProposer | None = None  # fast path for inserts if this node leads; set by `serving`
+
+    async def propose_body(
+        self, group: int, header: EntryHeader, body: EntryBody[Outcome_co], deadline: Deadline
+    ) -> Outcome_co:
+        """Propose an entry that is safe to apply twice, as in `propose_when_ready`, and return its outcome."""
+        return body.read_outcome(await self.propose_when_ready(lambda: group, encode(header, body), deadline))
+
+    async def propose_body_once(
+        self, group: int, body: EntryBody[Outcome_co], deadline: Deadline, database_id: int = 0
+    ) -> Outcome_co:
+        """Propose an entry that belongs to no slot, as in `propose_once`, and return its outcome."""
+        entry = ProposedEntry(lambda request: encode(EntryHeader(request, database_id), body))
+        return body.read_outcome(await self.propose_once(lambda: group, entry, deadline))
 
     async def propose_once(self, group: Callable[[], int], entry: ProposedEntry, deadline: Deadline) -> Any:
         """Propose an entry under a new request id, and retry with that id until the outcome is known or time runs out.

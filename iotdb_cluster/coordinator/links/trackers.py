@@ -17,7 +17,6 @@ from iotdb_cluster.cluster.transport import (
     AwaitBuffer,
     Deadline,
     EncodedRows,
-    ProposedEntry,
     ReadBuffer,
     ReadLinkTrackers,
 )
@@ -27,7 +26,6 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.data.blocks import decode_blocks
 from iotdb_cluster.data.bodies import EntryBody, Outcome_co
-from iotdb_cluster.data.entries import EntryHeader, encode
 from iotdb_cluster.data.link_buffers import BufferedRows as BufferedRows
 from iotdb_cluster.data.link_tracking import (
     CELL_MS,
@@ -96,9 +94,7 @@ class LinkTrackers:
         return ReleaseLinkChanges(self._link, claim.id, times, tuple(selections))
 
     async def _propose(self, group: int, body: EntryBody[Outcome_co]) -> Outcome_co:
-        entry = ProposedEntry(lambda request: encode(EntryHeader(request), body))
-        deadline = self._node.deadline(CALL_TIMEOUT_MS)
-        return body.read_outcome(await self._node.proposals.propose_once(lambda: group, entry, deadline))
+        return await self._node.proposals.propose_body_once(group, body, self._node.deadline(CALL_TIMEOUT_MS))
 
     async def buffered(self, group: int, after: int | None, keep_ms: float) -> BufferedRows:
         """Return a group's rows after a log index, or a gap, as for None. The rows up to that index are freed."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from iotdb_cluster.cluster.replicas import NodeContext, confirm_databases
-from iotdb_cluster.cluster.transport import READ_TRACKER, ProposedEntry, ReadTracker, TrackerResponse
+from iotdb_cluster.cluster.transport import READ_TRACKER, ReadTracker, TrackerResponse
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
@@ -27,7 +27,6 @@ from iotdb_cluster.coordinator.write.ttl import OutOfTtl
 from iotdb_cluster.data.bodies import EntryBody, Outcome_co
 from iotdb_cluster.data.change_tracking import ChangeTracker, ClaimChanges, ReleaseChanges, TrackedSource
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
-from iotdb_cluster.data.entries import EntryHeader, encode
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.query.budget import MemoryAccount, is_over_budget
 from iotdb_cluster.runtime.tasks import gather_all
@@ -76,9 +75,9 @@ class TrackerClient:
         )
 
     async def _propose(self, group: int, body: EntryBody[Outcome_co]) -> Outcome_co:
-        entry = ProposedEntry(lambda request: encode(EntryHeader(request, self._view), body))
-        deadline = self._node.deadline(CALL_TIMEOUT_MS)
-        return body.read_outcome(await self._node.proposals.propose_once(lambda: group, entry, deadline))
+        return await self._node.proposals.propose_body_once(
+            group, body, self._node.deadline(CALL_TIMEOUT_MS), self._view
+        )
 
 
 @dataclass(slots=True)

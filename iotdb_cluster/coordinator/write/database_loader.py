@@ -23,7 +23,7 @@ from iotdb_cluster.coordinator.schema.set_requests import SET_SERIES_PER_ENTRY, 
 from iotdb_cluster.coordinator.write.shard_layouts import ShardLayouts
 from iotdb_cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.data.correction_entries import PartialCorrection, RestoreCorrection
-from iotdb_cluster.data.entries import EntryHeader, ListPartition, OpenShard, encode
+from iotdb_cluster.data.entries import EntryHeader, ListPartition, OpenShard
 from iotdb_cluster.data.schema_outcomes import ShardListing
 from iotdb_cluster.data.splitting import batch_of
 from iotdb_cluster.meta import DatabaseRecord
@@ -99,9 +99,8 @@ class DatabaseLoader:
     async def _list(self, key: int, generation: int, body: ListPartition) -> ShardListing:
         database = self.target()
         schema = self._catalog.schema_location(database)
-        entry = encode(EntryHeader(NO_REQUEST, database.id, schema.slot, schema.epoch, 0, key, generation), body)
-        deadline = self._node.deadline(STEP_MS)
-        return body.read_outcome(await self._node.proposals.propose_when_ready(lambda: schema.group, entry, deadline))
+        header = EntryHeader(NO_REQUEST, database.id, schema.slot, schema.epoch, 0, key, generation)
+        return await self._node.proposals.propose_body(schema.group, header, body, self._node.deadline(STEP_MS))
 
     async def create_sets(self, creations: Sequence[SetCreation]) -> None:
         """Give devices the measurements that they do not have yet."""
