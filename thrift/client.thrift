@@ -181,6 +181,7 @@ struct TSCloseOperationReq {
   1: required i64 sessionId;
   2: optional i64 queryId;
   3: optional i64 statementId;
+  4: optional string preparedStatementName;  // 2.0
 }
 
 struct TSFetchResultsReq {
@@ -455,6 +456,26 @@ struct TSDropSchemaTemplateReq {  // 0.13
   2: required string templateName;
 }
 
+struct TSPrepareReq {  // 2.0
+  1: required i64 sessionId;
+  2: required string sql;
+  3: required string statementName;
+}
+
+struct TSExecutePreparedReq {  // 2.0
+  1: required i64 sessionId;
+  2: required string statementName;
+  3: optional binary parameters;
+  4: optional i32 fetchSize;
+  5: optional i64 timeout;
+  6: optional i64 statementId;
+}
+
+struct TSDeallocatePreparedReq {  // 2.0
+  1: required i64 sessionId;
+  2: required string statementName;
+}
+
 struct TSPrepareResp {  // 2.0
   1: required TSStatus status;
   2: optional i32 parameterCount;
@@ -538,6 +559,9 @@ service TSIService {
   TSQueryTemplateResp querySchemaTemplate(1: TSQueryTemplateReq req);  // 0.13
   TSStatus unsetSchemaTemplate(1: TSUnsetSchemaTemplateReq req);  // 0.13
   TSStatus dropSchemaTemplate(1: TSDropSchemaTemplateReq req);  // 0.13
+  TSPrepareResp prepareStatement(1: TSPrepareReq req);  // 2.0
+  TSExecuteStatementResp executePreparedStatement(1: TSExecutePreparedReq req);  // 2.0
+  TSStatus deallocatePreparedStatement(1: TSDeallocatePreparedReq req);  // 2.0
 
   // Unsupported methods, which are refused without decoding their arguments.
   TSExecuteStatementResp executeGroupByQueryIntervalQuery();  // 1.2
@@ -545,7 +569,4 @@ service TSIService {
   TPipeSubscribeResp pipeSubscribe();  // 1.3
   TShowConfigurationResp showConfiguration();  // 1.3
   TShowConfigurationResp showConfigurationTemplate();  // 1.3
-  TSPrepareResp prepareStatement();  // 2.0
-  TSExecuteStatementResp executePreparedStatement();  // 2.0
-  TSStatus deallocatePreparedStatement();  // 2.0
 }

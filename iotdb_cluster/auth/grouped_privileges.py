@@ -42,10 +42,13 @@ class GroupedPrivilege(StrEnum):
 
 _G, _P = GroupedPrivilege, Privilege
 PATH_SCOPED = (_G.READ_DATA, _G.WRITE_DATA, _G.READ_SCHEMA, _G.WRITE_SCHEMA)
+_SECURITY = (_G.MANAGE_USER, _G.MANAGE_ROLE)
 # Keywords of GRANT and REVOKE that name several privileges at once.
 SHORTHANDS = {
     "READ": (_G.READ_DATA, _G.READ_SCHEMA),
     "WRITE": (_G.WRITE_DATA, _G.WRITE_SCHEMA),
+    "SECURITY": _SECURITY,
+    "SYSTEM": tuple(privilege for privilege in GroupedPrivilege if privilege not in (*PATH_SCOPED, *_SECURITY)),
     "ALL": tuple(GroupedPrivilege),
 }
 # The 0.12 privileges in each group. This decides how they are listed and revoked, and what the group allows.

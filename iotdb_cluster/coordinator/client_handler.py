@@ -13,6 +13,7 @@ from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
+from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.coordinator.access.logins import Logins
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.lines.catalog import LineCatalog
@@ -112,6 +113,28 @@ class CoordinatorHandler:
             if result is None or isinstance(result, Completion)
             else await _discard_if_session_ended(session, result)
         )
+
+    async def prepare(self, session: Session, name: str, statement: str, query_id: int) -> int:
+        return await self._tables.prepare(
+            StatementCall(session, statement, zone_info(session.zone), 1, 0, query_id), name
+        )
+
+    async def execute_prepared(
+        self,
+        session: Session,
+        name: str,
+        parameters: tuple[BoundParameter, ...],
+        *,
+        fetch_rows: int,
+        timeout_ms: int,
+        query_id: int,
+    ) -> ResultSet | Completion | None:
+        prepared = session.named_statements().get(name)
+        call = StatementCall(session, prepared.text, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
+        result = await self._tables.execute_prepared(call, prepared, parameters, "any")
+        if result is None or isinstance(result, Completion):
+            return result
+        return await _discard_if_session_ended(session, result)
 
     async def execute_batch(self, session: Session, statements: Sequence[str]) -> Sequence[CallerError | None]:
         return await (self._tables if session.tables else self._statements).batch(session, statements)

@@ -14,6 +14,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT
+from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.access.statement_clock import confirm_clock_for
@@ -36,6 +37,7 @@ from iotdb_cluster.coordinator.views.source_deletes import table_delete_warning
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session, StatementKind
+from iotdb_cluster.rpc.prepared import PreparedText
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, UNBOUNDED_COST, fits_inline, run_by_cost
 from iotdb_cluster.sql import ParseContext
@@ -45,10 +47,11 @@ from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.errors import no_database_selected, semantic_error
 from iotdb_cluster.tables.line_protocol import requests as line_requests
 from iotdb_cluster.tables.link_statements import LinkStatement
-from iotdb_cluster.tables.parsing.parser import is_query, needs_warm_up, parse_statement
+from iotdb_cluster.tables.parsing.parser import is_execute, is_query, needs_warm_up, parse_statement
 from iotdb_cluster.tables.rows import TableRows
 
 T = TypeVar("T")
+_WITH_CONDITIONS = (st.Update, st.Delete, st.DeleteDevices, st.ShowTableDevices, st.CountTableDevices)
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +98,8 @@ class TableStatements:
         """Execute the statements in order, also after a failure; queries are refused."""
 
         async def run(text: str) -> CallerError | None:
+            if is_execute(text):  # it would hide an UPDATE or DELETE from the check for a resent batch
+                return semantic_error("EXECUTE cannot be part of a batch: add the statement itself")
             call = StatementCall(session, text, zone_info(session.zone), FETCH_ROWS_DEFAULT, 0, self._next_query_id())
             try:
                 await (self.execute if session.tables else self._executors.tree.execute)(call, "update")
@@ -111,15 +116,9 @@ class TableStatements:
                 "Response", [(await self._executors.influx.serve_import(call.session, call.text),)]
             )
         node = self._node
-        await confirm_clock_for(node, call.text)
-        now_ms, remainder_ns = divmod(node.world.clock.wall_ns(), 1_000_000)
-        context = ParseContext(call.zone, now_ms, node.settings.timestamp_precision, remainder_ns)
-        parse = partial(parse_statement, call.text, context, call.session.database)
-        cost = len(call.text) / INLINE_STATEMENT_CHARS_MAX
-        if fits_inline(cost) and not is_query(call.text) and needs_warm_up():
-            cost = UNBOUNDED_COST
-        statement = await run_by_cost(node.world.workers, cost, parse)
-        call.session.require_open()
+        statement, context = await self._parse(call)
+        if isinstance(statement, st.ExecuteStatement):
+            return await self.execute_prepared(call, await self._executed(call, statement), statement.parameters, kind)
         if isinstance(statement, st.TreeStatement):
             return await self._executors.tree.execute(replace(call, text=statement.text), kind)
         if kind == "update" and isinstance(statement, st.DeleteDevices):  # discard its result, a count
@@ -137,12 +136,70 @@ class TableStatements:
                 return Completion(EXECUTED, counts=await self._executors.inserts.execute(call, statement, context))
             case st.ShowCurrent(subject):
                 return results.current_result(call.session, subject, context.now)
+            case st.PrepareNamed(name, text):
+                await self.prepare(replace(call, text=text), name)
+                return None
+            case st.DeallocateNamed(name):
+                call.session.named_statements().remove(name)
+                return None
             case st.SetDialect(tables):
                 call.session.tables = tables
                 return Completion(EXECUTED, tables=tables)
         await node.meta.barrier(self._node.write_deadline())
         call.session.require_open()
         return await self._execute_with_catalog(call, statement, context)
+
+    async def _parse(self, call: StatementCall) -> tuple[st.TableStatement, ParseContext]:
+        node = self._node
+        await confirm_clock_for(node, call.text)
+        now_ms, remainder_ns = divmod(node.world.clock.wall_ns(), 1_000_000)
+        context = ParseContext(call.zone, now_ms, node.settings.timestamp_precision, remainder_ns)
+        parse = partial(parse_statement, call.text, context, call.session.database)
+        cost = len(call.text) / INLINE_STATEMENT_CHARS_MAX
+        if fits_inline(cost) and not is_query(call.text) and needs_warm_up():
+            cost = UNBOUNDED_COST
+        statement = await run_by_cost(node.world.workers, cost, parse)
+        call.session.require_open()
+        return statement, context
+
+    async def prepare(self, call: StatementCall, name: str) -> int:
+        """Keep the call's statement in its session, and return the number of its parameters. Raises CallerError."""
+        statements = call.session.named_statements()
+        prepared = await self._prepare(call)
+        statements.add(name, prepared)
+        return prepared.parameter_count
+
+    async def _prepare(self, call: StatementCall) -> PreparedText:
+        prepared = await self._executors.queries.prepare(call)
+        statement, _ = await self._parse(replace(call, text=prepared.text))
+        if isinstance(statement, st.PrepareNamed | st.ExecuteStatement | st.DeallocateNamed):
+            raise semantic_error("PREPARE, EXECUTE and DEALLOCATE cannot be prepared: run the statement directly")
+        if not prepared.parameter_count or isinstance(statement, st.TableSelect | st.TableInsertStatement):
+            return prepared
+        if not isinstance(statement, _WITH_CONDITIONS):
+            raise semantic_error("a definition cannot have parameters: write the values into the statement")
+        return prepared._replace(needs_literals=True)  # the audit log and the detection of resends rely on the text
+
+    async def _executed(self, call: StatementCall, statement: st.ExecuteStatement) -> PreparedText:
+        """Return the statement that an EXECUTE runs."""
+        if statement.is_immediate:
+            prepared = await self._prepare(replace(call, text=statement.target))
+        else:
+            prepared = call.session.named_statements().get(statement.target)
+        return prepared._replace(text=f"{statement.explain} {prepared.text}".lstrip())
+
+    async def execute_prepared(
+        self, call: StatementCall, prepared: PreparedText, parameters: tuple[BoundParameter, ...], kind: StatementKind
+    ) -> ResultSet | Completion | None:
+        """Execute a prepared statement in place of the call's text."""
+        if len(parameters) != prepared.parameter_count:
+            raise semantic_error(
+                f"Invalid number of parameters: expected {prepared.parameter_count}, got {len(parameters)}"
+            )
+        if prepared.needs_literals:
+            text = await self._executors.queries.with_literals(prepared.text, parameters)
+            return await self.execute(replace(call, text=text), kind)
+        return await self.execute(replace(call, text=prepared.text, parameters=parameters), kind)
 
     async def _execute_with_catalog(
         self, call: StatementCall, statement: st.TableStatement, context: ParseContext

@@ -24,6 +24,7 @@ _SHARED = {
         "RpcPort, MppPort, SchemaConsensusPort, DataConsensusPort, Version, BuildInfo"
     ),
     "datanodes": f"{_NODE}, RpcAddress, RpcPort:INT32, DataRegionNum:INT32, SchemaRegionNum:INT32",
+    "available urls": "RpcAddress, RpcPort:INT32",
     "confignodes": f"{_NODE}, InternalAddress, InternalPort:INT32, Role",
     "ainodes": f"{_NODE}, RpcAddress, RpcPort:INT32",
     "regions": (

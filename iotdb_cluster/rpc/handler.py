@@ -16,11 +16,13 @@ from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
+from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect, dialect_of_login
 from iotdb_cluster.rpc.accounts import SessionEnded, UserAccount
 from iotdb_cluster.rpc.deliveries import Delivery
 from iotdb_cluster.rpc.mqtt_clients import MqttClientStore
+from iotdb_cluster.rpc.prepared import NamedStatements, prepared_error
 
 StatementKind: TypeAlias = Literal["any", "query", "update"]
 MetadataKind: TypeAlias = Literal["METADATA_IN_JSON", "COLUMN", "ALL_COLUMNS"]
@@ -42,6 +44,15 @@ class Session:
     account: UserAccount = field(default_factory=UserAccount)  # the default, for internal sessions, is never dropped
     password_hash: str = field(default="", repr=False)  # if set, the session also ends when the password changes
     delivery: Delivery | None = None  # of the response to the current statement, if a port will send one
+    prepared: NamedStatements | None = None  # only sessions of the Thrift port have them
+
+    def named_statements(self) -> NamedStatements:
+        """Return the session's prepared statements. Raises CallerError if it cannot use any."""
+        if not self.tables:
+            raise prepared_error("only table sessions have prepared statements: run SET SQL_DIALECT = TABLE")
+        if self.prepared is None:
+            raise prepared_error("this interface keeps no statements between requests: use EXECUTE IMMEDIATE")
+        return self.prepared
 
     @property
     def has_ended(self) -> bool:
@@ -280,6 +291,23 @@ class ClientHandler(Protocol):
         "Statement is a query statement."). `query_id` is the id by which the client refers to the query.
         A `timeout_ms` of 0 selects the default for the statement.
         """
+        ...
+
+    async def prepare(self, session: Session, name: str, statement: str, query_id: int) -> int:
+        """Keep a statement of a table session under a name, and return the number of its parameters."""
+        ...
+
+    async def execute_prepared(
+        self,
+        session: Session,
+        name: str,
+        parameters: tuple[BoundParameter, ...],
+        *,
+        fetch_rows: int,
+        timeout_ms: int,
+        query_id: int,
+    ) -> ResultSet | Completion | None:
+        """Run a prepared statement; otherwise like `execute`."""
         ...
 
     async def execute_batch(self, session: Session, statements: Sequence[str]) -> Sequence[CallerError | None]:

@@ -9,6 +9,7 @@ import msgspec
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common.mqtt_rules import MqttRule
+from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import AnyChange
 from iotdb_cluster.tables.columns import ColumnSpec
@@ -31,6 +32,24 @@ class Use(TableStatement, frozen=True):
 
 class SetDialect(TableStatement, frozen=True):
     tables: bool
+
+
+class PrepareNamed(TableStatement, frozen=True):
+    name: str
+    text: str
+
+
+class ExecuteStatement(TableStatement, frozen=True):
+    """An EXECUTE. `target` is the name of a prepared statement or, with IMMEDIATE, the text of a statement."""
+
+    target: str
+    is_immediate: bool
+    parameters: tuple[BoundParameter, ...]
+    explain: str  # the keywords before EXECUTE, such as EXPLAIN ANALYZE
+
+
+class DeallocateNamed(TableStatement, frozen=True):
+    name: str
 
 
 class RelationKind(Enum):

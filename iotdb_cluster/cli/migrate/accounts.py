@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Any, NamedTuple
 
+from iotdb_cluster.auth.grouped_privileges import SHORTHANDS
 from iotdb_cluster.cli.client.connection import RequestRefused, ServerConnection
 from iotdb_cluster.cli.migrate.batches import MigrationEndpoints
 from iotdb_cluster.cli.migrate.servers import MigrationSession, backquoted, first_cell
@@ -52,7 +53,10 @@ def _list_grants(server: MigrationSession, kind: str, name: str, tables: bool = 
             continue
         if "grantoption" in row:
             scope = row.get("path") or row.get("scope") or "root.**"
-            grants.add(_Grant(row["privileges"], scope, str(row["grantoption"]).lower() == "true", False))
+            can_grant = str(row["grantoption"]).lower() == "true"
+            # The target lists SYSTEM and SECURITY by their members, and the grants of both servers are compared.
+            members = SHORTHANDS.get(row["privileges"], [row["privileges"]])
+            grants |= {_Grant(str(member), scope, can_grant, False) for member in members}
         else:
             path, _, privileges = row["privilege"].rpartition(" :")
             grants |= {

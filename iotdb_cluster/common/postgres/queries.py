@@ -7,7 +7,8 @@ from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-from iotdb_cluster.common.postgres.types import PostgresType
+from iotdb_cluster.common.postgres.types import COLUMN_TYPES, PostgresType
+from iotdb_cluster.common.value_types import ClientType
 
 SESSION_VIEWS = frozenset(("pg_stat_activity", "pg_stat_gssapi", "pg_stat_ssl", "pg_prepared_statements", "pg_cursors"))
 ViewRow: TypeAlias = Mapping[str, str | int | None]  # by column; times are in microseconds, and omitted columns null
@@ -56,6 +57,13 @@ class BoundParameter(NamedTuple):
 
     oid: int
     value: str | None
+
+
+NULL_PARAMETER = BoundParameter(0, None)
+
+
+def typed_parameter(kind: ClientType, text: str) -> BoundParameter:
+    return BoundParameter(COLUMN_TYPES[kind].oid, text)
 
 
 class PostgresColumn(NamedTuple):

@@ -17,6 +17,7 @@ from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status, check
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, KIB, SMALL_QUERY_BYTES
 from iotdb_cluster.common.password_masking import without_passwords
+from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.coordinator.buffered_result import BufferedResult, non_null_points, result_header
 from iotdb_cluster.coordinator.read.active_query import ActiveQuery, Requeue
 from iotdb_cluster.coordinator.read.dependencies import DependencyRecorder
@@ -85,6 +86,7 @@ class StatementCall:
     query_id: int
     rows_read: RowsRead = field(default_factory=RowsRead, init=False, compare=False)
     indexes: ReadIndexes | None = None  # those that were requested since the statement arrived
+    parameters: tuple[BoundParameter, ...] = ()  # of a prepared statement of a table session
 
 
 class RowSource(Protocol):

@@ -8,12 +8,14 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from sys import getsizeof
 from typing import TYPE_CHECKING, Any
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
-from iotdb_cluster.common.limits import MIB, SMALL_QUERY_DIVISOR
+from iotdb_cluster.common.limits import KIB, MIB, SMALL_QUERY_DIVISOR, STATEMENT_CACHE_CHARS_MAX
 from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresSession, QueryDescription
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.read.active_query import Requeue
@@ -27,6 +29,7 @@ from iotdb_cluster.coordinator.tables.access import TableAccess, denial_message
 from iotdb_cluster.query.budget import NODE_KEY, MemoryShortage
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet
+from iotdb_cluster.rpc.prepared import PreparedText
 from iotdb_cluster.runtime.native_calls import NativeCalls
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX
 from iotdb_cluster.runtime.world import Pool
@@ -50,6 +53,7 @@ if TYPE_CHECKING:
     from iotdb_cluster.tables.scans.interface import DeviceList, TableReader
 
 RESULT_BUFFER_BYTES = MIB  # charged for what DuckDB has computed ahead of the client's fetches
+PREPARED_CACHE_BYTES = MIB
 STATEMENT_BYTES_PER_CHAR = 400  # estimated memory for syntax trees and plans
 
 
@@ -62,6 +66,7 @@ class TableQueries:
         self._engines = EnginePool(services.node, queries.queue)
         self._submit = partial(services.node.world.workers.run, pool=Pool.ENGINE)
         self._has_postgres = False
+        self._prepared = Cache[str, PreparedText]("prepared_texts", bytes_max=PREPARED_CACHE_BYTES)
         self._small: SmallTableQueries | None = None
 
     async def execute(self, call: StatementCall, target_id: int | None = None) -> ResultSet:
@@ -71,7 +76,7 @@ class TableQueries:
             from iotdb_cluster.coordinator.table_queries.reader import ClusterTableReader
             from iotdb_cluster.table_sql.execute.execution import Execution
 
-            options = self._options(call, start_ms, target_id=target_id)
+            options = self._options(call, start_ms, target_id=target_id, parameters=call.parameters)
             return Execution(connection, ClusterTableReader(self._node, call.session, start_ms), options, read)
 
         result, _ = await self._execute(call, create)
@@ -175,12 +180,37 @@ class TableQueries:
                 return outcome[0]
 
         async def compute(runner: QueryStepRunner) -> QueryDescription:
-            needed = min(self._engines.memory_bytes_max, STATEMENT_BYTES_PER_CHAR * len(call.text))
-            await self._queries.queue.acquire(runner.query, needed, max(needed, RESERVE_GRANT_BYTES))
+            await self._admit_parsing(call, runner)
             context = self._postgres_context(call, session, parameters, runner.start_ms)
             return await self._submit(partial(runner.account.run, describe, call.text, *context))
 
         return await self._queries.compute(call, compute)
+
+    async def prepare(self, call: StatementCall) -> PreparedText:
+        """Number the parameters of a statement, and check its syntax if it is a query. Raises CallerError."""
+        await self._engines.load()
+        from iotdb_cluster.table_sql.parse.markers import number_markers
+
+        async def compute(runner: QueryStepRunner) -> PreparedText:
+            await self._admit_parsing(call, runner)
+            return PreparedText(*await self._submit(partial(runner.account.run, number_markers, call.text)))
+
+        # Libraries such as MyBatis prepare a statement again for each execution.
+        if (prepared := self._prepared.get(call.text)) is None:
+            prepared = await self._queries.compute(call, compute)
+            if len(call.text) <= STATEMENT_CACHE_CHARS_MAX:
+                self._prepared.put(call.text, prepared, KIB + getsizeof(call.text) + getsizeof(prepared.text))
+        return prepared
+
+    async def with_literals(self, text: str, parameters: Sequence[BoundParameter]) -> str:
+        """Write the values of its parameters into a statement that `prepare` has returned."""
+        from iotdb_cluster.table_sql.bind.parameters import with_literals
+
+        return await self._node.world.workers.run(with_literals, text, parameters, pool=Pool.LONG)
+
+    async def _admit_parsing(self, call: StatementCall, runner: QueryStepRunner) -> None:
+        needed = min(self._engines.memory_bytes_max, STATEMENT_BYTES_PER_CHAR * len(call.text))
+        await self._queries.queue.acquire(runner.query, needed, max(needed, RESERVE_GRANT_BYTES))
 
     async def _load_postgres(self) -> None:
         if not self._has_postgres:

@@ -72,6 +72,8 @@ class DefinitionStatements:
         before = node.meta.state.tables.get(change.database, getattr(change, "table", ""))
         if before is not None:
             st.check_kind(before, statement.kind)
+            if isinstance(change, changes.AddColumns) and not statement.columns:
+                return None
             if before.rollup is not None and isinstance(change, changes.AddColumns):
                 advice = "add the column to its query with CREATE OR REPLACE MATERIALIZED VIEW"
                 raise semantic_error(f"'{before.full_name}' is a materialized view: {advice}")

@@ -402,6 +402,7 @@ _CLUSTER_TABLES: dict[str, Callable[[ClusterInfo, QueryContext], ShowRows]] = {
     "cluster": _members,
     "cluster details": _member_details,
     "datanodes": _data_nodes,
+    "available urls": lambda cluster, _: [(node.host, node.client_port) for node in cluster.members if node.alive],
     "confignodes": _config_nodes,
     "regions": _regions,
 }

@@ -188,5 +188,7 @@ class LoginState:
             await self.close_query(query_id)
 
     async def close(self) -> None:
+        if self.session.prepared is not None:
+            self.session.prepared.clear()
         for query_id in list(self.cursors):
             await self.close_query(query_id)

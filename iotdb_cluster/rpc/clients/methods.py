@@ -30,9 +30,12 @@ from iotdb_cluster.rpc.clients.insert_calls import insert_string_record, insert_
 from iotdb_cluster.rpc.clients.statement_calls import (
     cancel_operation,
     close_operation,
+    deallocate_prepared,
     execute_batch,
+    execute_prepared,
     fetch_handler,
     fetch_metadata,
+    prepare_statement,
     raw_query,
     statement_handler,
     typed_query_handler,
@@ -125,6 +128,11 @@ METHODS: dict[str, ClientMethod] = {
     "fetchResultsV2": ClientMethod(
         fetch_handler(blocks=True), "executing fetchResultsV2", _fetch_failed, is_query=True
     ),
+    "prepareStatement": ClientMethod(
+        prepare_statement, "preparing a statement", lambda failure: client().TSPrepareResp(failure), is_query=True
+    ),
+    "executePreparedStatement": ClientMethod(execute_prepared, "executing a prepared statement", _execute_failed),
+    "deallocatePreparedStatement": ClientMethod(deallocate_prepared, "deallocating a prepared statement"),
     "fetchMetadata": ClientMethod(
         fetch_metadata, "executing fetchMetadata", lambda failure: client().TSFetchMetadataResp(failure)
     ),
@@ -158,9 +166,6 @@ NOT_SUPPORTED = frozenset(
         "appendSchemaTemplate",
         "pruneSchemaTemplate",
         "executeGroupByQueryIntervalQuery",
-        "prepareStatement",
-        "executePreparedStatement",
-        "deallocatePreparedStatement",
         "pipeSubscribe",
         "pipeTransfer",
         "showConfiguration",

@@ -60,8 +60,10 @@ from iotdb_cluster.rpc.handler import ClientHandler, InsertKind, Redirect, Sessi
 from iotdb_cluster.rpc.ingest.decoder import HOT_CALLS, InsertDecoder
 from iotdb_cluster.rpc.ingest.values import InsertCall
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES, LimitLog, SessionLimit
+from iotdb_cluster.rpc.prepared import NamedStatements, prepared_error
 from iotdb_cluster.rpc.published_messages import PublishedMessages
 from iotdb_cluster.rpc.rejected_writes import RejectedWrites
+from iotdb_cluster.rpc.session_memory import GUARANTEED_BYTES, PortMemory, SessionMemory
 from iotdb_cluster.rpc.transfer_buffers import TransferBuffers
 from iotdb_cluster.rpc.zones import canonical_zone, is_offset
 from iotdb_cluster.runtime.offload import run_by_cost
@@ -133,6 +135,8 @@ class _Connection(FramedConnection):
             text = f"the node has reached max_concurrent_client_num ({limit}): close unused sessions or try again later"
             raise CallerError(Status.NO_CONNECTION, text)
         self._ended_dialects.clear()
+        guaranteed_bytes = 0 if self.logins else GUARANTEED_BYTES  # once for each connection
+        session.prepared = NamedStatements(SessionMemory(self._service.prepared_memory, owner, guaranteed_bytes))
         self.logins[session.id] = LoginState(session)
 
     def remove_login(self, session: Session) -> None:
@@ -370,7 +374,10 @@ class ClientService:
         self.budget = ReceiveBudget()
         log = LimitLog("client")
         self.session_limit = SessionLimit(log, "max_concurrent_client_num", REPLACEABLE_IDLE_S)
-        account = (memory or unlimited_account()).add_port("thrift", max(RECEIVE_BYTES_MAX, buffer_bytes))
+        memory = memory or unlimited_account()
+        statements = memory.add_child("thrift_statements", lambda: buffer_bytes, lambda: 0)
+        self.prepared_memory = PortMemory(statements, "prepared statements", "close some", prepared_error)
+        account = memory.add_port("thrift", max(RECEIVE_BYTES_MAX, buffer_bytes))
         self.buffers = TransferBuffers(log, account, buffer_bytes)
         self.call_stats = CallStats((*HOT_CALLS, *METHODS))
         self.rejected_writes = RejectedWrites(world.clock.wall_ms)

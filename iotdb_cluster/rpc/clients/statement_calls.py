@@ -7,6 +7,7 @@ clients get TsBlocks (`blocks`) from the methods whose names end in V2.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status, check
@@ -14,14 +15,17 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT, with_exact_patterns
 from iotdb_cluster.rpc.clients.calls import CallContext, login_of, success_status, timeout_ms_of, with_query_timeout
 from iotdb_cluster.rpc.clients.cursors import ClientCursor, LoginState, fetch_rows
+from iotdb_cluster.rpc.clients.parameters import decode_parameters
 from iotdb_cluster.rpc.clients.replies import multiple_error_status, status
 from iotdb_cluster.rpc.clients.typed_queries import raw_sql
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.handler import Completion, ResultSet, StatementKind
+from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, run_by_cost
 
 PYTHON_FETCH_TIMEOUT_MS = 1_000  # the stock Python client sends this with every fetch, whatever its user has set
 TYPE_NAMES = {kind: kind.name for kind in DataType}  # the `name` property costs 1 us per column
 MethodHandler = Callable[[CallContext, Any], Awaitable[Any]]
+StatementStart = Callable[..., Awaitable[ResultSet | Completion | None]]  # takes the keywords of `execute`
 
 
 def _login(caller: CallContext, session_id: int, blocks: bool) -> LoginState:
@@ -75,13 +79,14 @@ def statement_handler(kind: StatementKind, *, blocks: bool = False) -> MethodHan
     async def execute(caller: CallContext, req: Any) -> Any:
         login = _login(caller, req.sessionId, blocks)
         accepted_kind = "any" if login.session.dialect.ts_blocks else kind
-        return await _execute(caller, login, req, req.statement, accepted_kind, blocks)
+        start = partial(caller.handler.execute, login.session, req.statement, accepted_kind)
+        return await _execute(caller, login, req, start, accepted_kind, blocks)
 
     return execute
 
 
 async def _execute(
-    caller: CallContext, login: LoginState, req: Any, text: str, kind: StatementKind, blocks: bool
+    caller: CallContext, login: LoginState, req: Any, start: StatementStart, kind: StatementKind, blocks: bool
 ) -> Any:
     query_id = caller.next_query_id()
     login.session.delivery = caller.track_delivery()
@@ -90,9 +95,7 @@ async def _execute(
     requested_ms = timeout_ms if kind == "query" else max(req.timeout or 0, 0)
 
     async def run() -> Any:
-        result = await caller.handler.execute(
-            login.session, text, kind, fetch_rows=rows, timeout_ms=requested_ms, query_id=query_id
-        )
+        result = await start(fetch_rows=rows, timeout_ms=requested_ms, query_id=query_id)
         if result is None or isinstance(result, Completion):
             response = client().TSExecuteStatementResp(success_status(result), query_id)
             if result is not None:
@@ -105,6 +108,25 @@ async def _execute(
     return await (with_query_timeout(timeout_ms, run()) if kind == "query" else run())
 
 
+async def prepare_statement(caller: CallContext, req: Any) -> Any:
+    session = login_of(caller, req.sessionId).session
+    count = await caller.handler.prepare(session, req.statementName, req.sql, caller.next_query_id())
+    return client().TSPrepareResp(status(Status.SUCCESS), count)
+
+
+async def execute_prepared(caller: CallContext, req: Any) -> Any:
+    login = _login(caller, req.sessionId, blocks=True)
+    data = bytes(req.parameters or b"")
+    parameters = await run_by_cost(caller.workers, len(data) / INLINE_STATEMENT_CHARS_MAX, decode_parameters, data)
+    start = partial(caller.handler.execute_prepared, login.session, req.statementName, parameters)
+    return await _execute(caller, login, req, start, "any", blocks=True)
+
+
+async def deallocate_prepared(caller: CallContext, req: Any) -> Any:
+    login_of(caller, req.sessionId).session.named_statements().remove(req.statementName)
+    return status(Status.SUCCESS)
+
+
 def typed_query_handler(to_sql: Callable[[Any, str], str], *, blocks: bool = False) -> MethodHandler:
     """Return the handler of a 0.13+ call that is equivalent to a query."""
 
@@ -112,7 +134,8 @@ def typed_query_handler(to_sql: Callable[[Any, str], str], *, blocks: bool = Fal
         login = _login(caller, req.sessionId, blocks)
         login.session.dialect = with_exact_patterns(login.session.dialect)
         text = to_sql(req, caller.handler.properties().timestamp_precision)
-        return await _execute(caller, login, req, text, "query", blocks)
+        start = partial(caller.handler.execute, login.session, text, "query")
+        return await _execute(caller, login, req, start, "query", blocks)
 
     return execute
 
@@ -174,6 +197,8 @@ def fetch_handler(*, blocks: bool = False) -> MethodHandler:
 
 async def close_operation(caller: CallContext, req: Any) -> Any:
     login = login_of(caller, req.sessionId)
+    if req.preparedStatementName and login.session.prepared is not None:
+        login.session.prepared.discard(req.preparedStatementName)
     if req.queryId is not None:
         await login.close_query(req.queryId)  # also without a statement id: the Go client never sends one
     if req.statementId is None:

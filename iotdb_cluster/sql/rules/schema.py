@@ -82,7 +82,10 @@ class SchemaRules:
     # --- databases ----------------------------------------------------------------------------------------------------
 
     def option(self, key: Token, _equals: Token, number: Token) -> Clause:
-        if key.upper() not in ("TTL", "TIME_PARTITION_INTERVAL", "SCHEMA_REGION_GROUP_NUM", "DATA_REGION_GROUP_NUM"):
+        if key.upper() == "NEED_LAST_CACHE" and number.upper() in ("TRUE", "FALSE"):
+            return {}  # last values are cached when they are read
+        is_region_count = key.upper().removeprefix("MAX_") in ("SCHEMA_REGION_GROUP_NUM", "DATA_REGION_GROUP_NUM")
+        if not is_region_count and key.upper() not in ("TTL", "TIME_PARTITION_INTERVAL"):
             raise_syntax_error(key)
         if key.upper() == "TTL":
             return {"ttl": self._ttl(number)}

@@ -17,7 +17,7 @@ from iotdb_cluster.sql.source import SOURCE
 from iotdb_cluster.sql.times import int64_of, integer_of, semantic_error
 
 ALL_PATHS = "root.**"
-# These need MAINTAIN. DATANODES and VARIABLES do not: clients find the other nodes and the time unit through them.
+# These need MAINTAIN. AVAILABLE URLS, DATANODES and VARIABLES do not: they tell clients the nodes and the time unit.
 _NEEDS_MAINTAIN = frozenset(
     {"cluster", "cluster details", "clusterid", "confignodes", "queries", "query processlist"}
     | {"regions", "data regions", "schema regions"}

@@ -9,21 +9,24 @@ from sqlglot import exp
 
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.sql.times import duration_of, integer_of
+from iotdb_cluster.table_sql.bind.parameters import resolved_literal
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.errors import shorten
 from iotdb_cluster.table_sql.expressions.casts import coerce_to_time
 from iotdb_cluster.table_sql.expressions.types import (
     BLOB,
+    BOOLEAN,
     DATE,
     DOUBLE,
     DURATION,
+    FLOAT,
     INT32,
     INT64,
     STRING,
     TIMESTAMP,
     fits,
 )
-from iotdb_cluster.table_sql.expressions.values import SqlValue, constant
+from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue, constant
 from iotdb_cluster.table_sql.expressions.variables import assume, derive, pinned
 from iotdb_cluster.table_sql.parse.literals import LiteralToken, string_content
 from iotdb_cluster.tables.ambiguous_dates import may_be_arithmetic
@@ -33,19 +36,24 @@ LITERAL_CHARS_MAX = 64 * KIB
 
 
 def literal_of(node: exp.Expr, workspace: Workspace) -> LiteralToken | None:
-    return workspace.statement.literals[int(node.name)] if isinstance(node, exp.Literal) else None
+    if not isinstance(node, exp.Literal):
+        return None
+    return resolved_literal(workspace.statement.literals[int(node.name)], workspace)
 
 
 def literal_value(literal: LiteralToken, workspace: Workspace, sign: str = "") -> SqlValue:
+    literal = resolved_literal(literal, workspace)
     kind, source, _ = literal
     if assume(lambda text: len(text) > LITERAL_CHARS_MAX, source):
         raise semantic_error(f"a literal in a query may have at most {LITERAL_CHARS_MAX} characters")
-    if kind == "integer":
+    if kind in ("null", "boolean"):
+        return NULL if kind == "null" else constant(literal.text == "true", BOOLEAN)
+    if kind in ("integer", "negative"):
         if (integer := integer_value(literal, sign)) is None:
             raise semantic_error(f"{shorten(literal.text)} is out of the range of INT64")
         return integer
-    if kind == "decimal":
-        return constant(derive(float, source), DOUBLE)
+    if kind in ("decimal", "float"):
+        return constant(derive(float, source), DOUBLE if kind == "decimal" else FLOAT)
     if kind == "time":
         time = constant(derive(workspace.calendar.parse, source), TIMESTAMP)
         return replace(time, ambiguous_text=literal.text) if assume(may_be_arithmetic, source) else time
@@ -82,7 +90,10 @@ def integer_literal(node: exp.Expr, workspace: Workspace) -> int | None:
 def position_literal(node: exp.Expr, workspace: Workspace) -> int | None:
     """Return the select list position that a sort or group key denotes, or None if the key is an expression."""
     if not workspace.dialect.clauses.constant_keys_are_positions:
-        return integer_literal(node, workspace)
+        is_parameter = (
+            isinstance(node, exp.Literal) and workspace.statement.literals[int(node.name)].kind == "parameter"
+        )
+        return None if is_parameter else integer_literal(node, workspace)
     sign = 1
     while isinstance(node, exp.Paren | exp.Neg):
         node, sign = node.this, -sign if isinstance(node, exp.Neg) else sign

@@ -26,6 +26,7 @@ class ClauseRules:
     plan_titles: tuple[str, str] = ("distribution plan", "Explain Analyze")
     has_ties: bool = False  # FETCH ... WITH TIES
     has_limit_expressions: bool = False
+    infers_parameter_types: bool = False  # otherwise, a parameter is treated as a literal with its value
     has_partial_aliases: bool = False  # an alias may name only the first columns
     has_outer_aggregates: bool = False  # an aggregate of only outer columns belongs to the enclosing query
     sort_expressions_see_aliases: bool = True

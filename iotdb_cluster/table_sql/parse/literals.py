@@ -29,6 +29,7 @@ _TOKEN = re.compile(
     """
     rf"|(?P<escaped>{ESCAPED_STRING}|{DOLLAR_STRING})"
     r"""
+    |(?P<parameter>\$[0-9]{1,6}+(?![\w.]))
     |(?P<blob>X'[^']*+')
     |(?P<typed>(?:DATE|TIMESTAMP|TIMESTAMPTZ)\s*+'[^']*+')
     |(?P<word>[^\W\d]\w*+|"(?>[^"]++|"")++")
@@ -52,7 +53,7 @@ _UNCLOSED = {"'": "string", '"': "quoted name", "/": "comment"}
 
 
 class LiteralToken(NamedTuple):
-    """A literal as written in a query. `kind` is the name of a group of `_TOKEN`.
+    """A literal as written in a query. `kind` names a group of `_TOKEN`, or the value of a bound parameter.
 
     If an integer continues arithmetic that looks like a date, `miswritten_date` is the text of that arithmetic.
     `source` is its text, which may be a variable; reading `text` pins that.
@@ -120,11 +121,16 @@ def query_tokens(text: str) -> Iterator[re.Match[str]]:
         position, previous = token.end(), previous if token.lastgroup == "space" else token[0]
 
 
-def _escaped_string(token: str) -> LiteralToken:
+def escaped_string(token: str) -> LiteralToken:
     try:
         return LiteralToken("string", standard_string(token))
     except LexicalError as error:
         raise semantic_error(error.message) from None
+
+
+def _follows_escape(pieces: Sequence[str]) -> bool:
+    """Return whether the last word is ESCAPE, after which the parser accepts only a string."""
+    return next((piece for piece in reversed(pieces) if piece != " "), "").upper() == "ESCAPE"
 
 
 def split_statement(text: str) -> QueryText:
@@ -142,12 +148,13 @@ def split_statement(text: str) -> QueryText:
             pieces.append(" ")
         elif kind == "escaped":
             pieces.append(f" '{len(literals)}'")
-            literals.append(_escaped_string(token[0]))
+            literals.append(escaped_string(token[0]))
         elif kind == "invalid":
             problem = f"unclosed {_UNCLOSED[token[0]]}" if token[0] in _UNCLOSED else "syntax error"
             raise syntax_error(f"{problem} at: {shorten(masked_excerpt(text, token.start()))}")
         else:
-            pieces.append(f" '{len(literals)}'" if kind == "string" else f" {len(literals)} ")
+            is_string = kind == "string" or (kind == "parameter" and _follows_escape(pieces))
+            pieces.append(f" '{len(literals)}'" if is_string else f" {len(literals)} ")
             if date is not None and token.start() < date.end():
                 literals.append(LiteralToken(kind, token[0], date[0]))
             else:

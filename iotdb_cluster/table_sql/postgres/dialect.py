@@ -70,6 +70,7 @@ _CLAUSES = ClauseRules(
     plan_titles=("QUERY PLAN", "QUERY PLAN"),
     has_ties=True,
     has_limit_expressions=True,
+    infers_parameter_types=True,
     has_partial_aliases=True,
     has_outer_aggregates=True,
     sort_expressions_see_aliases=False,

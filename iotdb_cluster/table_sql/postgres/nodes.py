@@ -12,6 +12,7 @@ from typing import Any
 from sqlglot import exp
 
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.postgres.queries import NULL_PARAMETER
 from iotdb_cluster.table_sql.bind.constants import LITERAL_CHARS_MAX, integer_value, literal_of
 from iotdb_cluster.table_sql.bind.expressions import (
     COMMON_NODES,
@@ -23,6 +24,7 @@ from iotdb_cluster.table_sql.bind.expressions import (
     visible_fields,
     with_binder,
 )
+from iotdb_cluster.table_sql.bind.parameters import bound_parameter
 from iotdb_cluster.table_sql.errors import shorten, unsupported
 from iotdb_cluster.table_sql.expressions import operators
 from iotdb_cluster.table_sql.expressions.calls import Volatility
@@ -118,9 +120,8 @@ def _is_bound(node: exp.Expr) -> bool:
 
 def _parameter(compiler: SqlCompiler, number: int, *, is_bound: bool) -> SqlValue:
     workspace, rules = compiler.workspace, rules_of(compiler)
-    if not 1 <= number <= (PARAMETERS_MAX if workspace.is_describing else len(workspace.parameters)):
-        raise semantic_error(f"there is no parameter ${number}", "42P02")
-    oid, text = workspace.parameters[number - 1] if number <= len(workspace.parameters) else (0, None)
+    is_undeclared = workspace.is_describing and len(workspace.parameters) < number <= PARAMETERS_MAX
+    oid, text = NULL_PARAMETER if is_undeclared else bound_parameter(workspace, number)
     value = NULL if text is None else _untyped(compiler, text)
     if workspace.is_describing:
         value = replace(_untyped(compiler, ""), placeholder=number)

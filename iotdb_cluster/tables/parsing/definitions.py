@@ -30,15 +30,18 @@ Alteration: TypeAlias = tuple[Callable[..., changes.AnyChange], tuple[ColumnSpec
 _INTERVAL = "time_partition_interval"
 _ZONE = "time_zone"
 # All data groups hold parts of all databases, so the numbers of region groups have no effect.
-_DATABASE_PROPERTIES = ("ttl", _INTERVAL, "schema_region_group_num", "data_region_group_num")
+_REGION_COUNTS = tuple(f"{bound}{kind}_region_group_num" for bound in ("", "max_") for kind in ("schema", "data"))
+_LAST_CACHE = "need_last_cache"  # has no effect either: last values are cached when they are read
 _NODE = re.compile(rf"\.(\w++|{QUOTED_NAME})")
 _VIEW_SOURCE = re.compile(rf"{SPACE}(?i:root)(?P<nodes>(?:{_NODE.pattern})*)\.\*\*{SPACE};?{SPACE}")
 
 
-def _check_names(properties: Properties, allowed: Collection[str]) -> None:
+def _check_properties(properties: Properties, allowed: Collection[str]) -> None:
     for name in properties:
         if name not in allowed:
             raise semantic_error(f"unknown property '{abbreviate(name)}': use {', '.join(allowed)}")
+    if properties.get(_LAST_CACHE, "default") not in ("true", "false", "default"):
+        raise semantic_error(f"the property '{_LAST_CACHE}' must be true or false")
 
 
 def _number(properties: Properties, name: str) -> int | None:
@@ -61,14 +64,14 @@ def _ttl(properties: Properties, default: int | None) -> int | None:
 
 
 def _table_ttl(properties: Properties) -> int | None:
-    _check_names(properties, ("ttl",))
+    _check_properties(properties, ("ttl", _LAST_CACHE))
     return _ttl(properties, changes.DEFAULT_TTL)
 
 
 def _partition_interval(properties: Properties) -> int | None:
     """Validate the properties of a database, and return the time partition interval if they set one."""
-    _check_names(properties, _DATABASE_PROPERTIES)
-    return {name: _number(properties, name) for name in _DATABASE_PROPERTIES[1:]}[_INTERVAL]
+    _check_properties(properties, ("ttl", _INTERVAL, *_REGION_COUNTS, _LAST_CACHE))
+    return {name: _number(properties, name) for name in (_INTERVAL, *_REGION_COUNTS)}[_INTERVAL]
 
 
 def _type_named(name: str) -> ClientType:
@@ -179,7 +182,7 @@ class DefinitionRules:
         source: Token,
     ) -> Define | CreateView:
         if QUERY_START.match(source):
-            _check_names(properties, (_ZONE,))
+            _check_properties(properties, (_ZONE,))
             names, query = _result_names(columns, restrict), _query_text(source)
             return CreateView(table, names, query, comment, if_not_exists, replace, properties.get(_ZONE))
         view, ttl_ms = _tree_source(source, restrict), _table_ttl(properties)
@@ -217,7 +220,7 @@ class DefinitionRules:
         if not QUERY_START.match(query):
             raise syntax_error(f"expected SELECT after AS, not: {abbreviate(query.strip()) or 'the end'}")
         text = _query_text(query)
-        _check_names(properties, ("ttl", _ZONE))
+        _check_properties(properties, ("ttl", _ZONE))
         ttl_ms = _ttl(properties, changes.DEFAULT_TTL)
         return CreateMaterializedView(table, text, ttl_ms, comment, if_not_exists, replace, properties.get(_ZONE))
 
@@ -240,7 +243,10 @@ class DefinitionRules:
         return partial(changes.RenameTable, new_name=fold_name(name)), ()
 
     def set_properties(self, properties: Properties) -> Alteration:
-        return partial(changes.SetTableTtl, ttl_ms=_table_ttl(properties)), ()
+        ttl_ms = _table_ttl(properties)
+        if "ttl" not in properties:  # an empty change, for which only the table and the privilege are checked
+            return partial(changes.AddColumns, columns=()), ()
+        return partial(changes.SetTableTtl, ttl_ms=ttl_ms), ()
 
     def alter_table(
         self, kind: RelationKind | None, if_exists: bool, table: GrantScope, alteration: Alteration

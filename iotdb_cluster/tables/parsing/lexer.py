@@ -15,7 +15,7 @@ from iotdb_cluster.sql.source import ParseSource, syntax_error
 from iotdb_cluster.tables.ambiguous_dates import UTC_OFFSET
 
 GRAMMAR = files("iotdb_cluster.tables.parsing").joinpath("grammar.lark").read_text(encoding="utf-8")
-TERMINALS = frozenset(re.findall(r"\b_?[A-Z][A-Z_]+\b", re.sub(r"//.*", "", GRAMMAR)))
+TERMINALS = frozenset(re.findall(r"\b[A-Z_]{2,}\b", re.sub(r"//.*", "", GRAMMAR)))
 
 SPACE = r"(?>\s++|--[^\n]*+|/\*(?s:.*?)\*/)*+"
 DATE = (

@@ -17,6 +17,7 @@ from iotdb_cluster.tables.parsing.definitions import DefinitionRules
 from iotdb_cluster.tables.parsing.lexer import GRAMMAR, QUOTED_NAME, SPACE, STRING, TERMINALS, TableLexer
 from iotdb_cluster.tables.parsing.links import LinkRules, SiteRules
 from iotdb_cluster.tables.parsing.names import TableStatementSource
+from iotdb_cluster.tables.parsing.prepared import PreparedRules
 from iotdb_cluster.tables.parsing.rules import (
     CommonRules,
     ConditionRules,
@@ -38,7 +39,7 @@ from iotdb_cluster.tables.statements import (
 _QUERY = re.compile(rf"{SPACE}(?:\(|(?:select|with|values|table|explain)\b)", re.IGNORECASE)
 _SHARED_WITH_TREE = re.compile(
     rf"{SPACE}(?:(?:create|drop|alter|list)\s+(?:user|role)|(?:grant|revoke)\s+role|kill|clear|set\s+system"
-    r"|(?:load|set)\s+configuration|(?:start|stop)\s+repair"
+    r"|(?:load|set)\s+configuration|(?:start|stop)\s+repair|show\s+available"
     r"|show\s+(?:version|variables|cluster|clusterid|(?:data|config|ai)nodes|(?:data\s+|schema\s+)?regions))\b",
     re.IGNORECASE,
 )
@@ -50,6 +51,7 @@ _OF_ANY_SESSION = re.compile(
 )
 _LINK_KEYWORDS = re.compile(r"\b(?:create|alter)\s++link\b", re.IGNORECASE)
 _VERIFY = re.compile(rf"{SPACE}verify\b", re.IGNORECASE)
+_EXECUTE = re.compile(rf"{SPACE}(?:(?:explain|analyze|verbose)\b{SPACE}){{0,3}}execute\b", re.IGNORECASE)
 _QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
 _QUOTED_OR_COMMENT = re.compile(rf"{STRING}|{QUOTED_NAME}|--[^\n]*+|/\*(?s:.*?)(?:\*/|\Z)")
 
@@ -66,6 +68,7 @@ def table_parser() -> Lark:
         MqttStatementRules(),
         LinkRules(),
         SiteRules(),
+        PreparedRules(),
         PrivilegeRules(),
     )
     return build_parser(GRAMMAR, TERMINALS, TableLexer, TreeBuilder({}, *rules))
@@ -77,7 +80,7 @@ def needs_warm_up() -> bool:
 
 
 def is_query(text: str) -> bool:
-    return _QUERY.match(text) is not None
+    return _QUERY.match(text) is not None and not is_execute(text)
 
 
 def is_allowed_in_tree_session(text: str) -> bool:
@@ -87,6 +90,10 @@ def is_allowed_in_tree_session(text: str) -> bool:
 
 def is_verification(text: str) -> bool:
     return _VERIFY.match(text) is not None
+
+
+def is_execute(text: str) -> bool:
+    return _EXECUTE.match(text) is not None
 
 
 def _to_backquotes(match: re.Match[str]) -> str:

@@ -146,6 +146,7 @@ STATEMENTS: list[Requirement] = [
     _modern_statement("DropTemplate", ADMIN, "DROP DEVICE TEMPLATE made"),
     _modern_statement("ShowTemplates", ADMIN, "SHOW DEVICE TEMPLATES"),
     _modern_statement("ShowSystem", OPEN, "SHOW DATANODES"),
+    _modern_statement("ShowSystem", OPEN, "SHOW AVAILABLE URLS"),
     _modern_statement("ShowSystem/cluster", ADMIN, "SHOW CLUSTER"),
     _statement("ShowSystem/Version", OPEN, "SHOW VERSION"),
     _statement("ShowSystem/Functions", OPEN, "SHOW FUNCTIONS"),
@@ -267,6 +268,10 @@ RPCS: list[Requirement] = [
     ),
     _sql_v2("executeStatementV2", "DELETE_TIMESERIES", f"DELETE FROM {SG}.d.s WHERE time <= 1"),
     _sql_v2("executeUpdateStatementV2", "DELETE_TIMESERIES", f"DELETE FROM {SG}.d.s WHERE time <= 1"),
+    # The privileges of a prepared statement are checked at each execution: see tests/tables/test_prepared.py.
+    _rpc("prepareStatement", OPEN, lambda idl, c: (idl.TSPrepareReq(c.later, "SELECT 1", "p"),)),
+    _rpc("executePreparedStatement", OPEN, lambda idl, c: (idl.TSExecutePreparedReq(c.later, "p", b""),)),
+    _rpc("deallocatePreparedStatement", OPEN, lambda idl, c: (idl.TSDeallocatePreparedReq(c.later, "p"),)),
     _rpc("fetchResultsV2", OPEN, lambda idl, c: (idl.TSFetchResultsReq(c.later, "", 100, -1, True),)),
     _rpc("setStorageGroup", "SET_STORAGE_GROUP", lambda _, c: (c.session, "root.made")),
     _rpc("deleteStorageGroups", ADMIN, lambda _, c: (c.session, [SG])),
