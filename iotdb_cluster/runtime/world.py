@@ -11,6 +11,7 @@ import ctypes
 import errno
 import fcntl
 import gc
+import mmap
 import os
 import posixpath
 import random
@@ -23,7 +24,7 @@ from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from enum import Enum
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from typing import Any, Protocol, TypeVar
 
 from crc32c import crc32c
@@ -40,6 +41,8 @@ from iotdb_cluster.runtime.tls import Tls, TlsServer
 
 T = TypeVar("T")
 BACKLOG = 10_240  # connections that wait to be accepted; the kernel caps this at net.core.somaxconn
+DIRECT_BYTES_MAX = limits.MIB  # of one read; the rest goes through the cache
+_DIRECT = getattr(os, "O_DIRECT", 0)  # macOS lacks it
 _ELAPSED = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # outside Linux, the fallback also runs during sleep
 _GET_FLAGS, _SET_FLAGS, _NO_COPY = 0x80086601, 0x40086602, 0x00800000  # linux/fs.h: FS_IOC_*FLAGS, FS_NOCOW_FL
 
@@ -66,6 +69,9 @@ class File(Protocol):
     def size(self) -> int: ...
     def truncate(self, size: int) -> None: ...
     def close(self) -> None: ...
+    def read_direct(self, offset: int, length: int) -> bytes:
+        """Read without the system's cache where possible, which saves CPU time. No other thread may use the file."""
+        ...
 
 
 class FileSystem(Protocol):
@@ -287,6 +293,24 @@ class _RealClock:
 class _RealFile:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
+
+    @cached_property
+    def _aligned_buffer(self) -> memoryview:
+        return memoryview(mmap.mmap(-1, DIRECT_BYTES_MAX))
+
+    def read_direct(self, offset: int, length: int) -> bytes:
+        buffer = self._aligned_buffer[:length]
+        flags = fcntl.fcntl(self._descriptor, fcntl.F_GETFL)
+        try:
+            fcntl.fcntl(self._descriptor, fcntl.F_SETFL, flags | _DIRECT)
+            size = os.preadv(self._descriptor, [buffer], offset)
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+            size = 0  # the file system has no direct I/O, or needs another alignment
+        finally:
+            fcntl.fcntl(self._descriptor, fcntl.F_SETFL, flags)
+        return bytes(buffer[:size]) + self.read(offset + size, length - size)
 
     def read(self, offset: int, length: int) -> bytes:
         pieces: list[bytes] = []

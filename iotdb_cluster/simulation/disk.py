@@ -564,6 +564,9 @@ class _SimulatedFile:
         self._check_open()
         return self._disk.read_data(self._inode, self.path, offset, length)
 
+    def read_direct(self, offset: int, length: int) -> bytes:
+        return self.read(offset, length)
+
     def write(self, offset: int, data: bytes | bytearray | memoryview) -> None:
         self._check_open()
         self._disk.write_data(self._inode, self.path, offset, data)

@@ -26,7 +26,7 @@ def verify_chunk_file(files: FileSystem, info: FileInfo) -> Generator[int, None,
         info._replace(bytes=size).check_size(file.size())
         files.drop_cache(info.path)
         for offset in range(0, size, STEP_BYTES):
-            data = file.read(offset, STEP_BYTES)
+            data = file.read_direct(offset, STEP_BYTES)
             crc = crc32c(data, crc)
             yield len(data)
         files.drop_cache(info.path)  # old data must not displace the pages that queries use
