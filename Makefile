@@ -23,7 +23,7 @@ unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must
 TARGETS := $(shell sed -nE 's/^([a-z][a-z-]*):.*/\1/p' Makefile)
 EVERYDAY := test ci test-full release lint check format docs bench soak env help
 RELEASE_CHECKS := mutants fresh-seeds sim-links sim-zones powercut bitflips storage-model raft-oracle \
-	conformance agree agree-postgres agree-rules agree-statements agree-types fuzz fuzz-sql fuzz-postgres upgrade \
+	conformance agree agree-grants agree-postgres agree-rules agree-statements agree-types fuzz fuzz-sql fuzz-postgres upgrade \
 	test-clients failover soak-membership soak-steady soak-fleet soak-mixed soak-mqtt soak-gray soak-links
 .PHONY: $(TARGETS)
 names = $(sort $(patsubst $(1)-%,%,$(filter $(1)-%,$(TARGETS))))
@@ -203,6 +203,9 @@ bench-postgres: env ## ROWS=10000000 into pandas through ADBC, compared with a r
 bench-copy: env ## ROWS=10000000 through COPY in three formats, compared with line protocol, on a node of 1 GiB
 	$(PY) -m bench.requests.postgres_copy $(if $(ROWS),--rows $(ROWS))
 
+bench-grants: env ## the cost of grants by tag, and a restart under ACCOUNTS=10000 devices with their own users; PARTS="cost restart"
+	$(PY) -m bench.requests.grants $(if $(ACCOUNTS),--accounts $(ACCOUNTS)) $(if $(PARTS),--parts $(PARTS))
+
 bench-join: env  ## a join over POINTS=100000000 of two tables: the result is right, and the node stays within 1 GiB
 	$(PY) -m bench.fleet.join --seed $(SEED) $(if $(POINTS),--points $(POINTS))
 
@@ -267,6 +270,9 @@ agree-rules: env ## QUERIES=2000 random table queries must agree with all optimi
 
 agree-statements: env ## STATEMENTS=5000 random queries and changes in both dialects, by two users on fresh nodes, must agree with PostgreSQL 15; FIRST=round
 	$(PY) -m tests.table_sql.postgres.rounds --statements $(or $(STATEMENTS),5000) --seed $(SEED) --first-round $(or $(FIRST),0)
+
+agree-grants: env ## STATEMENTS=2000 on all ports: users with grants by tag must get the responses of a copy with only their devices; FIRST=round
+	$(PY) -m tests.tables.tag_grants.agree --statements $(or $(STATEMENTS),2000) --seed $(SEED) --first-round $(or $(FIRST),0)
 
 agree-types: env ## CASES=50000 random typed expressions and aggregates of table SQL must agree with a Python model
 	$(PY) -m tests.table_sql.differential --cases $(or $(CASES),50000) --seed $(SEED)

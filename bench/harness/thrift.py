@@ -53,9 +53,9 @@ def decode(method: str, payload: bytes) -> Any:
     return result.success
 
 
-def _login(configuration: dict[str, str] | None = None) -> Any:
+def _login(configuration: dict[str, str] | None = None, user: str = "root") -> Any:
     return THRIFT.TSOpenSessionReq(
-        client_protocol=2, zoneId="UTC", username="root", password="root", configuration=configuration
+        client_protocol=2, zoneId="UTC", username=user, password="root", configuration=configuration
     )
 
 
@@ -135,15 +135,15 @@ class _BlockReader:
 
 
 class Session:
-    """A blocking connection to a server on loopback. By default it logs in as a 2.0 client."""
+    """A blocking connection to a server on loopback. By default it logs in as a 2.0 client. The password is root."""
 
-    def __init__(self, port: int, timeout_s: float = 60, *, version: str = "V_1_0") -> None:
+    def __init__(self, port: int, timeout_s: float = 60, *, version: str = "V_1_0", user: str = "root") -> None:
         self.timeout_ms = int(1_000 * timeout_s)
         self.socket = socket.create_connection(("127.0.0.1", port), timeout_s + 10)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.stream = self.socket.makefile("rb")
         try:
-            self.id = self.call("openSession", _login({"version": version})).sessionId
+            self.id = self.call("openSession", _login({"version": version}, user)).sessionId
             self.statement_id = self.call("requestStatementId", self.id)
         except BaseException:
             self.close()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -17,6 +17,8 @@ from iotdb_cluster.auth.grouped_privileges import (
 )
 from iotdb_cluster.auth.privileges import ALTERNATIVES, OPERATION_PRIVILEGES, PATH_PRIVILEGES, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TableGrants, TablePrivilege
+from iotdb_cluster.auth.tag_conditions import TagCondition
+from iotdb_cluster.auth.tag_grants import GRANTED_VALUES_MAX, TAG_GRANTS_MAX, TagGrants
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema.globs import Glob
@@ -127,6 +129,7 @@ class AuthState:
         self._roles: dict[str, _Grants] = {}
         self._role_patterns: dict[str, PatternGrants] = {}  # grouped privileges, by role
         self._table_grants: dict[tuple[bool, str], TableGrants] = {}  # by (is_role, name); no empty values
+        self._tag_grants: dict[tuple[bool, str], TagGrants] = {}  # likewise
 
     # --- users --------------------------------------------------------------------------------------------------------
 
@@ -149,6 +152,7 @@ class AuthState:
             raise _auth_error(f"User {name} does not exist")
         del self._users[name]
         self._table_grants.pop((False, name), None)
+        self._tag_grants.pop((False, name), None)
 
     def set_password(self, name: str, hashed: str) -> None:
         self._user(name).password = hashed
@@ -173,6 +177,7 @@ class AuthState:
         del self._roles[name]
         self._role_patterns.pop(name, None)
         self._table_grants.pop((True, name), None)
+        self._tag_grants.pop((True, name), None)
         for user in self._users.values():
             user.roles.discard(name)
 
@@ -352,13 +357,13 @@ class AuthState:
         return [(role, self._table_grants[key]) for role, key in holders if key in self._table_grants]
 
     def permits_table(self, user: str, privilege: TablePrivilege, scope: GrantScope, *, to_grant: bool = False) -> bool:
-        """Return whether the user has the privilege; with `to_grant`, also its grant option."""
+        """Return whether the user has the privilege for all devices; with `to_grant`, also its grant option."""
         return user == self.administrator or any(
             grants.allows(privilege, scope, to_grant=to_grant) for _, grants in self.table_grants(user)
         )
 
     def sees_table(self, user: str, scope: GrantScope) -> bool:
-        """Return whether the user has any privilege on this table, or on this database or something in it."""
+        """Return whether the user has a grant without a condition on this table, or on or in this database."""
         return user == self.administrator or any(grants.touches(scope) for _, grants in self.table_grants(user))
 
     def change_table_privileges(
@@ -371,14 +376,75 @@ class AuthState:
         option: bool,
     ) -> None:
         """Grant or revoke table privileges. `option` adds the grant option, or revokes only the grant option."""
-        if is_role:
-            self._role(name)
-        else:
-            self._grants_of(name, is_role)
+        self._check_grantee(name, is_role)
         grants = self._table_grants.setdefault((is_role, name), TableGrants())
         (grants.grant if grant else grants.revoke)(privileges, scope, option)
         if not grants:
             del self._table_grants[is_role, name]
+        if not grant and (by_tag := self._tag_grants.get((is_role, name))) is not None:
+            self._store_tag_grants(name, is_role, by_tag.revoked(privileges, scope, (), option))
+
+    def _check_grantee(self, name: str, is_role: bool) -> None:
+        if is_role:
+            self._role(name)
+        else:
+            self._grants_of(name, is_role)
+
+    # --- grants by tag ------------------------------------------------------------------------------------------------
+
+    @property
+    def has_tag_grants(self) -> bool:
+        return bool(self._tag_grants)
+
+    def tag_grants(self, name: str, is_role: bool = False) -> dict[str, TagGrants]:
+        """Return the grants with conditions of a role, or of a user and their roles, by role or ""."""
+        held = {}
+        if (grants := self._tag_grants.get((is_role, name))) is not None:
+            held[name if is_role else ""] = grants
+        if self._tag_grants and not is_role and (user := self._users.get(name)) is not None:
+            for role in sorted(user.roles):
+                if (grants := self._tag_grants.get((True, role))) is not None:
+                    held[role] = grants
+        return held
+
+    def change_tag_grants(
+        self,
+        name: str,
+        is_role: bool,
+        grant: bool,
+        privileges: Sequence[TablePrivilege],
+        scope: GrantScope,
+        condition: TagCondition,
+        option: bool,
+    ) -> None:
+        """Grant or revoke table privileges for some devices; otherwise like `change_table_privileges`."""
+        self._check_grantee(name, is_role)
+        grantee = f"{'Role' if is_role else 'User'} {name}"
+        before = self._tag_grants.get((is_role, name)) or TagGrants()
+        after = (before.granted if grant else before.revoked)(privileges, scope, condition, option)
+        if grant and after.exceeds_limits:
+            limits = f"{TAG_GRANTS_MAX} privileges with conditions, and {GRANTED_VALUES_MAX} values in them"
+            raise _auth_error(f"{grantee} may have at most {limits}: test a tag that the devices share")
+        if not grant and after.options == before.options:  # silence would suggest that access has ended
+            advice = "use the scope and condition that LIST PRIVILEGES shows, or omit WHERE"
+            raise _auth_error(f"{grantee} does not have a grant within {scope} that this condition narrows: {advice}")
+        self._store_tag_grants(name, is_role, after)
+
+    def _store_tag_grants(self, name: str, is_role: bool, grants: TagGrants) -> None:
+        if grants.options:
+            self._tag_grants[is_role, name] = grants
+        else:
+            self._tag_grants.pop((is_role, name), None)
+
+    def rename_granted_tags(self, table: GrantScope, table_id: int, new_names: Mapping[str, str]) -> None:
+        """Keep all grants on the same devices of a table whose tags got new names."""
+        self._tag_grants = {
+            holder: grants.after_rename(table, table_id, new_names) for holder, grants in self._tag_grants.items()
+        }
+
+    def keep_renamed_tags_of(self, table_ids: Collection[int]) -> None:
+        """Make all grants forget the renamed tags of other tables than these."""
+        self._tag_grants = {holder: grants.with_only_tables(table_ids) for holder, grants in self._tag_grants.items()}
 
     # --- lists --------------------------------------------------------------------------------------------------------
 
@@ -427,6 +493,7 @@ class AuthState:
     def dump(self) -> dict[str, Any]:
         """Return the state as a JSON value. Equal states give equal values."""
         tables = [[*key, grants.dump()] for key, grants in sorted(self._table_grants.items())]
+        by_tag = [[*key, grants.dump()] for key, grants in sorted(self._tag_grants.items())]
         return {
             "users": [
                 [name, user.password, _dump_grants(user.grants), sorted(user.roles)]
@@ -436,6 +503,7 @@ class AuthState:
             "administrator": self.administrator,
             **self._dump_patterns(),
             **({"tables": tables} if tables else {}),
+            **({"tag_grants": by_tag} if by_tag else {}),
         }
 
     def _dump_patterns(self) -> dict[str, Any]:
@@ -457,6 +525,8 @@ class AuthState:
         state._role_patterns = {name: PatternGrants.load(grants) for name, grants in roles}
         for is_role, name, grants in dumped.get("tables", ()):
             state._table_grants[is_role, name] = TableGrants.load(grants)
+        for is_role, name, grants in dumped.get("tag_grants", ()):
+            state._tag_grants[is_role, name] = TagGrants.load(grants)
         return state
 
 

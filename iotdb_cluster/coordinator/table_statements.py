@@ -214,7 +214,7 @@ class TableStatements:
             case st.ShowDatabases() | st.ShowTables() | st.Describe() | st.ShowCreate():
                 return results.catalog_result(access, statement)
             case st.ListPrivileges():
-                return results.privileges_result(self._node.meta.state.auth, session, statement)
+                return results.privileges_result(self._node.meta.state, session, statement)
             case st.ShowTableDevices() | st.CountTableDevices():
                 return await executors.devices.show(call, statement)
             case st.TableFlush(databases):
@@ -248,7 +248,7 @@ class TableStatements:
             case LinkStatement():
                 return await executors.links.execute(call, statement, context)
             case st.Grant():
-                await self._run_audited(call, statement, executors.definitions.grant)
+                return await self._run_audited(call, statement, executors.definitions.grant)
         return None
 
     async def _run_audited(

@@ -13,6 +13,7 @@ import msgspec
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.tag_conditions import TagCondition
 from iotdb_cluster.common.link_records import (
     ColumnBindings,
     Connection,
@@ -793,6 +794,21 @@ class ChangeTablePrivileges(_Command, tag="change_table_privileges"):
     option: bool
 
 
+class ChangeTagGrants(_Command, tag="change_tag_grants"):
+    """Grant or revoke table privileges for the devices that meet a condition. Since level 9.
+
+    It is a kind of its own, because an earlier release would ignore a new field and grant all devices.
+    """
+
+    name: str
+    is_role: bool
+    grant: bool
+    privileges: Sequence[TablePrivilege]
+    scope: GrantScope
+    option: bool
+    condition: TagCondition
+
+
 NodeCommand: TypeAlias = (
     IdentifyCluster | RegisterNode | JoinNode | LeaveNode | LeaveNodes | RemoveNode | FinishRollback
 )
@@ -854,7 +870,9 @@ UserCommand: TypeAlias = CreateUser | DropUser | AlterPassword | GrantUserPrivil
 RoleCommand: TypeAlias = (
     CreateRole | DropRole | GrantRoleToUser | RevokeRoleFromUser | GrantRolePrivileges | RevokeRolePrivileges
 )
-AccountCommand: TypeAlias = UserCommand | RoleCommand | GrantGrouped | RevokeGrouped | ChangeTablePrivileges
+AccountCommand: TypeAlias = (
+    UserCommand | RoleCommand | GrantGrouped | RevokeGrouped | ChangeTablePrivileges | ChangeTagGrants
+)
 Command: TypeAlias = (
     Bootstrap
     | BootstrapPlaced

@@ -46,6 +46,7 @@ class Features(NamedTuple):
     batch_receipts: bool  # a receipt records the progress of its batch, from which a resend continues
     file_summaries: bool  # chunk files have version 5, with summaries and a device directory in blocks
     restored_files: bool  # a restore installs the files of shards, and backups record the buckets of devices
+    tag_grants: bool  # a grant on tables can have a condition on tags
 
 
 FEATURE_LEVELS: Final = {
@@ -66,6 +67,7 @@ FEATURE_LEVELS: Final = {
     "batch_receipts": 9,
     "file_summaries": 9,
     "restored_files": 9,
+    "tag_grants": 9,
 }
 
 

@@ -7,7 +7,7 @@ neither survives this round trip nor is listed in `CLUSTER_SPECIFIC`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass
 from typing import Any, TypeAlias
 
@@ -25,7 +25,7 @@ Items: TypeAlias = Mapping[str, Mapping[str, Any]]  # section -> name -> JSON va
 
 # Sections in the order of installation: an item refers only to earlier sections.
 ACCOUNTS = ("administrator", "role", "user")
-TABLES = ("table privileges", "table database", "table")  # since cluster level 5; before the rows of tables
+TABLES = ("table privileges", "table database", "table", "tag grants")  # before the rows of tables
 DEFINITIONS = ("template", "template path", "database", "TTL rule", "continuous query", "MQTT rule", "site", "link")
 
 CLUSTER_SPECIFIC = {
@@ -112,9 +112,18 @@ def _export_accounts(auth: AuthState) -> dict[str, dict[str, Any]]:
         for name, password, grants, roles in dumped["users"]
     }
     roles = {name: {"grants_0_12": grants, "grants": role_grants.get(name, [])} for name, grants in dumped["roles"]}
-    tables = {f"{'role' if holder[0] else 'user'} {holder[1]}": holder for holder in dumped.get("tables", ())}
     account = users.pop(auth.administrator)
-    return {"administrator": {"account": account}, "role": roles, "user": users, "table privileges": tables}
+    return {
+        "administrator": {"account": account},
+        "role": roles,
+        "user": users,
+        "table privileges": _by_holder(dumped.get("tables", ())),
+        "tag grants": _by_holder(dumped.get("tag_grants", ())),
+    }
+
+
+def _by_holder(grants: Iterable[Any]) -> dict[str, Any]:
+    return {f"{'role' if holder[0] else 'user'} {holder[1]}": holder for holder in grants}
 
 
 def _export_query(query: ContinuousQuery, administrator: str) -> dict[str, Any]:
@@ -162,6 +171,7 @@ def _load_accounts(items: Items, administrator: str) -> AuthState:
             "users": [[name, user["password"], user["grants_0_12"], user["roles"]] for name, user in users.items()],
             "roles": [[name, role["grants_0_12"]] for name, role in roles.items()],
             "tables": list(items["table privileges"].values()),
+            "tag_grants": list(items["tag grants"].values()),
             "later": [
                 [[name, holder["grants"]] for name, holder in holders.items() if holder["grants"]]
                 for holders in (users, roles)

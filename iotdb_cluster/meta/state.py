@@ -12,7 +12,17 @@ from iotdb_cluster.common import packing
 from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.common.request_ids import Admission, RequestId, RequestWindow, admission_error
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.meta import changes, command_codec, commands, groups, losses, members, portable, table_storage
+from iotdb_cluster.meta import (
+    changes,
+    command_codec,
+    commands,
+    groups,
+    losses,
+    members,
+    portable,
+    table_storage,
+    tag_grants,
+)
 from iotdb_cluster.meta.backups import BackupHistory
 from iotdb_cluster.meta.cluster import ClusterState, command_error
 from iotdb_cluster.meta.continuous import ContinuousQueries
@@ -285,7 +295,10 @@ class MetaState:
         paths = [old.path for old in self.databases(hidden=True) if old.staged or old.id not in intact]
         self._databases.begin_drop(paths, self._applied, hidden=True)
         table_storage.drop_lost_tables(self.tables, paths)
+        earlier_tables = list(self.tables.all_tables())
         self.tables.update_columns({table.id: table for table in newer.tables.all_tables()})
+        tag_grants.follow_renamed_tags(self.auth, self.tables, earlier_tables)
+        tag_grants.forget_dropped_tables(self.auth, self.tables)
         self.grace.erased = dict(newer.grace.erased)
         self.backups, self.partial_restores = BackupHistory(), PartialRestores()
         self.links = self.links.for_backup()
@@ -450,6 +463,7 @@ class MetaState:
         if result.get("dropped"):
             self._databases.begin_drop(result["dropped"], index, hidden=True)
             table_storage.drop_lost_tables(self.tables, result["dropped"])
+            tag_grants.forget_dropped_tables(self.auth, self.tables)
         return result
 
     def _change_databases(self, index: int, command: commands.DatabaseCommand) -> Any:
@@ -522,7 +536,7 @@ class MetaState:
             case commands.ChangeTables():
                 if command.starts is not None:
                     table_storage.check_starts(self.nodes, command.starts)
-                parts = self.tables, self._databases
+                parts = self.tables, self._databases, self.auth
                 value = table_storage.change_tables(
                     *parts, index, command, self.restoring, self._stored_ttl, self.features.line_sources
                 )
@@ -602,6 +616,8 @@ class MetaState:
                 privileges=privileges, is_role=is_role, grant=grant, option=option, scope=scope
             ):
                 auth.change_table_privileges(command.name, is_role, grant, privileges, scope, option)
+            case commands.ChangeTagGrants(name, is_role, grant, privileges, scope, option, condition):
+                auth.change_tag_grants(name, is_role, grant, privileges, scope, condition, option)
 
     def _disown(self, user: str) -> None:
         if self.features.account_ids:
@@ -623,6 +639,7 @@ class MetaState:
             case commands.RestoreTableStorage():
                 table_storage.restore_storage(self.tables, self._databases, index, command.path, command.hashed_path)
             case commands.FinishRestore():
+                tag_grants.forget_dropped_tables(self.auth, self.tables)
                 self._restore = None
         return None
 

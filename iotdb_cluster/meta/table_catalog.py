@@ -81,6 +81,16 @@ class TableCatalog:
     def by_id(self, database: str, table_id: int) -> Table | None:
         return next((table for table in self._tables.get(database, {}).values() if table.id == table_id), None)
 
+    def current(self, table: Table) -> Table:
+        """Return the newest version of a table, under any name. Raises CallerError if it was dropped."""
+        current = self.get(table.database, table.name)
+        if current is None or current.id != table.id:
+            current = self.by_id(table.database, table.id)
+        if current is None:
+            text = f"table '{table.full_name}' was dropped during the statement"
+            raise table_error(TableStatus.TABLE_NOT_EXIST, text)
+        return current
+
     def stored_at(self, storage_path: str) -> list[Table]:
         """Return the table whose rows are in the hidden database with this path, or nothing."""
         return [table for table in self.all_tables() if table.storage_path == storage_path]

@@ -7,17 +7,26 @@ from typing import Any
 
 import msgspec
 
+from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.meta import commands
+from iotdb_cluster.meta import commands, tag_grants
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.records import NodeRecord
 from iotdb_cluster.meta.table_catalog import TableCatalog
-from iotdb_cluster.tables.changes import AnyChange, CreateDatabase, CreateLineDatabase, DropDatabase, DropTable
+from iotdb_cluster.tables.changes import (
+    AnyChange,
+    CreateDatabase,
+    CreateLineDatabase,
+    DropDatabase,
+    DropTable,
+    RenameColumn,
+)
 
 
 def change_tables(
     catalog: TableCatalog,
     databases: DatabaseRegistry,
+    auth: AuthState,
     index: int,
     command: commands.ChangeTables,
     restoring: bool,
@@ -43,6 +52,10 @@ def change_tables(
         return {"refused": [error.detailed_code, error.message]}
     dropped = [table.storage_path for table in removed if stored is None or stored.id != table.id]
     databases.begin_drop([path for path in dropped if databases.by_path(path)], index, hidden=True)
+    if dropped:
+        tag_grants.forget_dropped_tables(auth, catalog)
+    if isinstance(change, RenameColumn):
+        tag_grants.follow_renamed_tags(auth, catalog, removed)
     if stored is not None and stored.has_storage:
         if not removed:
             databases.create_hidden(stored.storage_path, index)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.auth.table_privileges import GrantScope
-from iotdb_cluster.common.blocks import Shape, Tablet, client_shape, device_numbers
+from iotdb_cluster.common.blocks import Devices, Shape, Tablet, client_shape, device_numbers
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, as_type, pick
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType, DataType
@@ -37,6 +37,16 @@ class TableRows:
     times: Int64Array
     columns: list[Column]
     remainders: Int64Array | None = None
+
+    def devices_in(self, table: Table) -> Devices:
+        """Return the devices of rows whose columns have exactly the names of the table's. Raises CallerError."""
+        columns = dict(zip(self.shape.measurements, self.columns, strict=True))
+        return devices_of_tags(table.storage_path, [columns.get(tag.name) for tag in table.tags], len(self.times))
+
+    def take(self, rows: Int64Array) -> TableRows:
+        columns = [column[rows] for column in self.columns]
+        remainders = None if self.remainders is None else self.remainders[rows]
+        return TableRows(self.table, self.shape, self.categories, self.times[rows], columns, remainders)
 
 
 def stored_shape(fields: Sequence[TableColumn]) -> Shape:

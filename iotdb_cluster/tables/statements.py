@@ -8,6 +8,7 @@ from typing import ClassVar, NamedTuple, TypeAlias
 import msgspec
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.tag_conditions import TagCondition
 from iotdb_cluster.common.mqtt_rules import MqttRule
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.tables.catalog import Table
@@ -287,6 +288,7 @@ class Grant(TableStatement, frozen=True):
     scope: GrantScope
     global_names: tuple[str, ...]
     option: bool
+    condition: TagCondition = ()
 
 
 class ListPrivileges(_WithRows, frozen=True):

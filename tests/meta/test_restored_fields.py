@@ -10,6 +10,7 @@ import pytest
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.tag_conditions import TagTest
 from iotdb_cluster.common.link_records import (
     ColumnBindings,
     Connection,
@@ -72,9 +73,13 @@ RESTORED = {
     "TableColumn": "name type category id comment source spelling typed_weeks earlier_types",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes",
+    "TagGrants": "options _by_scope",
+    "TagGrant": "scope privilege condition renamed",
+    "TagTest": "tag values has_user",
+    "GrantScope": "database table",
     "DatabaseRegistry": "_by_path _nodes",
     "DatabaseRecord": "path ttl_ms",
-    "AuthState": "_users _roles _role_patterns _table_grants",
+    "AuthState": "_users _roles _role_patterns _table_grants _tag_grants",
     "_User": "password grants roles patterns",
     "PatternGrants": "_paths",
     "TtlRules": "_rules",
@@ -86,6 +91,8 @@ RESTORED = {
 }
 QUERY = {"statement": "CREATE", "select": "SELECT", "zone": "UTC", "every": 10, "boundary": 3, "skips": 1, "done": 60}
 FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, comment="l/s")
+TAG = TableColumn("site", ClientType.STRING, Category.TAG)
+OWN_SITE = (TagTest("site", ("north",), has_user=True),)
 VIEW_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, source="Flow")
 LINE_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, spelling="Flow", typed_weeks=(3, 4))
 ROLLUP = Rollup(
@@ -158,6 +165,14 @@ def populated() -> MetaState:
         commands.CreateMqttRule(MQTT_RULE, False, False),
         *(commands.ChangeTables.of(change) for change in TABLE_CHANGES),
         commands.ChangeTablePrivileges("anna", False, True, [TablePrivilege.SELECT], GrantScope("plant"), True),
+        *(
+            commands.ChangeTagGrants(
+                "anna", False, True, [TablePrivilege.INSERT], GrantScope("plant", table), True, OWN_SITE
+            )
+            for table in ("", "pumps")
+        ),
+        commands.ChangeTables.of(changes.AddColumns("plant", table="pumps", columns=(TAG,))),
+        commands.ChangeTables.of(changes.RenameColumn("plant", table="pumps", column="site", new_name="place")),
         *SITE_COMMANDS,
         commands.CreateLink(LINK, False),
     ):

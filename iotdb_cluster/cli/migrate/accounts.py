@@ -169,8 +169,9 @@ class AccountCopier:
                     else f"TABLE {quote_name(database)}.{quote_name(table)}"
                 )
                 scope = "ANY" if database == "*" else scope
+                privilege, where, condition = grant.privilege.partition(" WHERE ")
                 return self._tables.target.execute(
-                    f"GRANT {grant.privilege} ON {scope} TO {kind} {quote_name(name)}{option}"
+                    f"GRANT {privilege} ON {scope}{where}{condition} TO {kind} {quote_name(name)}{option}"
                 )
             scope = _pattern(self._reader, grant.scope)
             return self._target.execute(f"GRANT {grant.privilege} ON {scope} TO {kind} {backquoted(name)}{option}")

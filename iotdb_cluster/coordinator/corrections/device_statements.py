@@ -43,6 +43,7 @@ from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, unknown_column
+from iotdb_cluster.tables.granted_devices import ALL_DEVICES, granted_in, restricted
 from iotdb_cluster.tables.layout import attribute_key
 from iotdb_cluster.tables.parsing.parser import parse_condition
 from iotdb_cluster.tables.writes.corrections import RowCorrection
@@ -129,13 +130,16 @@ class DeviceStatements:
                 yield await self._node.world.workers.run(devices.take, positions, pool=Pool.SHORT)
 
     async def _count(self, call: StatementCall, table: Table, where: str | None, *, latest: bool) -> int:
-        if where is None and table.view is None:
+        if where is None and table.view is None and granted_in(table) is ALL_DEVICES:
             steps = (await self._load_listing_module(table)).device_count(table)
             return int(await read_schema(self._services, call.session, call.timeout_ms, steps, latest=latest))
         return sum([len(devices) async for devices in self._select_devices(call, table, where, latest=latest)])
 
     async def show(self, call: StatementCall, statement: st.ShowTableDevices | st.CountTableDevices) -> BufferedResult:
-        table = TableAccess(self._node, call.session).table(statement.table, TablePrivilege.SELECT)
+        access = TableAccess(self._node, call.session)
+        table = access.table(statement.table, TablePrivilege.SELECT, by_tag=True)
+        if not table.is_system:
+            table = restricted(table, access.require_devices(TablePrivilege.SELECT, table))
         if isinstance(statement, st.CountTableDevices):
             count = await self._count(call, table, statement.where, latest=False)
             return rows_result("count(devices):INT64", [(count,)])
@@ -171,12 +175,13 @@ class DeviceStatements:
             raise
 
     async def update(self, call: StatementCall, statement: st.Update, context: ParseContext) -> Completion:
-        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.INSERT)
+        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.INSERT, by_tag=True)
         category = _assigned_category(table, statement)
         assignments = tuple((table.by_name[name], text) for name, text in statement.assignments)
         change = RowCorrection(table, assignments, statement.where)
         if category is Category.FIELD:
             return await self._correct(call, change, context)
+        table = await self._corrections.restrict(call, change, context)
         count = 0
 
         async def plan() -> AsyncIterator[Iterable[StatementStep]]:
@@ -220,16 +225,17 @@ class DeviceStatements:
 
     async def delete(self, call: StatementCall, statement: st.Delete, context: ParseContext) -> Completion | None:
         access = TableAccess(self._node, call.session)
-        if (table := access.table(statement.table, TablePrivilege.DELETE)).rollup is None:
-            table = access.stored_table(statement.table, TablePrivilege.DELETE)
+        if (table := access.table(statement.table, TablePrivilege.DELETE, by_tag=True)).rollup is None:
+            table = access.stored_table(statement.table, TablePrivilege.DELETE, by_tag=True)
+        deletable = restricted(table, access.require_devices(TablePrivilege.DELETE, table))
         try:
-            ranges = await self._ranges(table, statement.where, context)
+            ranges = await self._ranges(deletable, statement.where, context)
         except CallerError as error:  # patterns cannot express the condition; evaluating it reports an invalid one
             if table.rollup is not None:
                 text = f"{error.message} ('{table.full_name}' is a materialized view; its source accepts any condition)"
                 raise CallerError(error.code, text, detailed_code=error.detailed_code) from None
         else:
-            return await self._delete_ranges(call, table, statement.where, ranges, context)
+            return await self._delete_ranges(call, deletable, statement.where, ranges, context)
         return await self._correct(call, RowCorrection(table, (), statement.where), context)
 
     async def _delete_ranges(
@@ -271,7 +277,8 @@ class DeviceStatements:
     async def delete_devices(
         self, call: StatementCall, statement: st.DeleteDevices, context: ParseContext
     ) -> BufferedResult:
-        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.DELETE)
+        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.DELETE, by_tag=True)
+        table = await self._corrections.restrict(call, RowCorrection(table, (), statement.where), context)
         count = 0
 
         async def plan() -> AsyncIterator[Iterable[StatementStep]]:

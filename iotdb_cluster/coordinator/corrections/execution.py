@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from hashlib import sha256
 from typing import TYPE_CHECKING
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
@@ -42,6 +43,7 @@ from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices, granted_in, restricted
 from iotdb_cluster.tables.writes.corrections import RowCorrection
 
 if TYPE_CHECKING:
@@ -76,10 +78,8 @@ class CorrectionStatements:
     async def count_rows(self, call: StatementCall, table: Table, where: str | None, now_ms: int) -> int | None:
         """Count the rows that a range delete is about to remove. Return None rather than delay or fail it."""
         if where is not None:
-            may_read = TableAccess(self._node, call.session).permits(
-                TablePrivilege.SELECT, GrantScope(table.database, table.name)
-            )
-            if not may_read or len(where) > COUNTED_CONDITION_CHARS_MAX:
+            readable = TableAccess(self._node, call.session).granted_devices(TablePrivilege.SELECT, table)
+            if not readable.includes(granted_in(table)) or len(where) > COUNTED_CONDITION_CHARS_MAX:
                 return None
         reads = await self._reads(call, now_ms)
         try:
@@ -88,6 +88,17 @@ class CorrectionStatements:
         except (CallerError, TimeoutError) as error:
             logger.debug("the rows of a DELETE from %s were not counted: %r", table.full_name, error)
             return None
+
+    async def restrict(self, call: StatementCall, change: RowCorrection, context: ParseContext) -> Table:
+        """Return the table with only the devices that an UPDATE of attributes or a DELETE DEVICES may concern."""
+        access = TableAccess(self._node, call.session)
+        granted = access.require_devices(_privilege_for(change), change.table)
+        readable = access.granted_devices(TablePrivilege.SELECT, change.table)
+        if readable and not readable.includes(granted):
+            reads = await self._reads(call, context.now_ms)
+            if await reads.count_columns(change, context) != 0:
+                granted &= readable
+        return restricted(change.table, granted)
 
     async def forget(self, storage: DatabaseRef) -> None:
         """Remove the records of a table's unfinished corrections, and leave its rows as they are."""
@@ -111,9 +122,13 @@ class CorrectionStatements:
         reads = await self._reads(call, context.now_ms)
         columns = await reads.count_columns(correction, context)
         key = await node.world.workers.run(lambda: correction.key, pool=Pool.SHORT)
-        authorize = partial(self._authorize, call, correction, reads_rows=columns != 0)
-        authorize()
+        granted, readable = self._authorize(call, correction, columns)
+        correction = replace(correction, table=restricted(correction.table, readable), granted=granted)
+        authorize = partial(self._confirm_grants, call, correction, columns)
         text = correction.clauses[:STATEMENT_SHOWN_CHARS_MAX]
+        if granted is not ALL_DEVICES:  # the same words of another user are another statement, and must not finish it
+            key = sha256(f"{key} {call.session.user}".encode()).hexdigest()
+            text += f" /* only as the user {call.session.user}, whose grants limit it */"
         source = CorrectionSource(key, text, correction.deletes, call.session.zone, context.now_ms)
         async with self._queue.turn(storage, check) as number:
             if number is None:  # the table has never had a row, but an invalid statement must still fail
@@ -133,17 +148,34 @@ class CorrectionStatements:
         first = time_text(start.remaining_from, node.settings.timestamp_precision)
         return parts.rows, f"This finished an interrupted statement, which had already changed the rows before {first}."
 
-    def _authorize(self, call: StatementCall, correction: RowCorrection, *, reads_rows: bool) -> None:
+    def _authorize(
+        self, call: StatementCall, correction: RowCorrection, columns: int | None
+    ) -> tuple[GrantedDevices, GrantedDevices]:
+        """Return the devices that a correction may change, and those that it reads; see `count_columns`."""
         access = TableAccess(self._node, call.session)
-        scope = GrantScope(correction.table.database, correction.table.name)
-        access.require(TablePrivilege.DELETE if correction.deletes else TablePrivilege.INSERT, scope)
-        if reads_rows:
-            access.require(TablePrivilege.SELECT, scope)
+        table = correction.table
+        writable = access.require_devices(_privilege_for(correction), table)
+        if columns == 0:
+            readable = access.granted_devices(TablePrivilege.SELECT, table)
+            readable |= access.granted_devices(TablePrivilege.DELETE, table)
+        else:
+            readable = access.require_devices(TablePrivilege.SELECT, table)
         # With INSERT alone, a user can overwrite only rows whose tags and times it knows, and can clear no value.
-        if not access.permits(TablePrivilege.SELECT, scope) and not access.permits(TablePrivilege.DELETE, scope):
-            text = denial_message("SELECT or DELETE", scope)
+        if not readable:
+            text = denial_message("SELECT or DELETE", GrantScope(table.database, table.name))
             raise CallerError(Status.NO_PERMISSION, f"{text}: an UPDATE of fields needs one of them besides INSERT")
         self._privileges.require_writable()
+        granted = writable & readable
+        return granted, readable if columns is None else granted
+
+    def _confirm_grants(self, call: StatementCall, correction: RowCorrection, columns: int | None) -> None:
+        granted, readable = self._authorize(call, correction, columns)
+        if not granted.includes(correction.granted) or not readable.includes(granted_in(correction.table)):
+            raise CallerError(Status.NO_PERMISSION, "No permissions: your grants were narrowed during the statement")
+
+
+def _privilege_for(correction: RowCorrection) -> TablePrivilege:
+    return TablePrivilege.DELETE if correction.deletes else TablePrivilege.INSERT
 
 
 async def _commit_all(

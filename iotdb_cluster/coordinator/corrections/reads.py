@@ -27,6 +27,7 @@ from iotdb_cluster.table_sql.execute.execution import check_expression_syntax, c
 from iotdb_cluster.table_sql.views.differences import group_rows
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.granted_devices import ALL_DEVICES
 from iotdb_cluster.tables.layout import devices_of_tags
 from iotdb_cluster.tables.rows import stored_shape
 from iotdb_cluster.tables.writes.assignments import assigned_values
@@ -124,6 +125,8 @@ def _add_rows(
     computed: ComputedRows, correction: RowCorrection, kinds: Sequence[ClientType], batch: RowBatch, bytes_max: int
 ) -> None:
     table, first = correction.table, 1 + len(correction.table.tags)
+    if correction.granted is not ALL_DEVICES and not len(batch := _granted_rows(correction, batch)):
+        return
     times, tags = np.asarray(batch.columns[0].values), batch.columns[1:first]
     fields = [column for column, _ in correction.assignments]
     values = [
@@ -142,6 +145,13 @@ def _add_rows(
         computed.steps.append(encode_row_step(block))
         computed.size += len(computed.steps[-1])
     computed.rows += len(times)
+
+
+def _granted_rows(correction: RowCorrection, batch: RowBatch) -> RowBatch:
+    table = correction.table
+    devices = devices_of_tags(table.storage_path, batch.columns[1 : 1 + len(table.tags)], len(batch))
+    outside = correction.granted.rows_outside(devices, len(batch))
+    return batch if outside is None else batch[np.flatnonzero(~outside)]
 
 
 def divide_step(block: Block) -> Iterator[Block]:

@@ -19,6 +19,7 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Database, LineSource, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, unknown_database, unknown_table
+from iotdb_cluster.tables.granted_devices import GrantedDevices
 from iotdb_cluster.tables.line_protocol.targets import (
     NEW_TABLE,
     LineTarget,
@@ -79,10 +80,10 @@ class LineCatalog:
         source = LineSource(source.database, source.policy or database.default_policy(source.database), measurement)
         scope = GrantScope(database_name, table_name(source, table_named))
         if table_named(scope.table) is None:
-            self._access.require(TablePrivilege.INSERT, scope)
+            self._access.require(TablePrivilege.INSERT, scope, by_tag=True)
             table, ttl_ms = None, database.ttl_of_policy(source.database, source.policy)
         else:
-            table = self._access.stored_table(scope, TablePrivilege.INSERT)
+            table = self._access.stored_table(scope, TablePrivilege.INSERT, by_tag=True)
             ttl_ms = table.ttl_ms
             if table.spelling is not None and table.spelling != measurement:
                 raise case_conflict(measurement, table.spelling)
@@ -99,8 +100,12 @@ class LineCatalog:
         )
         return target, table
 
-    def may_insert(self, table: GrantScope) -> bool:
-        return self._access.permits(TablePrivilege.INSERT, table)
+    def granted_devices(self, table: Table) -> GrantedDevices:
+        return self._access.granted_devices(TablePrivilege.INSERT, table)
+
+    def planned_devices(self, table: Table) -> GrantedDevices:
+        """Return the devices that the sender could write once a table has this definition."""
+        return self._access.granted_devices(TablePrivilege.INSERT, table, is_planned=True)
 
     def creation_error(self, target: LineTarget) -> CallerError | None:
         """Return the error for a line that needs a new column or table; None if the sender may create them."""

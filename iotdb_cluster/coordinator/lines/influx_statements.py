@@ -139,10 +139,12 @@ class InfluxStatements:
             await self._create(session, request.database, request.policy, None)
             return None
         catalog, database = LineCatalog(self._node, self._privileges, session), request.database.lower()
-        target, _ = catalog.find(database, request.source)
+        target, table = catalog.find(database, request.source)
         if isinstance(request, requests.Declare) and request.table_id == target.table_id:
             requests.check_columns(request.columns)
             check_lengths(request.imported_from)
             await catalog.declare(target, request.columns, False, self._node.write_deadline(), request.imported_from)
-            target, _ = catalog.find(database, request.source)
-        return target
+            target, table = catalog.find(database, request.source)
+        if table is None:
+            return target
+        return msgspec.structs.replace(target, columns=TableAccess(self._node, session).described(table).by_name)

@@ -31,6 +31,7 @@ from iotdb_cluster.coordinator.write.ttl import oldest_accepted
 from iotdb_cluster.rpc.ingest.caches import ComputedCache
 from iotdb_cluster.runtime.turns import next_turn, paced_batches
 from iotdb_cluster.tables.catalog import Database
+from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
 from iotdb_cluster.tables.line_protocol.fast_path import ConvertedLines, LineConverter
 from iotdb_cluster.tables.line_protocol.parser import LineTimeRules
 from iotdb_cluster.tables.line_protocol.series_keys import (
@@ -60,6 +61,7 @@ class _Segment(NamedTuple):
     first_line: int
     tables: dict[LineConverter, SplitLines]
     others: list[SplitLines]
+    limits: dict[LineConverter, GrantedDevices]  # for the tables in which the sender may write only some devices
 
 
 class KnownLines:
@@ -97,14 +99,17 @@ class KnownLines:
             groups = await request.parse(split_lines, segment, MEASUREMENTS_MAX)
         except ValueError:
             return None
-        split, deadline, is_written = _Segment(request, first_line, {}, []), request.deadline(), False
+        split, deadline, is_written = _Segment(request, first_line, {}, [], {}), request.deadline(), False
         for count, (measurement, lines) in enumerate(groups.items(), 1):
             if count % TABLES_PER_STEP == 0:
                 await next_turn()
-            if (cached_table := self._table(request, measurement)) is None:
+            cached_table = self._table(request, measurement)
+            if cached_table is None or not (granted := request.catalog.granted_devices(cached_table.table)):
                 split.others.append(lines)
             else:
                 split.tables[cached_table] = lines
+                if granted is not ALL_DEVICES:
+                    split.limits[cached_table] = granted
         if 0 < len(split.tables) <= TABLES_PER_STEP and not split.others and len(segment) <= SHARED_TEXT_BYTES_MAX:
             key, load = (request.unit_ns, frozenset(split.tables)), WriteSize(len(segment), len(split.tables))
             (is_written,) = await self._batcher.submit([(key, split, load)], deadline)
@@ -113,7 +118,7 @@ class KnownLines:
         return await request.parse(text_of, segment, split.others) if split.others else b""
 
     def _table(self, request: LineRequest, measurement: bytes) -> LineConverter | None:
-        """Return the table named after a measurement, or None unless it exists and the sender may write to it."""
+        """Return the table named after a measurement, or None. The caller checks the sender's privilege."""
         state = self._node.meta.state
         key = request.bucket, measurement
         if (entry := self._tables.get(key)) is not None:
@@ -122,7 +127,7 @@ class KnownLines:
                 state.tables.get(*cached_table.scope) is cached_table.table
                 and state.tables.database(cached_table.table.database) is database
             ):
-                return cached_table if request.catalog.may_insert(cached_table.scope) else None
+                return cached_table
         try:
             target, table = request.find(name := measurement.decode())
         except (CallerError, UnicodeDecodeError):
@@ -138,9 +143,7 @@ class KnownLines:
         clock, converted = self.clock(segments[-1].request), {}
         try:
             for cached_table in segments[0].tables:
-                converted[cached_table] = self._convert(
-                    cached_table, [segment.tables[cached_table] for segment in segments], clock
-                )
+                converted[cached_table] = self._convert(cached_table, segments, clock)
         except ValueError:
             return [False] * len(segments)
         for segment in segments:
@@ -155,7 +158,7 @@ class KnownLines:
         def convert(tables: list[LineConverter]) -> None:
             for cached_table in tables:
                 try:
-                    converted[cached_table] = self._convert(cached_table, [segment.tables[cached_table]], clock)
+                    converted[cached_table] = self._convert(cached_table, [segment], clock)
                 except ValueError:
                     segment.others.append(segment.tables[cached_table])
 
@@ -170,11 +173,18 @@ class KnownLines:
         return bool(converted)
 
     def _convert(
-        self, cached_table: LineConverter, groups: Sequence[SplitLines], clock: LineTimeRules
+        self, cached_table: LineConverter, segments: Sequence[_Segment], clock: LineTimeRules
     ) -> ConvertedLines:
         """Convert the lines of some requests to one table. For one request, may run on a worker. Raises ValueError."""
+        groups = [segment.tables[cached_table] for segment in segments]
         keys = chain.from_iterable([lines.keys for lines in groups])
         devices = list(map(self._devices.__getitem__, zip(repeat(cached_table.layout), keys)))
+        end = 0
+        for segment, lines in zip(segments, groups, strict=True):
+            end += len(lines.keys)
+            granted = segment.limits.get(cached_table)
+            if granted is not None and not granted.has_all(devices[end - len(lines.keys) : end]):
+                raise ValueError("a device is outside the sender's grants")
         # A request must not wait for a shard, or for the creation of a series, that only another one needs.
         if len(groups) > 1 and not self._writes.destinations.share_shards(devices):
             raise ValueError("the devices are new, or in several shards")
@@ -209,7 +219,7 @@ class KnownLines:
                     if any(table_failures)
                     else {}
                 )
-                for number, (request, first_line, lines, others) in enumerate(segments):
+                for number, (request, first_line, lines, others, _) in enumerate(segments):
                     request.may_lack_times |= rows.may_lack_times
                     if is_outdated:
                         others.append(lines[cached_table])

@@ -28,6 +28,7 @@ from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import TableStatus
+from iotdb_cluster.tables.granted_devices import ALL_DEVICES
 from iotdb_cluster.tables.mqtt.overlaps import RecentRows
 from iotdb_cluster.tables.mqtt.rows import (
     MessageRow,
@@ -114,14 +115,15 @@ class RuleWriter:
         """Check the sender's privileges, with `may_add` also that to add columns, and convert the messages."""
         node = self._node
         if node.meta.state.tables.get(*scope) is None:
-            access.require(TablePrivilege.INSERT, scope)
+            access.require(TablePrivilege.INSERT, scope, by_tag=True)
             table = None
+            granted = ALL_DEVICES  # there are no rows until the table exists
         else:
-            table = access.stored_table(scope, TablePrivilege.INSERT)
+            table, granted = access.insert_target(scope)
         cannot_add = creation_error(node, access, scope, table is not None, "message") if may_add else None
         context = ReadContext(node.world.clock.wall_ns(), _zone_named)
         cost = sum([len(message.payload) for message in messages]) / INLINE_BYTES_MAX
-        return run_by_cost(node.world.workers, cost, MessageRows, messages, table, context, cannot_add)
+        return run_by_cost(node.world.workers, cost, MessageRows, messages, table, context, cannot_add, granted)
 
     async def _add_columns(
         self, access: TableAccess, scope: GrantScope, messages: Sequence[RuleMessage], deadline: Deadline

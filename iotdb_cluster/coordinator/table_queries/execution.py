@@ -35,6 +35,7 @@ from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.tables.granted_devices import granted_in
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -261,7 +262,8 @@ class TableQueries:
         node = self._node
         context = ParseContext(call.zone, node.world.clock.wall_ms(), node.settings.timestamp_precision)
         scope = GrantScope(devices.table.database, devices.table.name)
-        may_read = TableAccess(node, call.session).permits(TablePrivilege.SELECT, scope)
+        readable = TableAccess(node, call.session).granted_devices(TablePrivilege.SELECT, devices.table)
+        may_read = readable.includes(granted_in(devices.table))
         unreadable = (
             None if may_read else CallerError(Status.NO_PERMISSION, denial_message(TablePrivilege.SELECT, scope))
         )

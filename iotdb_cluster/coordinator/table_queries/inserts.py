@@ -49,7 +49,7 @@ class TableInserts:
         local_table = node.meta.state.tables.get(*statement.table)
         if local_table is None or not local_table.by_name.keys() >= set(statement.columns or ()):
             await node.meta.barrier(self._node.write_deadline())
-        table = TableAccess(node, call.session).stored_table(statement.table, TablePrivilege.INSERT)
+        table = TableAccess(node, call.session).stored_table(statement.table, TablePrivilege.INSERT, by_tag=True)
         columns = inserted_columns(table, statement.columns)
         if statement.query is not None:
             query = replace(call, text=statement.query, fetch_rows=SCAN_BATCH_ROWS)

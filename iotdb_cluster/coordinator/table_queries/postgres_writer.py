@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import tzinfo
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, KIB, MIB
@@ -62,7 +62,7 @@ class PostgresWriter:
             raise semantic_error("a statement can only write to the connected database")
         scope = postgres_scope(access, session.database, schema, name.table)
         try:
-            table = access.stored_table(scope, TablePrivilege.INSERT)
+            table = access.stored_table(scope, TablePrivilege.INSERT, by_tag=True)
         except CallerError as error:
             if error.detailed_code != TableStatus.TABLE_NOT_EXIST:
                 raise
@@ -92,8 +92,8 @@ class PostgresWriter:
         await self._writer.widenings.catch_up()
         self.require_writable()
         tables = {batch.table.id: current_definition(self._node, batch.table) for batch in batches}
-        for table in tables.values():
-            TableAccess(self._node, session).require(TablePrivilege.INSERT, GrantScope(table.database, table.name))
+        access = TableAccess(self._node, session)
+        granted = {table.id: access.require_devices(TablePrivilege.INSERT, table) for table in tables.values()}
         oldest = {table.id: self._oldest(table) for table in tables.values()}
 
         def count_merged() -> int:
@@ -103,7 +103,9 @@ class PostgresWriter:
                 table = tables[batch.table.id]
                 if batch.times.min() < oldest[table.id]:
                     raise expired_row(table)
-                counters[table.id].add(batch.rows_for(table))  # also refuses tags that are too long
+                devices = counters[table.id].add(batch.rows_for(table))  # also refuses tags that are too long
+                if granted[table.id].rows_outside(devices, len(batch.times)) is not None:
+                    raise granted[table.id].rejection(table, devices.names)
             return sum(counter.counts()["merged"] for counter in counters.values())
 
         cost = sum(batch.size for batch in batches) / INLINE_BYTES

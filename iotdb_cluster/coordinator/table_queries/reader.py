@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pyarrow as pa
 
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.messages import StatementTotals
 from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
@@ -19,6 +19,7 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables.arrays import array_of
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import no_database_selected, semantic_error, unknown_table
+from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices, RestrictedTable
 from iotdb_cluster.tables.information_schema import Row, rows_about
 from iotdb_cluster.tables.saved_queries import ExpandedView
 from iotdb_cluster.tables.scans.devices import table_devices, view_devices
@@ -46,6 +47,7 @@ class ClusterTableReader:
         self._access = TableAccess(node, session)
         self._database = session.database
         self._now_ms = now_ms
+        self._hides_devices = False
         self.partition_interval = node.partition_interval
 
     def table(self, database: str | None, name: str) -> Table:
@@ -58,9 +60,17 @@ class ClusterTableReader:
         visible_from = max(INT64_MIN, self._node.valid_from(self._now_ms, table.ttl_ms))
         if wanted.short_form is ListForm.MERGED and not self._can_read_unlisted(table):
             wanted = replace(wanted, short_form=ListForm.COMPLETE)
+        granted = self._granted(table) if isinstance(table, RestrictedTable) else ALL_DEVICES
         if table.view is None:
-            return table_devices(table, wanted, visible_from)
-        return view_devices(table, table.view, wanted.tags, visible_from)
+            return table_devices(table, wanted, visible_from, granted)
+        return view_devices(table, table.view, wanted.tags, visible_from, granted)
+
+    def _granted(self, table: RestrictedTable) -> GrantedDevices:
+        granted = table.granted
+        if table.follows_session:
+            granted &= self._access.require_devices(TablePrivilege.SELECT, table)
+        self._hides_devices |= granted is not ALL_DEVICES
+        return granted
 
     def _can_read_unlisted(self, table: Table) -> bool:
         """Return whether all stored rows of a table can be read without listing its devices."""
@@ -89,7 +99,7 @@ class ClusterTableReader:
 
     def counters(self) -> Steps[Counter[str]]:
         counters: Counter[str] = yield ReadCounters()
-        return counters
+        return Counter() if self._hides_devices else counters  # shards and pages also hold the other devices
 
     def system_rows(self, table: Table) -> Steps[pa.Table]:
         if table.name == "queries":

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+from msgspec import structs
+
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.tag_grants import ROW_PRIVILEGES, TagGrants
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Database, SavedQuery, Table
 from iotdb_cluster.tables.errors import semantic_error, unknown_database, unknown_table
+from iotdb_cluster.tables.grant_coverage import covering_conditions, devices_of_grants, names_scope, resolve_grants
+from iotdb_cluster.tables.granted_devices import ALL_DEVICES, NO_DEVICES, GrantedDevices, restricted
 from iotdb_cluster.tables.information_schema import SYSTEM_TABLES, Row, database_row
-from iotdb_cluster.tables.saved_queries import REPLACE_ADVICE, denied_view, expand_view
+from iotdb_cluster.tables.mqtt.origins import without_origin
+from iotdb_cluster.tables.saved_queries import REPLACE_ADVICE, SESSION_USER, denied_view, expand_view
 
 
 def denial_message(privilege: str, scope: GrantScope) -> str:
@@ -18,8 +24,15 @@ def denial_message(privilege: str, scope: GrantScope) -> str:
     return f"No permissions for this operation, please add privilege {privilege} ON {scope}"
 
 
+def _denied(privilege: TablePrivilege, scope: GrantScope, advice: str = "") -> CallerError:
+    return CallerError(Status.NO_PERMISSION, denial_message(privilege, scope) + advice)
+
+
 class TableAccess:
-    """A user's view of the table catalog. Privileges are checked before existence, so names cannot be probed."""
+    """A user's view of the table catalog. Privileges are checked before existence, so names cannot be probed.
+
+    A grant by tag counts only where the caller passes `by_tag`, and thereby promises to apply `granted_devices`.
+    """
 
     def __init__(self, node: NodeContext, session: Session) -> None:
         self._node = node
@@ -34,15 +47,68 @@ class TableAccess:
         """Return whether the session belongs to this user or to the administrator."""
         return not self._account.is_dropped and self._user in (user, self._node.meta.state.auth.administrator)
 
-    def require(self, privilege: TablePrivilege, scope: GrantScope) -> None:
+    def require(self, privilege: TablePrivilege, scope: GrantScope, *, by_tag: bool = False) -> bool:
+        """Raise CallerError unless the user has a privilege. Return whether it is limited to some devices."""
         if scope.database == INFORMATION_SCHEMA:
             if privilege is not TablePrivilege.SELECT:
                 raise semantic_error(f"the database '{INFORMATION_SCHEMA}' can only be queried")
         elif not self.permits(privilege, scope):
-            raise CallerError(Status.NO_PERMISSION, denial_message(privilege, scope))
+            if not names_scope(self._tag_grants(), privilege, scope):
+                raise _denied(privilege, scope)
+            if not by_tag:
+                raise _denied(privilege, scope, ": this needs a grant without WHERE")
+            return True
+        return False
+
+    def _tag_grants(self) -> list[TagGrants]:
+        return [] if self._account.is_dropped else list(self._node.meta.state.auth.tag_grants(self._user).values())
+
+    def limited_privileges(self, scope: GrantScope) -> list[TablePrivilege]:
+        """Return the privileges that the user has only by tag on a table of this name."""
+        held = self._tag_grants()
+        return [item for item in ROW_PRIVILEGES if names_scope(held, item, scope) and not self.permits(item, scope)]
+
+    def granted_devices(self, privilege: TablePrivilege, table: Table, *, is_planned: bool = False) -> GrantedDevices:
+        """Return the devices of a table on which the user has a privilege now. There may be none.
+
+        Grants have the current names of tags, so the catalog's definition counts, unless this one `is_planned`.
+        """
+        if self.permits(privilege, GrantScope(table.database, table.name)):
+            return ALL_DEVICES
+        if not (held := self._tag_grants()):
+            return NO_DEVICES
+        if is_planned:
+            return devices_of_grants(held, self._user, privilege, table)
+        return resolve_grants(held, self._user, privilege, self._node.meta.state.tables.current(table))
+
+    def require_devices(self, privilege: TablePrivilege, table: Table) -> GrantedDevices:
+        """Return `granted_devices`, or raise CallerError if there are none."""
+        if not (granted := self.granted_devices(privilege, table)):
+            raise _denied(privilege, GrantScope(table.database, table.name))
+        return granted
 
     def _is_visible(self, scope: GrantScope) -> bool:
-        return scope.database == INFORMATION_SCHEMA or self._node.meta.state.auth.sees_table(self._user, scope)
+        state = self._node.meta.state
+        if scope.database == INFORMATION_SCHEMA or state.auth.sees_table(self._user, scope):
+            return True
+        if not (held := self._tag_grants()):
+            return False
+        if not scope.table:
+            return any(grants.touches(scope.database) for grants in held)
+        if (table := state.tables.get(*scope)) is None:
+            return any(names_scope(held, privilege, scope) for privilege in ROW_PRIVILEGES)
+        if table.query is not None:
+            return names_scope(held, TablePrivilege.SELECT, scope) and self._covered_view(table) is not None
+        return any(any(covering_conditions(held, privilege, table)) for privilege in ROW_PRIVILEGES)
+
+    def described(self, table: Table) -> Table:
+        """Return a definition for display. A limited user must not learn which devices have added its columns."""
+        if not self._node.meta.state.auth.has_tag_grants:
+            return table
+        scope = GrantScope(table.database, table.name)
+        if self.permits(TablePrivilege.SELECT, scope) or not self.limited_privileges(scope):
+            return table
+        return structs.replace(table, columns=tuple(map(without_origin, table.columns)))
 
     def sees(self, table: Table) -> bool:
         """Return whether a message to the user may name a table or view, and quote its definition."""
@@ -62,12 +128,18 @@ class TableAccess:
             raise unknown_database(name)
         return database
 
-    def table(self, scope: GrantScope, privilege: TablePrivilege | None) -> Table:
+    def table(self, scope: GrantScope, privilege: TablePrivilege | None, *, by_tag: bool = False) -> Table:
         """Return a table or view on which the user has `privilege`, or any privilege if that is None."""
         if privilege is None:
             self._require_any(scope)
-        else:
-            self.require(privilege, scope)
+            return self.described(self._existing(scope))
+        is_limited = self.require(privilege, scope, by_tag=by_tag)
+        table = self._existing(scope)
+        if is_limited:
+            self.require_devices(privilege, table)
+        return table
+
+    def _existing(self, scope: GrantScope) -> Table:
         is_system = scope.database == INFORMATION_SCHEMA
         table = SYSTEM_TABLES.get(scope.table) if is_system else self._node.meta.state.tables.get(*scope)
         if table is None:
@@ -76,24 +148,49 @@ class TableAccess:
 
     def readable_table(self, scope: GrantScope) -> Table:
         """Return a table or view for a query. A saved query is expanded, with the privileges of the views' owners."""
-        table = self.table(scope, TablePrivilege.SELECT)
+        is_limited = self.require(TablePrivilege.SELECT, scope, by_tag=True)
+        table = self._existing(scope)
+        if not is_limited:
+            return table if table.query is None else self._expand(table)
         if table.query is None:
-            return table
-        return expand_view(table, self._node.meta.state.tables.by_id, self._owner, zone_info)
+            self.require_devices(TablePrivilege.SELECT, table)
+            return restricted(table, follows_session=True)
+        if (view := self._covered_view(table)) is None:
+            raise _denied(TablePrivilege.SELECT, scope)
+        return view
+
+    def _expand(self, view: Table) -> Table:
+        return expand_view(view, self._node.meta.state.tables.by_id, self._owner, zone_info, self._readable_devices)
+
+    def _covered_view(self, view: Table) -> Table | None:
+        """Expand a saved query for a limited user, or return None: the reason could name what the user may not see."""
+        try:
+            return self._expand(view)
+        except CallerError:
+            return None
+
+    def _readable_devices(self, user: str, table: Table) -> GrantedDevices:
+        if user == SESSION_USER:
+            return self.granted_devices(TablePrivilege.SELECT, table)
+        auth = self._node.meta.state.auth
+        if auth.permits_table(user, TablePrivilege.SELECT, GrantScope(table.database, table.name)):
+            return ALL_DEVICES
+        return resolve_grants(list(auth.tag_grants(user).values()), user, TablePrivilege.SELECT, table)
 
     def _owner(self, view: Table, query: SavedQuery, source: Table) -> str:
-        """Return the owner of a view. Raises CallerError unless the owner may read the source."""
+        """Return the owner of a view. Raises CallerError unless the owner has a grant to read the source."""
         auth = self._node.meta.state.auth
         owner = query.owner or auth.administrator
         if auth.password_of(owner) is None:
             raise denied_view(view, f"its owner was dropped: {REPLACE_ADVICE}")
-        if not auth.permits_table(owner, TablePrivilege.SELECT, GrantScope(source.database, source.name)):
+        needed = TablePrivilege.SELECT, GrantScope(source.database, source.name)
+        if not auth.permits_table(owner, *needed) and not names_scope(list(auth.tag_grants(owner).values()), *needed):
             raise denied_view(view, f"its owner {owner} lacks the SELECT privilege on a source: grant it again")
         return owner
 
-    def stored_table(self, scope: GrantScope, privilege: TablePrivilege) -> Table:
+    def stored_table(self, scope: GrantScope, privilege: TablePrivilege, *, by_tag: bool = False) -> Table:
         """Return a table whose rows the user may change with this privilege. Raises for a view."""
-        table = self.table(scope, privilege)
+        table = self.table(scope, privilege, by_tag=by_tag)
         if table.view is not None:
             raise semantic_error(
                 f"'{table.full_name}' is a view and can only be queried: change its data through the tree model"
@@ -103,6 +200,13 @@ class TableAccess:
         if table.rollup is not None:
             raise semantic_error(f"'{table.full_name}' is a materialized view and cannot be written: change its source")
         return table
+
+    def insert_target(self, scope: GrantScope) -> tuple[Table, GrantedDevices]:
+        """Return `stored_table` for INSERT, with the devices to which the caller must limit the rows."""
+        table = self._node.meta.state.tables.get(*scope)
+        if table is None or not table.is_base_table:
+            table = self.stored_table(scope, TablePrivilege.INSERT, by_tag=True)
+        return table, self.require_devices(TablePrivilege.INSERT, table)
 
     def databases(self) -> list[Database]:
         databases = [Database(INFORMATION_SCHEMA), *self._node.meta.state.tables.databases()]
@@ -119,7 +223,7 @@ class TableAccess:
         if database == INFORMATION_SCHEMA:
             return list(SYSTEM_TABLES.values())
         return [
-            item
+            self.described(item)
             for item in self._node.meta.state.tables.tables(database)
             if self._is_visible(GrantScope(database, item.name))
         ]

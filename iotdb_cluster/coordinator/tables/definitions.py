@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 
 from msgspec import structs
 
@@ -19,6 +18,7 @@ from iotdb_cluster.coordinator.read.statement_reads import ReadServices, read_sc
 from iotdb_cluster.coordinator.schema.ttl_notice import PendingTtlNotice
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
+from iotdb_cluster.coordinator.tables.tag_grants import check_condition, grant_warning, may_grant
 from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
 from iotdb_cluster.links.schemas import misdirected_tables
 from iotdb_cluster.meta import commands
@@ -117,15 +117,16 @@ class DefinitionStatements:
         steps = view_columns(source, tags, specs, all_fields=all_fields)
         return await read_schema(self._services, call.session, call.timeout_ms, steps)
 
-    async def grant(self, call: StatementCall, grant: st.Grant) -> None:
+    async def grant(self, call: StatementCall, grant: st.Grant) -> Completion | None:
         """Grant or revoke privileges. Global privileges are those of the tree model."""
         meta = self._node.meta
         session = call.session
         deadline = self._node.write_deadline()
-        permits = partial(meta.state.auth.permits_table, session.user, scope=grant.scope, to_grant=True)
-        if not all(map(permits, grant.privileges)):
+        if not all(may_grant(meta.state, session.user, privilege, grant) for privilege in grant.privileges):
             text = f"No permissions for this operation: you need these privileges ON {grant.scope} WITH GRANT OPTION"
             raise CallerError(Status.NO_PERMISSION, text, detailed_code=_NO_PERMISSION_TO_GRANT)
+        if grant.condition:
+            check_condition(meta.state, grant)
         if grant.global_names and grant.option and not grant.grant:
             raise semantic_error("to remove the grant option of a global privilege, revoke it and grant it again")
         names = grant.global_names
@@ -139,11 +140,16 @@ class DefinitionStatements:
         if grant.privileges:
             fields = grant.name, grant.is_role, grant.grant, grant.privileges, grant.scope, grant.option
             try:
-                await meta.propose(commands.ChangeTablePrivileges(*fields), deadline)
+                if grant.condition:
+                    await meta.propose(commands.ChangeTagGrants(*fields, grant.condition), deadline)
+                else:
+                    await meta.propose(commands.ChangeTablePrivileges(*fields), deadline)
             except CallerError as error:
                 error.detailed_code = error.detailed_code or detailed_code(error.message)
                 raise
             await meta.settle(deadline)
+        warning = grant_warning(meta.state, grant) if grant.condition else ""
+        return Completion(warning) if warning else None
 
 
 async def change_catalog(
@@ -199,12 +205,7 @@ def _dropped_tables(node: NodeContext, change: changes.AnyChange) -> list[Table]
 
 def current_definition(node: NodeContext, table: Table) -> Table:
     """Return the newest version of a table on this node, under any name. Raises CallerError if it was dropped."""
-    current = node.meta.state.tables.get(table.database, table.name)
-    if current is None or current.id != table.id:
-        current = node.meta.state.tables.by_id(table.database, table.id)
-    if current is None:
-        raise table_error(TableStatus.TABLE_NOT_EXIST, f"table '{table.full_name}' was dropped during the statement")
-    return current
+    return node.meta.state.tables.current(table)
 
 
 def _needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[tuple[TablePrivilege, GrantScope]]:
@@ -220,5 +221,8 @@ def _needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[t
         case changes.RenameTable(new_name=name):  # grants belong to names, so a new name must not add privileges
             new = GrantScope(change.database, name)
             held = [item for item in TablePrivilege if item is not TablePrivilege.CREATE and access.permits(item, new)]
+            held += access.limited_privileges(new)
             return [(TablePrivilege.DROP, scope), (TablePrivilege.CREATE, new), *((item, scope) for item in held)]
+        case changes.RenameColumn():  # a new name could bring other devices under the user's own conditions
+            return [(item, scope) for item in (TablePrivilege.ALTER, *access.limited_privileges(scope))]
     return [(TablePrivilege.ALTER, scope)]

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.grouped_privileges import PATH_SCOPED
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common.columns import Column, RowBatch
@@ -15,6 +14,8 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.access.list_statements import list_result
 from iotdb_cluster.coordinator.buffered_result import BufferedResult
 from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.tag_grants import tag_grant_rows
+from iotdb_cluster.meta import MetaState
 from iotdb_cluster.rpc.handler import ResultHeader, Session
 from iotdb_cluster.sql.ast.statements import ListRolePrivileges, ListUserPrivileges
 from iotdb_cluster.tables import information_schema as system
@@ -80,8 +81,9 @@ def current_result(session: Session, subject: str, now: int) -> BufferedResult:
     return rows_result(title, [(value,)])
 
 
-def privileges_result(auth: AuthState, session: Session, statement: st.ListPrivileges) -> BufferedResult:
+def privileges_result(state: MetaState, session: Session, statement: st.ListPrivileges) -> BufferedResult:
     """Return the global and table privileges of a user or role, for LIST PRIVILEGES."""
+    auth = state.auth
     name, is_role = statement.name, statement.is_role
     # Run the tree statement for its errors: it has the same access rules and rejects the same unknown names.
     list_result(auth, session.user, ListRolePrivileges(name) if is_role else ListUserPrivileges(name), session.dialect)
@@ -91,4 +93,5 @@ def privileges_result(auth: AuthState, session: Session, statement: st.ListPrivi
         rows += [("", str(GrantScope()), privilege.value, True) for privilege in TablePrivilege]
     for role, grants in auth.table_grants(name, is_role):
         rows += [(role, str(scope), privilege.value, option) for scope, privilege, option in grants.rows()]
+    rows += tag_grant_rows(state, name, is_role)
     return rows_result("Role Scope Privileges GrantOption:BOOLEAN", rows)

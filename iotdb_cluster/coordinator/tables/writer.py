@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Shape, span_of
 from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
@@ -29,6 +30,7 @@ from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import TableStatus, unknown_column, unknown_database, unknown_table
+from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
 from iotdb_cluster.tables.rows import TableRows, WritePlan, declared_columns, with_remainders, write_plan
 
 PLANS_MAX = 4_096
@@ -73,7 +75,7 @@ class TableWriter:
         See `write_outcomes.outcome_of` for their meaning. Raises CallerError if the whole write fails.
         """
         access = TableAccess(self._node, session)
-        access.require(TablePrivilege.INSERT, rows.table)
+        is_limited = access.require(TablePrivilege.INSERT, rows.table, by_tag=True)
         self._privileges.require_writable()
         if not len(rows.times):
             return []
@@ -81,7 +83,8 @@ class TableWriter:
         for _ in range(ATTEMPTS_MAX):
             plan = self._current_plan(rows) or await self._prepare(access, rows, creates, deadline)
             try:
-                return await self._write_by_id(plan, rows, deadline)
+                granted = access.require_devices(TablePrivilege.INSERT, plan.table) if is_limited else ALL_DEVICES
+                return await self._write_by_id(plan, rows, granted, deadline)
             except CallerError as error:
                 if error.detailed_code != TableStatus.TABLE_NOT_EXIST:  # retry if it was dropped with the rows
                     raise
@@ -92,18 +95,20 @@ class TableWriter:
 
         Creates nothing. Raises TABLE_NOT_EXIST if the table has been dropped.
         """
-        TableAccess(self._node, session).require(TablePrivilege.INSERT, rows.table)
+        granted = TableAccess(self._node, session).require_devices(TablePrivilege.INSERT, table)
         self._privileges.require_writable()
         plan = self._plan(table, rows)
         if plan.missing:
             raise unknown_column(plan.missing[0].name)
-        return await self._write_by_id(plan, rows, deadline) if len(rows.times) else []
+        return await self._write_by_id(plan, rows, granted, deadline) if len(rows.times) else []
 
-    async def _write_by_id(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[WriteFailure]:
+    async def _write_by_id(
+        self, plan: WritePlan, rows: TableRows, granted: GrantedDevices, deadline: Deadline
+    ) -> list[WriteFailure]:
         """Write the rows by column id, and repeat that if a column turns out to have been dropped and recreated."""
         names = rows.shape.measurements
         for _ in range(ATTEMPTS_MAX):
-            failures = await self._write(plan, rows, deadline)
+            failures = await self._write(plan, rows, granted, deadline)
             current = current_definition(self._node, plan.table)
             if current is plan.table or (successor := with_recreated_columns(plan.table, current, names)) is None:
                 return failures
@@ -136,7 +141,7 @@ class TableWriter:
             await node.meta.barrier(deadline)
             if node.meta.state.tables.get(*scope) is None:
                 await self._create_table(access, rows, creates, deadline)
-            elif missing := self._plan(access.stored_table(scope, TablePrivilege.INSERT), rows).missing:
+            elif missing := self._plan(access.stored_table(scope, TablePrivilege.INSERT, by_tag=True), rows).missing:
                 if not creates:
                     raise unknown_column(missing[0].name)
                 if not access.permits(TablePrivilege.ALTER, scope):
@@ -146,7 +151,7 @@ class TableWriter:
                 )
                 await self._change(added, deadline)
             if node.meta.state.tables.get(*scope) is not None:
-                plan = self._plan(access.stored_table(scope, TablePrivilege.INSERT), rows)
+                plan = self._plan(access.stored_table(scope, TablePrivilege.INSERT, by_tag=True), rows)
                 if not plan.missing:
                     return plan
         raise _keeps_changing_error(scope)
@@ -172,9 +177,18 @@ class TableWriter:
                 raise
         await self._node.meta.barrier(deadline)  # without it, a node that lags would report a final error
 
-    async def _write(self, plan: WritePlan, rows: TableRows, deadline: Deadline) -> list[WriteFailure]:
+    async def _write(
+        self, plan: WritePlan, rows: TableRows, granted: GrantedDevices, deadline: Deadline
+    ) -> list[WriteFailure]:
         workers, cost = self._node.world.workers, len(rows.times) / INLINE_ROWS_MAX
         tablet = await run_by_cost(workers, cost, plan.tablet, rows)
+        if granted is not ALL_DEVICES:
+            check_cost = len(tablet.devices.names) / INLINE_ROWS_MAX
+            outside = await run_by_cost(workers, check_cost, granted.rows_outside, tablet.devices, len(tablet))
+            if outside is not None:
+                denial = await run_by_cost(workers, check_cost, granted.rejection, plan.table, tablet.devices.names)
+                others = await self._write_some(plan, rows, np.flatnonzero(~outside), granted, deadline)
+                return [WriteFailure(0, np.flatnonzero(outside), denial), *others]
         if rows.remainders is not None:
             tablet = with_remainders(tablet, rows.remainders)
         self._writes.check_plausible(span_of(tablet)[1])
@@ -187,6 +201,16 @@ class TableWriter:
             if (error := await self.write_attributes(plan.table, values, deadline)) is not None:
                 failures = [*failures, WriteFailure(0, None, error)]
         return failures if plan.error is None else [*failures, WriteFailure(0, None, plan.error)]
+
+    async def _write_some(
+        self, plan: WritePlan, rows: TableRows, kept: Int64Array, granted: GrantedDevices, deadline: Deadline
+    ) -> list[WriteFailure]:
+        """Write the rows with the numbers `kept`, and return their failures under those numbers."""
+        if not len(kept):
+            return []
+        taken = await run_by_cost(self._node.world.workers, len(kept) / INLINE_ROWS_MAX, rows.take, kept)
+        failures = await self._write(plan, taken, granted, deadline)
+        return [WriteFailure(0, kept if item.rows is None else kept[item.rows], item.error) for item in failures]
 
     async def write_attributes(
         self, table: Table, values: dict[str, dict[str, bytes]], deadline: Deadline

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before
 from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.schema import Glob, PathPattern, split_path
@@ -52,9 +52,7 @@ def _warning(node: NodeContext, session: Session, is_affected: Callable[[Table],
     ]
     if not views:
         return None
-    names = [
-        view.full_name for view in views if state.auth.sees_table(session.user, GrantScope(view.database, view.name))
-    ]
+    names = [view.full_name for view in filter(TableAccess(node, session).sees, views)]
     listed = f" ({', '.join(names[:VIEWS_SHOWN_MAX])})" if names else ""
     return Completion(
         f"The deleted rows also leave the unfrozen windows of materialized views{listed}. To delete rows and keep "

@@ -304,7 +304,7 @@ class _Binder:
 
     def _expand(self, view: Table, query: SavedQuery, qualifier: tuple[str, ...]) -> Relation:
         """Bind a saved query as a subquery that sees neither the columns nor the CTEs around it."""
-        expanded = view if self._view is None else self._view.expanded
+        expanded = view if self._view is None or isinstance(view, ExpandedView) else self._view.expanded
         if not isinstance(expanded, ExpandedView):
             raise InvariantViolation(f"the sources of the view {view.full_name} were not resolved")
         names = [(source.written_database or None, source.written_name) for source in query.sources]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import structs
+
 from iotdb_cluster.tables.catalog import TableColumn
 
 ORIGIN_PREFIX = "added by MQTT"
@@ -18,6 +20,13 @@ def origin_of(column: TableColumn) -> str:
 
 def is_added_by_rule(column: TableColumn) -> bool:
     return (column.comment or "").startswith(ORIGIN_PREFIX)
+
+
+def without_origin(column: TableColumn) -> TableColumn:
+    """Return a column whose comment does not name the device that added it."""
+    if not is_added_by_rule(column):
+        return column
+    return structs.replace(column, comment=ORIGIN_PREFIX + (column.comment or "").removeprefix(origin_of(column)))
 
 
 def has_note(column: TableColumn, note: str) -> bool:

@@ -21,6 +21,7 @@ from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
 from iotdb_cluster.tables.layout import attribute_key
 from iotdb_cluster.tables.mqtt.layouts import NoValues, RowLayout, ValueKinds
 from iotdb_cluster.tables.mqtt.origins import ORIGIN_PREFIX, origin_of
@@ -69,10 +70,17 @@ class MessageRows:
     `new_columns`, so the caller adds those columns and converts the messages again. If `cannot_add` is given, it
     rejects the values that need a new column. `without_values` says why a message has nothing to store, by its
     number, and `size_bytes` estimates the memory of the rows with their messages.
+
+    A row outside the `granted` devices is rejected before it can add a column or be compared with another sender's.
     """
 
     def __init__(
-        self, messages: Sequence[RuleMessage], table: Table | None, context: ReadContext, cannot_add: CallerError | None
+        self,
+        messages: Sequence[RuleMessage],
+        table: Table | None,
+        context: ReadContext,
+        cannot_add: CallerError | None,
+        granted: GrantedDevices = ALL_DEVICES,
     ) -> None:
         self.table = table
         self.rows: list[MessageRow] = []
@@ -83,6 +91,7 @@ class MessageRows:
         self.lacks_columns = False
         self._context = context
         self._cannot_add = cannot_add
+        self._granted = granted
         self._latest_layout: tuple[Hashable, RowLayout] | None = None
         self._latest_time = _NO_TIME
         for number, message in enumerate(messages):
@@ -156,6 +165,9 @@ class MessageRows:
                     self._add_record(number, message, fitting, levels, field_level, zone)
                     return
                 layout = self._layout(rule, field_level, layout.keys, layout.kinds, layout.misfits.union(failing))
+        device = ""
+        if self._granted is not ALL_DEVICES and self.table and not self._granted.has(device := layout.device(values)):
+            raise self._granted.rejection(self.table, [device])
         if layout.diversion:
             message.diversion = layout.diversion
         if layout.error is not None:
@@ -163,7 +175,7 @@ class MessageRows:
         if layout.missing:
             self._request_columns(number, layout, values)
         if layout.is_storable:
-            device = layout.device(values)
+            device = device or layout.device(values)
             self.rows.append(MessageRow(number, message, layout, device, time_ns, values, cells))
             self.size_bytes += _ROW_BYTES + _VALUE_BYTES * len(values) + len(device)
 

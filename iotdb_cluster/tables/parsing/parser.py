@@ -27,6 +27,7 @@ from iotdb_cluster.tables.parsing.rules import (
     RowRules,
     SessionRules,
 )
+from iotdb_cluster.tables.parsing.tag_conditions import TagConditionRules
 from iotdb_cluster.tables.statements import (
     Condition,
     DeleteComparison,
@@ -70,6 +71,7 @@ def table_parser() -> Lark:
         SiteRules(),
         PreparedRules(),
         PrivilegeRules(),
+        TagConditionRules(),
     )
     return build_parser(GRAMMAR, TERMINALS, TableLexer, TreeBuilder({}, *rules))
 

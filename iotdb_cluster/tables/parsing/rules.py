@@ -5,10 +5,13 @@ from __future__ import annotations
 from typing import TypeAlias
 
 from lark.lexer import Token
+from msgspec import structs
 
 from iotdb_cluster.auth import GroupedPrivilege
 from iotdb_cluster.auth.grouped_privileges import PATH_SCOPED
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.tag_conditions import TagCondition
+from iotdb_cluster.auth.tag_grants import ROW_PRIVILEGES
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.sql.source import SOURCE, abbreviate
@@ -287,6 +290,16 @@ def _grant(
     return st.Grant(grant, is_role, name, tuple(dict.fromkeys(privileges)), scope or GrantScope(), names, option)
 
 
+def _with_condition(grant: st.Grant, words: tuple[str, ...], condition: TagCondition) -> st.Grant:
+    """Limit a GRANT or REVOKE to some devices. ALL then means the privileges that concern rows."""
+    if not condition:
+        return grant
+    if grant.global_names or not {"ALL", *ROW_PRIVILEGES}.issuperset(map(str.upper, words)):
+        raise semantic_error("WHERE can limit only SELECT, INSERT and DELETE with ON: use two statements for others")
+    privileges = tuple(privilege for privilege in grant.privileges if privilege in ROW_PRIVILEGES)
+    return structs.replace(grant, privileges=privileges, condition=condition)
+
+
 class PrivilegeRules:
     """Parser callbacks for GRANT, REVOKE and LIST PRIVILEGES."""
 
@@ -303,14 +316,24 @@ class PrivilegeRules:
         return kind.upper() == "ROLE", unquote(name)
 
     def grant(
-        self, words: tuple[str, ...], scope: GrantScope | None, holder: tuple[bool, str], option: bool
+        self,
+        words: tuple[str, ...],
+        scope: GrantScope | None,
+        condition: TagCondition,
+        holder: tuple[bool, str],
+        option: bool,
     ) -> st.Grant:
-        return _grant(True, words, scope, holder, option)
+        return _with_condition(_grant(True, words, scope, holder, option), words, condition)
 
     def revoke(
-        self, option: bool, words: tuple[str, ...], scope: GrantScope | None, holder: tuple[bool, str]
+        self,
+        option: bool,
+        words: tuple[str, ...],
+        scope: GrantScope | None,
+        condition: TagCondition,
+        holder: tuple[bool, str],
     ) -> st.Grant:
-        return _grant(False, words, scope, holder, option)
+        return _with_condition(_grant(False, words, scope, holder, option), words, condition)
 
     def list_privileges(self, holder: tuple[bool, str]) -> st.ListPrivileges:
         return st.ListPrivileges(*holder)

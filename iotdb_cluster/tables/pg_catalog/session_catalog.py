@@ -11,6 +11,7 @@ from iotdb_cluster.auth.state import AuthState
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common.postgres.queries import PostgresSession
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Database, Table
+from iotdb_cluster.tables.grant_coverage import missing_tags
 from iotdb_cluster.tables.pg_catalog.identifiers import identifiers_in
 from iotdb_cluster.tables.pg_catalog.relations import (
     PG_CATALOG,
@@ -94,13 +95,24 @@ class SessionCatalog:
         return [self.roles[name] for name in names if name in self.roles]
 
     def has_privilege(self, role: CatalogRole, privilege: TablePrivilege, scope: GrantScope, *, to_grant: bool) -> bool:
-        return role.name == self.owner or any(
-            grants.allows(privilege, scope, to_grant=to_grant)
-            for _, grants in self._auth.table_grants(role.name, not role.is_user)
+        """Return whether a role has a privilege, at least for some devices. Tools hide tables without one."""
+        holder = role.name, not role.is_user
+        if role.name == self.owner or any(
+            grants.allows(privilege, scope, to_grant=to_grant) for _, grants in self._auth.table_grants(*holder)
+        ):
+            return True
+        if (relation := self.user_relations.get(scope.table)) is None or (table := relation.table) is None:
+            return False
+        return any(
+            table.query is not None or not missing_tags(table, grant.condition_in(table.id))
+            for grants in self._auth.tag_grants(*holder).values()
+            for grant in grants.on(privilege, scope)
+            if grants.options[grant] or not to_grant
         )
 
     def may_connect(self, role: CatalogRole, database: str) -> bool:
-        return role.is_user and self._auth.sees_table(role.name, GrantScope(database))
+        by_tag = any(grants.touches(database) for grants in self._auth.tag_grants(role.name).values())
+        return role.is_user and (by_tag or self._auth.sees_table(role.name, GrantScope(database)))
 
     @cached_property
     def search_path(self) -> tuple[str, ...]:

@@ -1,4 +1,7 @@
-"""Lists the devices of tables and views, with their tags and attributes."""
+"""Lists the devices of tables and views, with their tags and attributes.
+
+A list has only the devices that are `granted`, which by default are those to which the table is restricted.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +35,7 @@ from iotdb_cluster.schema import split_path
 from iotdb_cluster.storage.rows.packed_names import PackedNames
 from iotdb_cluster.tables.arrays import array_of, integer_array, to_arrow
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn, TreeSource
+from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices, RestrictedTable, granted_in
 from iotdb_cluster.tables.layout import (
     DEVICE_CHARS_MAX,
     ROW_MARKER,
@@ -40,7 +44,7 @@ from iotdb_cluster.tables.layout import (
     field_series,
     tag_node,
 )
-from iotdb_cluster.tables.saved_queries import OwnedTreeView
+from iotdb_cluster.tables.scans.granted_pages import granted_page, granted_positions
 from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList, ListForm
 from iotdb_cluster.tables.scans.schema_reads import DEVICES_INLINE_MAX
 from iotdb_cluster.tables.views import device_patterns, node_value, source_types
@@ -82,12 +86,18 @@ def _prefixes(
     return prefixes, depth
 
 
-def table_devices(table: Table, wanted: DeviceFilter, visible_from: int) -> Steps[DeviceList]:
+def table_devices(
+    table: Table, wanted: DeviceFilter, visible_from: int, granted: GrantedDevices | None = None
+) -> Steps[DeviceList]:
     """List the devices of a table for a scan, and charge the list to the query until it ends."""
+    pages = DevicePages(table, wanted.columns, granted)
+    if pages.granted is not ALL_DEVICES:
+        may_sample = wanted.short_form is ListForm.SAMPLE and len(pages.granted.alternatives) == 1
+        short_form = ListForm.SAMPLE if may_sample else ListForm.COMPLETE
+        wanted = replace(wanted, tags=pages.granted.narrow(table, wanted.tags), short_form=short_form)
     paths, depth = _prefixes(table.storage_path, table, wanted.tags, tag_node, PREFIXES_MAX)
     prefixes = tuple(paths)
     is_narrowed = len(wanted.tags) > depth  # searching the list for the other tags costs less than finding live devices
-    pages = DevicePages(table, wanted.columns)
     page: TableListing = yield ListTableDevices(
         table.storage_path, prefixes, counted_from=SEARCHED_DEVICES_MIN, prefers_cached=is_narrowed
     )
@@ -130,14 +140,15 @@ def device_page(table: Table, request: ListTableDevices | None) -> Steps[tuple[D
     """Return a page of all devices, with or without rows, and the request for the next. None requests the first."""
     if table.view is not None:
         return (yield from view_devices(table, table.view, {}, INT64_MIN)), None
-    page: TableListing = yield request or ListTableDevices(table.storage_path, (table.storage_path,))
     pages = DevicePages(table, table.by_name)
+    prefixes, _ = _prefixes(table.storage_path, table, pages.granted.narrow(table, {}), tag_node, PREFIXES_MAX)
+    page: TableListing = yield request or ListTableDevices(table.storage_path, tuple(prefixes))
     pages.add(page)
     return pages.build(page.database_id, INT64_MIN), page.next_request
 
 
 def device_count(table: Table) -> Steps[int]:
-    """Count all devices of a table that is not a view."""
+    """Count all devices of a table that is neither a view nor restricted."""
     page: TableListing = yield ListTableDevices(table.storage_path, (table.storage_path,), counted_from=1)
     return page.unlisted_count or len(page.devices)
 
@@ -145,8 +156,9 @@ def device_count(table: Table) -> Steps[int]:
 class DevicePages:
     """Collects pages of a table's devices, with selected tags and attributes, within the query's memory budget."""
 
-    def __init__(self, table: Table, columns: Collection[str]) -> None:
+    def __init__(self, table: Table, columns: Collection[str], granted: GrantedDevices | None = None) -> None:
         self._table = table
+        self.granted = granted_in(table) if granted is None else granted
         self._labels: dict[TableColumn, list[pa.Array]] = {
             column: [] for column in table.columns if column.category in _LABELS and column.name in columns
         }
@@ -156,6 +168,8 @@ class DevicePages:
         self._shared_bytes = 0
 
     def add(self, page: TableListing) -> None:
+        if self.granted is not ALL_DEVICES and page.devices:
+            page = granted_page(self._table, self.granted, page)
         if not page.devices:
             return
         is_decoded = all(column.id in page.decoded for column in self._labels)
@@ -229,14 +243,20 @@ def _measurements(table: Table) -> tuple[MeasurementInfo, ...]:
 
 
 def view_devices(
-    view: Table, source: TreeSource, tags: Mapping[str, Collection[str]], visible_from: int
+    view: Table,
+    source: TreeSource,
+    tags: Mapping[str, Collection[str]],
+    visible_from: int,
+    granted: GrantedDevices | None = None,
 ) -> Steps[DeviceList]:
     """List the devices that have a field of the view. Matching leaves out the series that the user may not read."""
+    granted = granted_in(view) if granted is None else granted
+    tags = granted.narrow(view, tags)
     prefixes, depth = _prefixes(
         source.prefix, view, tags, lambda value: value if _PLAIN_VALUE.fullmatch(value) else None, VIEW_PREFIXES_MAX
     )
     patterns = device_patterns(prefixes, len(view.tags) - depth, source.restrict)
-    selection: DeviceSelection = yield MatchSets((patterns,), view.reader if isinstance(view, OwnedTreeView) else "")
+    selection: DeviceSelection = yield MatchSets((patterns,), view.reader if isinstance(view, RestrictedTable) else "")
     Reservation("the devices of a view", DEVICE_BYTES * len(selection) + 2 * sum(map(len, selection.devices)))
     wanted = {(field.source, kind.name) for field in view.fields for kind in source_types(field)}
     numbers: dict[MatchedMeasurementSet, int] = {}
@@ -252,7 +272,10 @@ def view_devices(
         selection = selection.take(np.flatnonzero(selection.set_of >= 0))
     first = len(split_path(source.prefix))
     levels = _levels(selection.devices, range(first, first + len(view.tags)))
-    return DeviceList(view, {tag.name: values for tag, values in zip(view.tags, levels, strict=True)}, selection)
+    devices = DeviceList(view, {tag.name: values for tag, values in zip(view.tags, levels, strict=True)}, selection)
+    if granted is ALL_DEVICES:
+        return devices
+    return devices.take(granted_positions(view, granted, len(devices), lambda tag: devices.labels[tag.name]))
 
 
 def _levels(devices: Sequence[str], levels: range) -> list[pa.Array]:

@@ -17,6 +17,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Table, TableColumn
+from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
 from iotdb_cluster.tables.parsing.lexer import STRING, TOKEN
 
 SAMPLES_MAX = 65_536
@@ -27,11 +28,15 @@ _BEFORE_OPERAND = frozenset({"and", "or", "not", "in", "between", "when", "then"
 
 @dataclass(frozen=True, slots=True)
 class RowCorrection:
-    """The new values of some fields, as SQL, for the rows that meet a condition. Without any, the rows are deleted."""
+    """The new values of some fields, as SQL, for the rows that meet a condition. Without any, the rows are deleted.
+
+    Only rows of the `granted` devices change, although subqueries read all devices to which `table` is restricted.
+    """
 
     table: Table
     assignments: tuple[tuple[TableColumn, str], ...]
     where: str | None
+    granted: GrantedDevices = ALL_DEVICES
 
     @property
     def deletes(self) -> bool:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice, product
 from typing import NamedTuple
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
@@ -11,6 +12,7 @@ from iotdb_cluster.schema import PathPattern, split_path
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import semantic_error, unknown_column
+from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices, granted_in
 from iotdb_cluster.tables.layout import NULL_NODE, tag_node
 from iotdb_cluster.tables.parsing.values import date_time
 from iotdb_cluster.tables.statements import Condition, DeleteComparison, Junction
@@ -68,6 +70,14 @@ def _terms(table: Table, condition: Condition, context: ParseContext) -> list[_T
     return terms
 
 
+def _granted_terms(terms: Iterable[_Term], granted: GrantedDevices) -> Iterator[_Term]:
+    """Yield terms for those of the selected devices that are granted."""
+    for (nodes, intervals), alternative in product(terms, granted.path_nodes):
+        choices = [sorted(values & {nodes[tag]} if tag in nodes else values) for tag, values in alternative.items()]
+        for chosen in product(*choices):
+            yield _Term({**nodes, **dict(zip(alternative, chosen, strict=True))}, intervals)
+
+
 def _patterns(table: Table, nodes: Mapping[int, str]) -> Iterator[PathPattern]:
     """Yield patterns for all series of the devices with these nodes; paths lack their trailing nulls."""
     root = split_path(table.storage_path)
@@ -83,7 +93,12 @@ def deleted_ranges(
 ) -> dict[tuple[int, int], list[PathPattern]]:
     """Return the patterns whose points are deleted in each inclusive time range. Raises CallerError."""
     ranges: dict[tuple[int, int], dict[PathPattern, None]] = {}
-    for nodes, intervals in [_Term({}, ALL_TIME)] if condition is None else _terms(table, condition, context):
+    terms = [_Term({}, ALL_TIME)] if condition is None else _terms(table, condition, context)
+    if (granted := granted_in(table)) is not ALL_DEVICES:
+        terms = list(islice(_granted_terms(terms, granted), TERMS_MAX + 1))
+        if len(terms) > TERMS_MAX:
+            raise semantic_error(f"with your grants, the condition has more than {TERMS_MAX} alternatives: narrow it")
+    for nodes, intervals in terms:
         for interval in intervals:
             ranges.setdefault(interval, {}).update(dict.fromkeys(_patterns(table, nodes)))
     return {interval: list(patterns) for interval, patterns in ranges.items()}

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 
 from iotdb_cluster.auth.table_privileges import GrantScope
-from iotdb_cluster.common.blocks import client_shape
+from iotdb_cluster.common.blocks import Devices, client_shape
 from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
@@ -19,7 +19,6 @@ from iotdb_cluster.sql.times import ParseContext, integer_of
 from iotdb_cluster.tables.ambiguous_dates import COMPACT_DATE, MISWRITTEN_DATE, ambiguous_date, is_arithmetic
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error, unknown_column
-from iotdb_cluster.tables.layout import devices_of_tags
 from iotdb_cluster.tables.parsing.lexer import DATE, NUMBER
 from iotdb_cluster.tables.parsing.values import date_time
 from iotdb_cluster.tables.rows import TableRows
@@ -45,15 +44,17 @@ class MergedRowCounter:
         self._merged = 0
         self.total = 0
 
-    def add(self, rows: TableRows) -> None:
-        count, columns = len(rows.times), dict(zip(rows.shape.measurements, rows.columns, strict=True))
-        devices = devices_of_tags(self._table.storage_path, [columns.get(tag.name) for tag in self._table.tags], count)
+    def add(self, rows: TableRows) -> Devices:
+        """Count some rows, and return their devices."""
+        count = len(rows.times)
+        devices = rows.devices_in(self._table)
         names = np.fromiter(map(hash, devices.names), np.int64, len(devices.names))
         self._hashes.append(devices.per_row(names, count) + rows.times * _TIME_FACTOR)
         self.total += count
         self._pending += count
         if self._pending >= COMPARED_ROWS_MAX:
             self._compare()
+        return devices
 
     def _compare(self) -> None:
         hashes = np.concatenate(self._hashes)

@@ -1,0 +1,82 @@
+"""Checks a GRANT or REVOKE with a condition before it is proposed, and describes grants by tag to users."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from iotdb_cluster.auth.table_privileges import TablePrivilege
+from iotdb_cluster.auth.tag_conditions import TagCondition, condition_text, for_user, split, tags_of
+from iotdb_cluster.auth.tag_grants import TagGrant
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.tables import statements as st
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.grant_coverage import missing_tags
+from iotdb_cluster.tables.information_schema import Row
+
+
+def may_grant(state: MetaState, user: str, privilege: TablePrivilege, statement: st.Grant) -> bool:
+    """Return whether the user has the grant option for all devices that a GRANT or REVOKE concerns."""
+    if state.auth.permits_table(user, privilege, statement.scope, to_grant=True):
+        return True
+    rest: TagCondition | None = statement.condition
+    table = state.tables.get(*statement.scope)
+    for grants in state.auth.tag_grants(user).values():
+        for own in grants.on(privilege, statement.scope):
+            if rest and grants.options[own] and (statement.scope.table or not _has_reused_name(state, own)):
+                condition = own.condition if table is None else own.condition_in(table.id)
+                # For the receiver, `current_user` would be another device.
+                _, rest = split(rest, for_user(condition, user))
+    return rest is None
+
+
+def _renamed_tables(state: MetaState, grant: TagGrant) -> list[Table]:
+    renamed = dict(grant.renamed)
+    return [table for table in state.tables.all_tables() if table.id in renamed] if renamed else []
+
+
+def _has_reused_name(state: MetaState, grant: TagGrant) -> bool:
+    """Return whether a new grant with the same words would test another tag, which has taken a renamed one's name."""
+    return any(not missing_tags(table, grant.condition) for table in _renamed_tables(state, grant))
+
+
+def check_condition(state: MetaState, statement: st.Grant) -> None:
+    """Raise CallerError if the cluster cannot store a condition yet, or if it cannot apply to the named table."""
+    if not state.features.tag_grants:
+        raise semantic_error("grants with WHERE are available once all nodes run release 0.7: finish the upgrade")
+    if not statement.grant or (table := state.tables.get(*statement.scope)) is None:
+        return
+    if table.query is not None:
+        advice = "put the condition on its database, which limits the tables that the view reads"
+        raise semantic_error(f"'{table.full_name}' is a view with a query and has no devices: {advice}")
+    if missing := missing_tags(table, statement.condition):
+        tags = ", ".join(tag.name for tag in table.tags) or "none"
+        raise semantic_error(f"a grant can only test tags, and '{missing[0]}' is none: {table.full_name} has {tags}")
+
+
+def grant_warning(state: MetaState, statement: st.Grant) -> str:
+    """Return a warning if a condition has no effect, or an empty string."""
+    scope = statement.scope
+    for _, grants in state.auth.table_grants(statement.name, statement.is_role):
+        for privilege in statement.privileges:
+            if grants.allows(privilege, scope):
+                text = f"{statement.name} still has {privilege} on all devices of {scope} through another grant"
+                return f"Warning: {text}. See LIST PRIVILEGES."
+    tables = state.tables.tables(scope.database) if statement.grant and not scope.table else []
+    if tables and all(missing_tags(table, statement.condition) for table in tables):
+        return f"Warning: no table of {scope.database} has the tags {', '.join(tags_of(statement.condition))} yet."
+    return ""
+
+
+def tag_grant_rows(state: MetaState, name: str, is_role: bool) -> Iterator[Row]:
+    """Yield the rows of LIST PRIVILEGES.
+
+    The condition is part of the privilege's name, so that no tool that reads the rows can take it for a full grant.
+    """
+    for role, grants in state.auth.tag_grants(name, is_role).items():
+        for grant, option in grants.options.items():
+            text = f"{grant.privilege} WHERE {condition_text(grant.condition)}"
+            for table in _renamed_tables(state, grant):
+                names = zip(tags_of(grant.condition), tags_of(grant.condition_in(table.id)), strict=True)
+                text += "".join(f" ({old} is now {new} in {table.full_name})" for old, new in names if old != new)
+            yield role, str(grant.scope), text, option

@@ -1,0 +1,25 @@
+"""Keeps grants by tag consistent with the table catalog."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from iotdb_cluster.auth import AuthState
+from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.meta.table_catalog import TableCatalog
+from iotdb_cluster.tables.catalog import Table
+
+
+def follow_renamed_tags(auth: AuthState, catalog: TableCatalog, earlier_tables: Iterable[Table]) -> None:
+    """Make the grants on these tables name their tags as the catalog does now."""
+    for earlier in earlier_tables:
+        current = catalog.get(earlier.database, earlier.name) or earlier
+        pairs = zip(earlier.tags, current.tags, strict=False)  # a table only gains tags, at the end
+        if new_names := {old.name: new.name for old, new in pairs if old.name != new.name}:
+            auth.rename_granted_tags(GrantScope(current.database, current.name), current.id, new_names)
+
+
+def forget_dropped_tables(auth: AuthState, catalog: TableCatalog) -> None:
+    """Remove what grants have recorded about dropped tables. A restored cluster could reuse their ids."""
+    if auth.has_tag_grants:
+        auth.keep_renamed_tags_of({table.id for table in catalog.all_tables()})

@@ -1,0 +1,48 @@
+"""Matches a user's grants by tag with the current definitions of tables."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator, Sequence
+
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.tag_conditions import TagCondition, for_user, tags_of
+from iotdb_cluster.auth.tag_grants import TagGrants
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.granted_devices import GrantedDevices
+
+RESOLVED_BYTES_MAX = 32 * MIB  # about 14,000 accounts of single devices
+# An entry keeps its table, so that the id cannot be reused. A GRANT or REVOKE replaces the `TagGrants` in the key.
+_resolved = Cache[Hashable, tuple[Table, GrantedDevices]]("granted_devices", bytes_max=RESOLVED_BYTES_MAX, grows=True)
+
+
+def names_scope(held: Sequence[TagGrants], privilege: TablePrivilege, scope: GrantScope) -> bool:
+    """Return whether a grant applies to a table of this name, provided that it has the tags."""
+    return any(any(grants.on(privilege, scope)) for grants in held)
+
+
+def missing_tags(table: Table, condition: TagCondition) -> list[str]:
+    return sorted(set(tags_of(condition)) - {tag.name for tag in table.tags})
+
+
+def covering_conditions(held: Sequence[TagGrants], privilege: TablePrivilege, table: Table) -> Iterator[TagCondition]:
+    """Yield the conditions of the grants on a table that has all their tags. A saved query has no devices to test."""
+    for grants in held if table.query is None else ():
+        for grant in grants.on(privilege, GrantScope(table.database, table.name)):
+            if not missing_tags(table, condition := grant.condition_in(table.id)):
+                yield condition
+
+
+def devices_of_grants(held: Sequence[TagGrants], user: str, privilege: TablePrivilege, table: Table) -> GrantedDevices:
+    """Return the devices of a table on which these grants give the user a privilege."""
+    return GrantedDevices.of(table, (for_user(each, user) for each in covering_conditions(held, privilege, table)))
+
+
+def resolve_grants(held: Sequence[TagGrants], user: str, privilege: TablePrivilege, table: Table) -> GrantedDevices:
+    """Return `devices_of_grants` for a table of the catalog, from a cache."""
+    key = user, privilege, id(table), *held
+    if (entry := _resolved.get(key)) is None:
+        entry = table, devices_of_grants(held, user, privilege, table)
+        _resolved.put(key, entry, KIB + entry[1].size_bytes)
+    return entry[1]
