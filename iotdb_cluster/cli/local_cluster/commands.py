@@ -12,7 +12,7 @@ from shlex import quote
 import click
 from click.core import ParameterSource
 
-from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster, StartError
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster, LoopbackNode, StartError
 from iotdb_cluster.cli.local_cluster.stop import pid_on_port, stop_node
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.server.command_names import name_of
@@ -44,6 +44,7 @@ def _start_command(default_nodes: int, directory: str) -> click.Command:
         "--precision", type=click.Choice(list(PER_SECOND)), help="Unit of a new cluster's timestamps (default: ms)."
     )
     @click.option("--postgres", is_flag=True, help="Enable the PostgreSQL port (5432), also for later starts.")
+    @click.option("--mqtt", is_flag=True, help="Enable the MQTT port (1883), also for later starts.")
     @click.option("--add", is_flag=True, help="Add a node, and wait until it has joined and received its data.")
     def start(
         nodes: int | None,
@@ -53,6 +54,7 @@ def _start_command(default_nodes: int, directory: str) -> click.Command:
         port_offset: int | None,
         precision: str | None,
         postgres: bool,
+        mqtt: bool,
         add: bool,
     ) -> None:
         if nodes is not None and named is not None:
@@ -62,6 +64,7 @@ def _start_command(default_nodes: int, directory: str) -> click.Command:
         try:
             cluster = LoopbackCluster(data)
             cluster.enables_postgres = postgres
+            cluster.enables_mqtt = mqtt
             if add:
                 _add(cluster, options)
             else:
@@ -95,6 +98,12 @@ def _add(cluster: LoopbackCluster, options: StartOptions) -> None:
     member = cluster.add()
     click.echo(f"node {member.number} has joined and received its data in {time.monotonic() - started_at:.1f} s")
     click.echo(f"clients connect to 127.0.0.1, port {member.client_port} too; nodetool port {member.nodetool_port}")
+    _print_mqtt_ports([member])
+
+
+def _print_mqtt_ports(members: list[LoopbackNode]) -> None:
+    if ports := dict.fromkeys(filter(None, (member.mqtt_port for member in members))):
+        click.echo(f"MQTT devices publish to 127.0.0.1, port {', '.join(ports)}")
 
 
 def _start(cluster: LoopbackCluster, default_nodes: int, options: StartOptions, data_option: str) -> None:
@@ -115,6 +124,9 @@ def _start(cluster: LoopbackCluster, default_nodes: int, options: StartOptions, 
         click.echo(f"PostgreSQL clients: postgresql://root@127.0.0.1:{first.postgres_port}/DATABASE")
     if cluster.enables_postgres and any(member.postgres_port is None for member in present):
         click.echo("warning: --postgres has no effect on running nodes: stop them, and repeat this command", err=True)
+    _print_mqtt_ports(present)
+    if cluster.enables_mqtt and any(member.mqtt_port is None for member in present):
+        click.echo("warning: --mqtt has no effect on running nodes: stop them, and repeat this command", err=True)
     last = f" .. node{cluster.nodes}" if cluster.nodes > 1 else ""
     click.echo(f"replication {cluster.replication}; data and logs in {cluster.directory}/node1{last}")
     steps = [

@@ -49,6 +49,7 @@ ADD_TIMEOUT_S = 3_600  # for a new node to receive its data
 STOP_TIMEOUT_S = 30
 NODE_EXIT_CODES = range(1, 5)  # node exit codes that the command passes on
 NODES_MAX = 64
+MQTT_PORT = 1883
 PORT_OFFSET_RANGE = (-8_000, 9_800)  # keeps all ports valid, and the ranges of different services disjoint
 
 
@@ -118,6 +119,13 @@ class LoopbackNode:
         return keys.get("postgres_port") or str(5432 + self.number - 1 + self.offset)
 
     @property
+    def mqtt_port(self) -> str | None:
+        """The MQTT port according to the node's property files, or None if it is disabled."""
+        keys = _configured_keys(self)
+        is_enabled = keys.get("enable_mqtt_service", "").lower() == "true"
+        return keys.get("mqtt_port") or str(MQTT_PORT) if is_enabled else None
+
+    @property
     def needed_ports(self) -> list[int]:
         return [self.meta_port, self.meta_port + 1, self.data_port, self.data_port + 1, self.client_port]
 
@@ -153,6 +161,7 @@ class LoopbackCluster:
         self.offset = 0
         self.precision = "ms"  # `timestamp_precision` for a new cluster
         self.enables_postgres = False  # whether to enable the PostgreSQL port of the nodes that are launched
+        self.enables_mqtt = False  # likewise
         self._substitutes: dict[int, dict[str, int]] = {}  # by node number; see `LoopbackNode`
         self._children: dict[int, subprocess.Popen[bytes]] = {}
         self._console_offsets: dict[int, int] = {}  # the size of each console log at launch
@@ -284,6 +293,7 @@ class LoopbackCluster:
             if other.pid is None and other.seed not in seeds:  # it was removed while it was down
                 (other.directory / REMOVED_FILE).write_text("removed while it was down\n")
         self.enables_postgres |= running[0].postgres_port is not None and "postgres_port" not in self.keys
+        self.enables_mqtt |= running[0].mqtt_port is not None and "mqtt_port" not in self.keys
         self.nodes += 1
         member = self.members[-1]
         try:
@@ -461,6 +471,7 @@ class LoopbackCluster:
                 f"warning: {file} does not set rpc_address=127.0.0.1: clients can connect from any address", err=True
             )
         self._configure_postgres(member)
+        self._configure_mqtt(member)
         command = [sys.executable, "-P", "-m", "iotdb_cluster", "node", "-c", str(member.conf)]
         with (member.directory / "logs" / "console.log").open("ab") as console, _defer_signals():
             self._console_offsets[member.number] = console.tell()
@@ -475,15 +486,14 @@ class LoopbackCluster:
         """Enable a node's PostgreSQL port on request. An enabled port without a number gets one from the offset."""
         if self.enables_postgres and member.postgres_port is None:
             _set_key(member, "enable_postgres_port", "true")
-        if (port := member.postgres_port) is None:
-            return
-        if not port.isdecimal() or not 0 < int(port) < 1 << 16:
-            raise StartError(f"{port} is not a valid PostgreSQL port: set postgres_port in {member.conf}")
-        if not _configured_keys(member).get("postgres_port"):
-            _set_key(member, "postgres_port", port)
-        if port_taken(int(port)):
-            advice = f"change postgres_port in {member.conf}"
-            click.echo(f"warning: port {port} is in use: node {member.number} runs without it; {advice}", err=True)
+        if (port := member.postgres_port) is not None:
+            _assign_port(member, "PostgreSQL", "postgres_port", port)
+
+    def _configure_mqtt(self, member: LoopbackNode) -> None:
+        """Enable a node's MQTT port on request. One that is enabled already keeps its number, which devices know."""
+        if self.enables_mqtt and member.mqtt_port is None:
+            _assign_port(member, "MQTT", "mqtt_port", str(MQTT_PORT + member.number - 1 + member.offset))
+            _set_key(member, "enable_mqtt_service", "true")
 
     def _cluster_wide_keys(self, new: LoopbackNode) -> dict[str, str]:
         """Return an existing node's cluster-wide settings, which the user may have edited since the first start."""
@@ -610,6 +620,19 @@ def _property_files(member: LoopbackNode) -> list[PropertyFile]:
 
 def _configured_keys(member: LoopbackNode) -> dict[str, str]:
     return {name: value for file in _property_files(member) for _, name, value in parse_properties(file.text)}
+
+
+def _assign_port(member: LoopbackNode, protocol: str, key: str, default: str) -> None:
+    """Give an optional port a number unless it has one, and warn if that is in use. Raises StartError."""
+    configured = _configured_keys(member).get(key)
+    port = configured or default
+    if not port.isdecimal() or not 0 < int(port) < 1 << 16:
+        raise StartError(f"{port} is not a valid {protocol} port: set {key} in {member.conf}")
+    if not configured:
+        _set_key(member, key, port)
+    if port_taken(int(port)):
+        advice = f"change {key} in {member.conf}"
+        click.echo(f"warning: port {port} is in use: node {member.number} runs without it; {advice}", err=True)
 
 
 def _set_key(member: LoopbackNode, name: str, value: str) -> None:
