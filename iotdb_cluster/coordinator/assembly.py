@@ -36,6 +36,7 @@ from iotdb_cluster.coordinator.mqtt.clients import MqttClients
 from iotdb_cluster.coordinator.mqtt.rule_statements import MqttStatements
 from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
 from iotdb_cluster.coordinator.read.fetch_metadata import MetadataFetcher
+from iotdb_cluster.coordinator.read.node_listings import NodeListings
 from iotdb_cluster.coordinator.read.queries import QueryExecutor
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.schema.auto_creation import AutoCreation
@@ -141,6 +142,7 @@ class Coordinator:
             mqtt_clients,
         )
         self.port = ClientPort(node, calls, audit)
+        NodeListings(node, self.port.service.idle_times, self.backends.activities)
         self.loops = [scheduler.run, self._dropped_columns.run, ReceiptExpiry(node).run, *mqtt_clients.loops]
 
     def _table_executors(

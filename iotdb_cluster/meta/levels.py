@@ -41,6 +41,7 @@ class Features(NamedTuple):
     cluster_id: bool  # the meta group stores a random identity of the cluster
     whole_database_reads: bool  # an aggregation can read all devices of a database without naming them
     fragment_tallies: bool  # a grouped fragment can have a second query, over classes of similar rows
+    node_listings: bool  # nodes list their client connections and the sizes of their partitions
     kept_shards: bool  # the receiver of a snapshot keeps its unchanged shards
     shard_spills: bool  # the changes to a corrupt shard can leave the log, and replicas salvage it together
     batch_receipts: bool  # a receipt records the progress of its batch, from which a resend continues
@@ -62,6 +63,7 @@ FEATURE_LEVELS: Final = {
     "cluster_id": 9,
     "whole_database_reads": 9,
     "fragment_tallies": 9,
+    "node_listings": 9,
     "kept_shards": 9,
     "shard_spills": 9,
     "batch_receipts": 9,

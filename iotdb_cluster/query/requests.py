@@ -533,6 +533,20 @@ class ListStatements:
 
 
 @dataclass(frozen=True, slots=True)
+class ListConnections:
+    """Requests the sessions of one user or of all, from all nodes. Response: list[tuple[node id, ClientConnection]]."""
+
+    user: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class ListPartitionSizes:
+    """Requests the sizes of some databases' files from all nodes. Response: list[tuple[node id, PartitionSize]]."""
+
+    database_ids: list[int]
+
+
+@dataclass(frozen=True, slots=True)
 class ListRollups:
     """Requests the states of all materialized views from the leader of the meta group. Response: list[RollupStatus]."""
 
@@ -571,6 +585,8 @@ Request: TypeAlias = (
     | ListQueries
     | ListRollups
     | ListStatements
+    | ListConnections
+    | ListPartitionSizes
 )
 
 Steps: TypeAlias = Generator[Request, Any, T]

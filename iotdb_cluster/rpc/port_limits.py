@@ -97,6 +97,9 @@ class ConnectionsByClient:
         """Return the longest time for which a connection of the client has been idle."""
         return _now_s() - next(iter(self._groups[client].values()))
 
+    def connection_idle_s(self, connection: Evictable) -> float:
+        return _now_s() - self._groups[self._clients[connection]][connection]
+
     def largest_client(self) -> Hashable:
         return next(iter(self._by_count[max(self._by_count)]))
 

@@ -118,6 +118,8 @@ def read_value(cell: str | int, kind: ClientType, parse_time: TimeParser) -> Val
                 return read_binary(text)
             case ClientType.DATE:
                 hint = " because Invalid date format. Please use YYYY-MM-DD format."
+                if _DATE.fullmatch(unquote(text)):
+                    hint = " because there is no such day in the years 1000 to 9999."
                 return read_date(text)
             case ClientType.TIMESTAMP if not _INTEGER.fullmatch(text):
                 return parse_time(text)
@@ -147,15 +149,12 @@ def read_binary(text: str) -> bytes:
 
 
 def read_date(text: str) -> int:
-    """Parse a date into the integer yyyymmdd. Raises CallerError (313) if it is invalid.
-
-    A day beyond the end of its month is changed to the month's last day.
-    """
+    """Parse a date into the integer yyyymmdd. Raises CallerError (313) if it is invalid."""
     match = _DATE.fullmatch(unquote(text))
     if match is not None:
         year, month, day = map(int, match.groups())
-        if year >= 1000 and 1 <= month <= 12 and 1 <= day <= 31:
-            return year * 10_000 + month * 100 + min(day, monthrange(year, month)[1])
+        if year >= 1000 and 1 <= month <= 12 and 1 <= day <= monthrange(year, month)[1]:
+            return year * 10_000 + month * 100 + day
     raise CallerError(Status.STORAGE_ENGINE_ERROR, text)
 
 

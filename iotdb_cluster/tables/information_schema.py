@@ -15,13 +15,20 @@ STATUS = "USING"  # definitions change atomically, so there is no other
 
 _COLUMNS = {
     "columns": "database table_name column_name | datatype category status comment",
+    "connections": "datanode_id user_id session_id | user_name last_active_time:TIMESTAMP client_ip",
+    "data_nodes": "node_id:INT32 | data_region_num:INT32 schema_region_num:INT32 rpc_address rpc_port:INT32 "
+    "mpp_port:INT32 data_consensus_port:INT32 schema_consensus_port:INT32",
     "databases": "database | ttl(ms) schema_replication_factor:INT32 data_replication_factor:INT32 "
     "time_partition_interval:INT64 schema_region_group_num:INT32 data_region_group_num:INT32",
+    "functions": "function_name | function_type class_name(udf) state",
     "materialized_views": "database table_name | source owner state lag_seconds:DOUBLE last_error "
     "frozen_before:TIMESTAMP definition",
+    "nodes": "node_id:INT32 | node_type status internal_address internal_port:INT32 version build_info",
     "queries": "query_id | start_time:TIMESTAMP datanode_id:INT32 elapsed_time:FLOAT statement",
     "statements": "user_name database statement | datanode_id:INT32 calls:INT64 total_ms:DOUBLE max_ms:DOUBLE "
     "rows_read:INT64 rows_returned:INT64 last_call:TIMESTAMP",
+    "table_disk_usage": "database table_name | datanode_id:INT32 region_id:INT32 time_partition:INT64 "
+    "size_in_bytes:INT64",
     "tables": "database table_name | ttl(ms) status comment table_type",
     "views": "database table_name | view_definition",
 }

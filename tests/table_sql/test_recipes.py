@@ -4,7 +4,7 @@ import random
 import re
 from collections import Counter
 from datetime import datetime
-from itertools import pairwise
+from itertools import groupby, pairwise
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
@@ -16,7 +16,7 @@ from tests.support.memory_tables import NOW_MS, MemoryTables
 
 BERLIN, HOUR = ZoneInfo("Europe/Berlin"), 3_600_000
 PAGE = (Path(__file__).parents[2] / "docs" / "recipes.md").read_text()
-CREATE, ENERGY, STATES, SILENT, LATEST, P95, MEAN = re.findall(r"```sql\n(.*?)\n```", PAGE, re.DOTALL)
+CREATE, ENERGY, STATES, EPISODES, SILENT, LATEST, P95, MEAN = re.findall(r"```sql\n(.*?)\n```", PAGE, re.DOTALL)
 
 
 def readings(meter):
@@ -61,6 +61,23 @@ def test_time_in_a_state(run):
         for row, following in pairwise(row for row in rows if row[4]):
             expected[meter, row[4]] += (following[0] - row[0]) / HOUR
     assert {(meter, state): float(hours) for meter, state, hours in run(STATES)} == pytest.approx(dict(expected))
+
+
+def test_episodes_above_a_limit(run):
+    groups = (group for rows in METERS.values() for group in groupby(rows, lambda row: row[3] > 5))
+    episodes = [list(rows) for is_above, rows in groups if is_above]
+    expected = [(rows[0][1], rows[0][0], rows[-1][0], len(rows), max(row[3] for row in rows)) for rows in episodes]
+    assert run(EPISODES) == expected
+    having = re.search("`(HAVING .*?)`", PAGE)[1]
+    long_episodes = [row for row in expected if row[2] - row[1] >= 2 * HOUR]
+    assert run(EPISODES.replace("ORDER BY 1", f"{having} ORDER BY 1")) == long_episodes != []
+
+
+@pytest.mark.parametrize("source", ["meters", "meters m", "(SELECT * FROM meters)"])
+@pytest.mark.parametrize("pattern", ["A+", "^A{2,} B*? | C$", "A {- B -} C?"])
+def test_match_recognize_is_refused_with_the_recipe(run, source, pattern):
+    with pytest.raises(CallerError, match=r"MATCH_RECOGNIZE is not supported.*recipes.md#episodes-above-a-limit"):
+        run(f"SELECT * FROM {source} match_recognize (ORDER BY time PATTERN ({pattern}) DEFINE A AS power > 5) AS r")
 
 
 def test_silent_devices_and_latest_rows_read_only_latest_values(run):

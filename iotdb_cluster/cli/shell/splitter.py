@@ -26,7 +26,9 @@ _INCOMPLETE_END = re.compile(
     r"(?:[,(=+\-<>.]|(?<![\w.])(?:SELECT|FROM|WHERE|AND|OR|NOT|INTO|VALUES|BY|TO|ON|WITH|IN))\s*\Z", re.IGNORECASE
 )
 _OPEN_WORDS = r"HAVING|CASE|WHEN|THEN|ELSE|BETWEEN|JOIN|(?:UNION|INTERSECT|EXCEPT)(?:\s+ALL|\s+DISTINCT)?"
-_OPEN_SELECT = rf"(?:SELECT|EXPLAIN|WITH)\b.*(?:[/%]|(?<![\w.])(?:{_OPEN_WORDS}))|WITH\b(?!.*\)\s*SELECT\b).*"
+_OPEN_SELECT = (
+    rf"(?:SELECT|FROM|EXPLAIN|WITH)\b.*(?:[/%]|(?<![\w.])(?:{_OPEN_WORDS}))|WITH\b(?!.*\)\s*(?:SELECT|FROM)\b).*"
+)
 _OPEN_EXPLAIN = r"EXPLAIN(?:\s+ANALYZE)?(?:\s+VERBOSE)?"
 _OPEN_CQ = r"CREATE\s+(?:CQ|CONTINUOUS\s+QUERY)\b(?!.*\sEND\s*\Z).*"
 _OPEN_VIEW = rf"CREATE\s+(?:OR\s+REPLACE\s+)?MATERIALIZED\s+VIEW\b(?:(?!.*\bSELECT\b).*|.*\s(?:{_OPEN_WORDS}))"
@@ -34,6 +36,7 @@ _OPEN_LINK = r"CREATE\s+(?:LINK\b(?!.*\sPASSWORD\s*\S)|SITE\b(?!.*\sDATABASE\s+\
 _INCOMPLETE = re.compile(
     rf"\s*(?:{_OPEN_SELECT}|{_OPEN_EXPLAIN}|{_OPEN_CQ}|{_OPEN_VIEW}|{_OPEN_LINK})\s*", re.IGNORECASE | re.DOTALL
 )
+_TOKEN = re.compile(r"""'[^']*'|"[^"]*"|[\w.]+|[()]""")
 # Quotes and brackets in an unquoted file name are ordinary characters.
 _IMPORT = r"""\s*(?i:import)[ \t]+[^'"\s;](?:(?!\s--(?:\s|\Z))[^;\n])*"""
 _PLAIN_IMPORT = re.compile(_IMPORT)
@@ -94,9 +97,29 @@ def is_incomplete(text: str, dialect: Dialect = DEFAULT_DIALECT) -> bool:
     return quoted or depth > 0 or _INCOMPLETE_END.search(rest) is not None or _INCOMPLETE.fullmatch(rest) is not None
 
 
-def _is_continuation(line: str) -> bool:
-    match = _FIRST_WORD.match(line)
-    return match is not None and (match[1] or "").upper() in _CONTINUATION_WORDS
+def _first_word(text: str) -> str:
+    match = _FIRST_WORD.match(text)
+    return "" if match is None else (match[1] or "").upper()
+
+
+def _awaits_select_list(text: str) -> bool:
+    """Return whether a statement ends with a query that has only its FROM clause so far."""
+    if _first_word(text) not in ("FROM", "WITH", "EXPLAIN", "INSERT", "CREATE", "SELECT"):
+        return False
+    clauses: list[str] = []
+    depth = 0
+    for token in map(str.upper, _TOKEN.findall(text)):
+        depth += (token == "(") - (token == ")")
+        if depth == 0 and token in ("UNION", "INTERSECT", "EXCEPT"):
+            clauses.clear()
+        elif depth == 0 and token in ("SELECT", "FROM", "WHERE", "ORDER", "LIMIT", "LINK", "MQTT"):
+            clauses.append(token)
+    return clauses == ["FROM"]
+
+
+def _is_continuation(line: str, before: str) -> bool:
+    word = _first_word(line)
+    return word in _CONTINUATION_WORDS or (word == "SELECT" and _awaits_select_list(before))
 
 
 def split_statements(lines: Iterable[str], dialect: Dialect = DEFAULT_DIALECT) -> Iterator[str]:
@@ -107,7 +130,11 @@ def split_statements(lines: Iterable[str], dialect: Dialect = DEFAULT_DIALECT) -
         text = quoting.without_comments(f"{rest}\n{line}" if rest.strip() else line)
         if line.strip() and text.rstrip() == rest.rstrip():
             continue  # a line with only a comment does not end a statement
-        if rest.strip() and not is_incomplete(rest, dialect) and not _is_continuation(quoting.without_comments(line)):
+        if (
+            rest.strip()
+            and not is_incomplete(rest, dialect)
+            and not _is_continuation(quoting.without_comments(line), rest)
+        ):
             yield rest.strip()
             text = quoting.without_comments(line)
         pieces, rest, _, quoted = quoting.cut(text)

@@ -491,6 +491,36 @@ class StatementTotals(PeerMessage, frozen=True):
     last_call_ms: int
 
 
+class ConnectionsRequest(PeerMessage, frozen=True):
+    """A request for the client sessions of a user, or of all users if `user` is None."""
+
+    user: str | None
+
+
+class ClientConnection(PeerMessage, frozen=True):
+    """A session of the client port or the PostgreSQL port, with the wall time of its last request."""
+
+    session: str
+    user: str
+    address: str
+    active_ms: int
+
+
+class PartitionSizesRequest(PeerMessage, frozen=True):
+    """A request for the sizes of a node's data files in these databases."""
+
+    database_ids: list[int]
+
+
+class PartitionSize(PeerMessage, frozen=True):
+    """The size of one replica's data files in a time partition of a database."""
+
+    database_id: int
+    group: int
+    partition: int
+    bytes: int
+
+
 class ActivityReport(PeerMessage, frozen=True):
     """A node's running queries, as (start in Unix ms, id, statement), and flush tasks, as (total, working, waiting)."""
 
@@ -559,6 +589,8 @@ STATE = PeerMethod("state", NoneType, list[ReplicaReport])
 SNAPSHOTS = PeerMethod("snapshots", NoneType, list[SentSnapshot])
 ACTIVITY = PeerMethod("activity", NoneType, ActivityReport)
 STATEMENTS = PeerMethod("statements", NoneType, list[StatementTotals])
+CONNECTIONS = PeerMethod("connections", ConnectionsRequest, list[ClientConnection])
+PARTITION_SIZES = PeerMethod("partition sizes", PartitionSizesRequest, list[PartitionSize])
 LOAD = PeerMethod("load", NoneType, NodeLoad)
 HOTTEST = PeerMethod("hottest", NoneType, HottestDevices)
 CLOCK = PeerMethod("clock", NoneType, int)  # the node's Unix time in ms

@@ -38,6 +38,9 @@ class PostgresBackends:
     def __len__(self) -> int:
         return len(self._backends)
 
+    def activities(self) -> list[BackendActivity]:
+        return [backend.activity for backend in self._backends.values()]
+
     @contextmanager
     def register(
         self, session_id: int, activity: BackendActivity, secret: int, on_signal: Callable[[bool], None]
@@ -62,7 +65,7 @@ class PostgresBackends:
         return [activity for activities in responses.values() for activity in activities]
 
     async def _serve_list(self, request: messages.ListBackends, _: Deadline) -> list[BackendActivity]:
-        return [activity for activity, *_ in self._backends.values() if request.user in (None, activity.user)]
+        return [activity for activity in self.activities() if request.user in (None, activity.user)]
 
     async def signal(self, request: messages.SignalBackend) -> bool:
         """Deliver a signal to a session on any node, and return whether the session exists. Raises CallerError."""

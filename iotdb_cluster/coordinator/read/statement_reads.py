@@ -19,6 +19,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.coordinator.read.group_reader import MID_TIMEOUT_MS, GroupReader
+from iotdb_cluster.coordinator.read.node_listings import collect_listing
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.coordinator.read.remote_transport import RemoteTransport
 from iotdb_cluster.coordinator.read.router import HANDLERS
@@ -33,7 +34,9 @@ from iotdb_cluster.query.requests import (
     FlushTasks,
     FlushTasksInfo,
     GroupInfo,
+    ListConnections,
     ListLiveDevices,
+    ListPartitionSizes,
     ListQueries,
     ListRollups,
     ListStatements,
@@ -160,6 +163,12 @@ class StatementReads:
                 return await services.running(deadline)
             case ListStatements():
                 return await list_statements(self.node, deadline)
+            case ListConnections():
+                users = messages.ConnectionsRequest(request.user)
+                return await collect_listing(self.node, messages.CONNECTIONS, users, deadline)
+            case ListPartitionSizes():
+                databases = messages.PartitionSizesRequest(request.database_ids)
+                return await collect_listing(self.node, messages.PARTITION_SIZES, databases, deadline)
             case ListRollups():
                 return await self.node.send_to_leader(META_GROUP, ROLLUP_STATUS, None, deadline)
             case DescribeCluster():

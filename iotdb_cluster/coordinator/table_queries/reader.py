@@ -9,18 +9,15 @@ import pyarrow as pa
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport.messages import StatementTotals
-from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
-from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.coordinator.table_queries.system_tables import SystemTables
 from iotdb_cluster.coordinator.tables.access import TableAccess
-from iotdb_cluster.coordinator.tables.view_listing import rollup_rows
-from iotdb_cluster.query.requests import FindPartitions, ListQueries, ListStatements, ReadCounters, RunningQuery, Steps
+from iotdb_cluster.query.requests import FindPartitions, ReadCounters, Steps
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables.arrays import array_of
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import no_database_selected, semantic_error, unknown_table
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices, RestrictedTable
-from iotdb_cluster.tables.information_schema import Row, rows_about
 from iotdb_cluster.tables.saved_queries import ExpandedView
 from iotdb_cluster.tables.scans.devices import table_devices, view_devices
 from iotdb_cluster.tables.scans.fragment_scans import FragmentCursor
@@ -45,6 +42,7 @@ class ClusterTableReader:
     def __init__(self, node: NodeContext, session: Session, now_ms: int) -> None:
         self._node = node
         self._access = TableAccess(node, session)
+        self._session = session
         self._database = session.database
         self._now_ms = now_ms
         self._hides_devices = False
@@ -102,29 +100,9 @@ class ClusterTableReader:
         return Counter() if self._hides_devices else counters  # shards and pages also hold the other devices
 
     def system_rows(self, table: Table) -> Steps[pa.Table]:
-        if table.name == "queries":
-            rows = list(map(self._query_row, (yield ListQueries())))
-        elif table.name == "statements":
-            rows = [self._statement_row(*item) for item in (yield ListStatements())]
-        elif table.name == "materialized_views":
-            rows = yield from rollup_rows(self._node, self._access)
-        elif table.name == "databases":
-            rows = self._access.database_rows()
-        else:
-            visible = (item for database in self._access.databases() for item in self._access.tables(database.name))
-            rows = rows_about(table.name, visible)
+        rows = yield from SystemTables(self._node, self._session, self._now_ms).rows(table.name)
         arrays = [array_of([row[index] for row in rows], column.type) for index, column in enumerate(table.columns)]
         return pa.Table.from_arrays(arrays, list(table.by_name))
-
-    def _statement_row(self, node_id: int, totals: StatementTotals) -> Row:
-        costs = totals.calls, totals.total_ms, totals.max_ms, totals.rows_read, totals.rows_returned
-        last_call = from_ms(totals.last_call_ms, self._node.settings.timestamp_precision)
-        return totals.user, totals.database, totals.shape, node_id, *costs, last_call
-
-    def _query_row(self, query: RunningQuery) -> Row:
-        start = from_ms(query.start_ms, self._node.settings.timestamp_precision)
-        seconds = max(0, self._now_ms - query.start_ms) / 1000
-        return str(query.id), start, query.id // QUERY_IDS_PER_NODE, seconds, query.statement
 
 
 class PostgresReader(ClusterTableReader):

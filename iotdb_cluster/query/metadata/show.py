@@ -19,6 +19,7 @@ from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.query import requests
 from iotdb_cluster.query.devices.series_reads import read_points, read_states
 from iotdb_cluster.query.functions.registry import list_functions
@@ -344,9 +345,8 @@ def _variables(cluster: ClusterInfo, context: QueryContext) -> ShowRows:
     ]
 
 
-def _members(cluster: ClusterInfo, context: QueryContext) -> ShowRows:
+def member_rows(cluster: ClusterInfo, dialect: Dialect) -> ShowRows:
     """Return the rows of SHOW CLUSTER. Each node appears twice, as a ConfigNode and as a DataNode."""
-    dialect = context.dialect
     return [
         (node.id, kind, _status(node.alive), node.host, port, dialect.server_version, dialect.build_info)
         for kind in ("ConfigNode", "DataNode")
@@ -357,7 +357,7 @@ def _members(cluster: ClusterInfo, context: QueryContext) -> ShowRows:
 
 def _member_details(cluster: ClusterInfo, context: QueryContext) -> ShowRows:
     rows: ShowRows = []
-    for identifier, kind, status, host, port, version, build in _members(cluster, context):
+    for identifier, kind, status, host, port, version, build in member_rows(cluster, context.dialect):
         member = next(node for node in cluster.members if node.id == identifier)
         data = str(member.data_port)
         if kind == "ConfigNode":
@@ -399,7 +399,7 @@ def _regions(cluster: ClusterInfo, _: QueryContext) -> ShowRows:
 _CLUSTER_TABLES: dict[str, Callable[[ClusterInfo, QueryContext], ShowRows]] = {
     "variables": _variables,
     "clusterid": lambda cluster, _: [(cluster.name,)],
-    "cluster": _members,
+    "cluster": lambda cluster, context: member_rows(cluster, context.dialect),
     "cluster details": _member_details,
     "datanodes": _data_nodes,
     "available urls": lambda cluster, _: [(node.host, node.client_port) for node in cluster.members if node.alive],

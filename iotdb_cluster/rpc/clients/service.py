@@ -476,6 +476,16 @@ class ClientService:
         """Return all open sessions."""
         return [login.session for connection in self._connections for login in connection.logins.values()]
 
+    def idle_times(self) -> list[tuple[Session, float]]:
+        """Return each open session with the seconds since the last call on its connection."""
+        logged_in = self.session_limit.logged_in
+        return [
+            (login.session, logged_in.connection_idle_s(connection))
+            for connection in self._connections
+            if connection in logged_in
+            for login in connection.logins.values()
+        ]
+
     def next_id(self, kind: str) -> int:
         """Return the next id of this kind."""
         self._ids[kind] = self._ids.get(kind, self._id_offset) + 1

@@ -29,6 +29,7 @@ class ClauseRules:
     infers_parameter_types: bool = False  # otherwise, a parameter is treated as a literal with its value
     has_partial_aliases: bool = False  # an alias may name only the first columns
     has_outer_aggregates: bool = False  # an aggregate of only outer columns belongs to the enclosing query
+    select_list_sees_aliases: bool = True
     sort_expressions_see_aliases: bool = True
     constant_keys_are_positions: bool = False  # in ORDER BY and GROUP BY, also with parentheses or a sign
     distinct_keys_lead_order: bool = False

@@ -318,9 +318,12 @@ def _literal(compiler: SqlCompiler, node: exp.Literal) -> SqlValue:
     return literal_value(compiler.workspace.statement.literals[int(node.name)], compiler.workspace)
 
 
+def is_clock_keyword(node: exp.Column) -> bool:
+    return node.name.lower() in _CLOCK_KEYWORDS and not node.table and not node.this.quoted
+
+
 def _column(compiler: SqlCompiler, node: exp.Column) -> SqlValue:
-    is_now = node.name.lower() in _CLOCK_KEYWORDS and not node.table and not node.this.quoted
-    if is_now and only_field(compiler.scope.fields, node.name) is None:
+    if is_clock_keyword(node) and only_field(compiler.scope.fields, node.name) is None:
         return compiler.value(exp.Anonymous(this=node.name))
     return compiler.scope.resolve(node).value
 
@@ -523,7 +526,7 @@ def _with_time(compiler: SqlCompiler, function: TableSqlFunction, values: list[S
             and all(each.type in POINTS for each in values[index:])
         ):
             values = [*values[:index], constant(parameter.default, STRING), *values[index:]]
-    if function.has_default_time and len(values) == len(function.parameters) - 1:
+    if function.takes_default_time(len(values)):
         return [*values, compiler.scope.time(function.name)]
     return values
 

@@ -58,15 +58,15 @@ def translate_fill(
     bound = compiler.value_or_months(node.args["bound"]) if node.args.get("bound") else None
     if bound is not None and bound.type not in (*AS_DURATION, INTERVAL):
         raise semantic_error("TIME_BOUND needs a duration, such as 90m")
-    if method == "PREVIOUS" and not groups and bound is None and not node.args.get("time"):
-        before = order_by(order) + " ROWS UNBOUNDED PRECEDING"
-        return [_previous(column.sql, before) for column in columns], list(order)
+    nearest = _next if method == "NEXT" else _previous
+    if method != "LINEAR" and not groups and bound is None and not node.args.get("time"):
+        return [nearest(column.sql, order_by(order)) for column in columns], list(order)
     time = _time_column(node, columns, workspace)
     keys = [ascending(time), *order] if groups or not order else list(order)
     window = Sql("PARTITION BY {}", joined(groups)) if groups else EMPTY
     window += order_by(_in_time_order(keys, time) if method == "LINEAR" else keys)
     is_backwards = next((key.descending for key in keys if key.type is TIMESTAMP), False)
-    before = Sql("{} ROWS UNBOUNDED PRECEDING", window)
+    takes_later_time = is_backwards != (method == "NEXT")
 
     def fill(column: SqlValue) -> Sql:
         if column in groups or (column.sql == time.sql and (bound is not None or method == "LINEAR")):
@@ -74,13 +74,13 @@ def translate_fill(
         if method == "LINEAR":
             return _linear(column, time.sql, window)
         if bound is None:
-            return _previous(column.sql, before)
-        previous_time = SqlValue(Sql("({})", _previous(_time_of(column.sql, time.sql), before)), TIMESTAMP)
-        limit = workspace.rules.arithmetic("-" if is_backwards else "+", previous_time, bound).sql
-        low, high = (limit, previous_time.sql) if is_backwards else (previous_time.sql, limit)
-        previous = _previous(Sql("CASE WHEN {} IS NOT NULL THEN {} END", time, column), before)
-        template = "coalesce({column}, CASE WHEN {time} BETWEEN {low} AND {high} THEN {previous} END)"
-        return Sql(template, column, time, low, high, previous)
+            return nearest(column.sql, window)
+        source_time = SqlValue(Sql("({})", nearest(_time_of(column.sql, time.sql), window)), TIMESTAMP)
+        limit = workspace.rules.arithmetic("-" if takes_later_time else "+", source_time, bound).sql
+        low, high = (limit, source_time.sql) if takes_later_time else (source_time.sql, limit)
+        source = nearest(Sql("CASE WHEN {} IS NOT NULL THEN {} END", time, column), window)
+        template = "coalesce({column}, CASE WHEN {time} BETWEEN {low} AND {high} THEN {source} END)"
+        return Sql(template, column, time, low, high, source)
 
     return [fill(column) for column in columns], [*map(ascending, groups), *keys]
 
@@ -117,7 +117,11 @@ def _time_column(node: Fill, columns: Sequence[SqlValue], workspace: Workspace) 
 
 
 def _previous(sql: Sql, window: Sql) -> Sql:
-    return Sql("last_value({} IGNORE NULLS) OVER ({})", sql, window)
+    return Sql("last_value({} IGNORE NULLS) OVER ({} ROWS UNBOUNDED PRECEDING)", sql, window)
+
+
+def _next(sql: Sql, window: Sql) -> Sql:
+    return Sql("first_value({} IGNORE NULLS) OVER ({} ROWS BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING)", sql, window)
 
 
 def _time_of(column: Sql, time: Sql) -> Sql:
@@ -130,9 +134,8 @@ def _linear(column: SqlValue, time: Sql, window: Sql) -> Sql:
         return sql
     number = Sql("CAST({} - DATE '1970-01-01' AS DOUBLE)", sql) if kind is DATE else Sql("CAST({} AS DOUBLE)", sql)
     value_and_time = Sql("CASE WHEN {} IS NOT NULL THEN {} END", time, number), _time_of(sql, time)
-    start, start_time = (_previous(part, Sql("{} ROWS UNBOUNDED PRECEDING", window)) for part in value_and_time)
-    after = Sql("{} ROWS BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING", window)
-    end, end_time = (Sql("first_value({} IGNORE NULLS) OVER ({})", part, after) for part in value_and_time)
+    start, start_time = (_previous(part, window) for part in value_and_time)
+    end, end_time = (_next(part, window) for part in value_and_time)
     template = "{start} + ({end} - {start}) * (({time} - {start_time}) / greatest({end_time} - {start_time}, 1))"
     value = Sql(template, start, end, time, start_time, end_time)
     if kind is DATE:

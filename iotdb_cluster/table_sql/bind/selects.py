@@ -26,6 +26,7 @@ from iotdb_cluster.table_sql.bind.scopes import (
     only_field,
     qualifier_of,
 )
+from iotdb_cluster.table_sql.bind.select_aliases import EarlierAliases
 from iotdb_cluster.table_sql.bind.windows import named_windows, ordering
 from iotdb_cluster.table_sql.errors import shorten, unsupported
 from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction
@@ -293,7 +294,9 @@ class SelectBinder:
         if not nodes:
             raise syntax_error("SELECT needs at least one column")
         items: list[_Item] = []
-        for node in nodes:
+        aliases = EarlierAliases(self._rows)
+        for written in nodes:
+            node = aliases.expand(written)
             star = node.this if isinstance(node, exp.Column) else node
             if isinstance(star, exp.Star):
                 allow_only(star)
@@ -308,9 +311,11 @@ class SelectBinder:
                     items.append(_Item(alias or name, node.unalias(), column))
             elif isinstance(node, exp.Alias):
                 items.append(_Item(node.alias, node.this))
+                aliases.define(node.alias, node.this)
             else:
-                label = self._workspace.dialect.label(node)
+                label = self._workspace.dialect.label(written)
                 items.append(_Item(node.alias if isinstance(node, exp.Subquery) and node.alias else label, node))
+                aliases.define(node.alias, node)
         return items
 
     def _field(self, item: _Item, compiler: SqlCompiler) -> RelationField:

@@ -22,6 +22,7 @@ from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, SqlText, as
 from iotdb_cluster.table_sql.expressions.types import (
     AS_DURATION,
     AS_NUMBER,
+    BOOLEAN,
     DOUBLE,
     INT16,
     INT64,
@@ -53,8 +54,8 @@ _PARAMETERS = {
     "hop": ("data", "timecol", "size", "slide", "origin"),
     "cumulate": ("data", "timecol", "size", "step", "origin"),
     "session": ("data", "timecol", "gap"),
-    "variation": ("data", "col", "delta"),
-    "capacity": ("data", "size"),
+    "variation": ("data", "col", "delta", "ignore_null"),
+    "capacity": ("data", "size", "slide"),
 }
 
 
@@ -62,7 +63,8 @@ def window_table(node: WindowTable, compiler: SqlCompiler, table: Callable[[exp.
     """Translate a call in FROM. `table` translates its DATA argument."""
     name = node.name.lower()
     arguments = named_arguments(node, _PARAMETERS[name])
-    if missing := [each for each in _PARAMETERS[name] if each not in (*arguments, "timecol", "origin")]:
+    optional = ("slide",) if name == "capacity" else ("timecol", "origin", "ignore_null")
+    if missing := [each for each in _PARAMETERS[name] if each not in (*arguments, *optional)]:
         raise semantic_error(f"{name.upper()} needs the argument {missing[0].upper()}")
     call = _WindowCall(name.upper(), arguments, table(arguments["data"].this), compiler)
     translations = {"session": call.session, "variation": call.variation, "capacity": call.capacity}
@@ -87,8 +89,7 @@ class _WindowCall:
         step = size if self._name == "TUMBLE" else self._length("slide" if self._name == "HOP" else "step")
         if self._name == "CUMULATE" and size % step:
             raise semantic_error("the SIZE of CUMULATE must be a multiple of its STEP")
-        if (count := -(-size // step)) > WINDOWS_PER_ROW_MAX:
-            raise semantic_error(f"{self._name} may put a row into at most {WINDOWS_PER_ROW_MAX:,} windows")
+        count = self._windows_per_row(size, step)
         bins = Bins(workspace.calendar, time.sql, width=step if self._name == "HOP" else size, origin=self._origin())
         start = window_label(workspace, time, bins)
         if self._name == "TUMBLE":
@@ -113,28 +114,56 @@ class _WindowCall:
         value, delta = self._column("col"), self._constant("delta").constant
         if not isinstance(delta, int | float | Decimal) or not float(delta) >= 0:
             raise semantic_error("the DELTA of VARIATION must be a number that is not negative")
+        is_break = self._null_boundary(value)
         if not delta:
-            rows, index = self._count_breaks(Sql("{} <> {}", value, self._over(Sql("lag({} IGNORE NULLS)", value))))
+            previous = self._over(Sql("lag({} IGNORE NULLS)", value))
+            rows, index = self._count_breaks(Sql("({} <> {} OR {})", value, previous, is_break))
             return self._result(rows, INT64, window_index=index)
         if value.type not in (*AS_NUMBER, TIMESTAMP):
             raise semantic_error(f"VARIATION of a {type_name(value.type)} column needs DELTA => 0")
-        row = ColumnRef(self._workspace.names.new())
+        row, flag = (ColumnRef(self._workspace.names.new()) for _ in range(2))
         column = self._workspace.new_column(INT64)
-        numbered = self._window(self._source.node, {row.name: self._over("row_number()")})
+        numbered = self._window(self._source.node, {row.name: self._over("row_number()"), flag.name: is_break})
         number = Sql("coalesce(CAST({} AS DOUBLE), CAST('nan' AS DOUBLE))", value)
-        call = Sql(
-            "variation_index({}, {row}, {number}, {})", column.name[1:], row, number, constant(float(delta), DOUBLE)
-        )
+        limit = constant(float(delta), DOUBLE)
+        call = Sql("variation_index({}, {}, {}, {}, {})", column.name[1:], row, number, limit, flag)
         node = self._window(numbered, {column.name: call})
         node.sorted_by = (*self._partition, row)
         return Relation(node, self._fields(window_index=column), self._source.order)
 
+    def _null_boundary(self, value: SqlValue) -> Sql:
+        """Return whether a row starts a window of VARIATION because a run of nulls begins or ends there."""
+        ignores_null = self._constant("ignore_null") if "ignore_null" in self._arguments else constant(True, BOOLEAN)
+        if ignores_null.type is not BOOLEAN:
+            raise semantic_error("the IGNORE_NULL of VARIATION must be true or false")
+        if ignores_null.constant:
+            return Sql("false")
+        return Sql("coalesce(({} IS NULL) <> {}, false)", value, self._over(Sql("lag({} IS NULL)", value)))
+
     def capacity(self) -> Relation:
-        size = self._constant("size")
-        if size.type not in (*INTEGERS, INT16) or size.constant <= 0:
-            raise semantic_error("the SIZE of CAPACITY must be a positive number of rows")
-        index = Sql("({} - 1) // {}", self._over("row_number()"), size)
-        return self._result(self._source.node, INT64, window_index=index)
+        size = self._row_count("size")
+        slide = self._row_count("slide") if "slide" in self._arguments else size
+        position = Sql("({} - 1)", self._over("row_number()"))
+        if slide == size:
+            return self._result(self._source.node, INT64, window_index=Sql("{} // {}", position, size))
+        row, age, column = (self._workspace.new_column(INT64) for _ in range(3))
+        numbered = self._window(self._source.node, {row.name: position})
+        copies = Join(numbered, Numbers(age.name, self._windows_per_row(size, slide)))
+        index = Sql("({} // {} - {})", row, slide, age)
+        is_inside = Sql("({index} >= 0 AND {} - {index} * {} < {})", index, row, slide, size)
+        node = Compute(Filter(copies, [Condition(is_inside)]), {column.name: index})
+        return Relation(node, self._fields(window_index=column), self._source.order)
+
+    def _row_count(self, parameter: str) -> int:
+        count = self._constant(parameter)
+        if count.type not in (*INTEGERS, INT16) or count.constant <= 0:
+            raise semantic_error(f"the {parameter.upper()} of {self._name} must be a positive number of rows")
+        return int(count.constant)
+
+    def _windows_per_row(self, size: int, step: int) -> int:
+        if (count := -(-size // step)) > WINDOWS_PER_ROW_MAX:
+            raise semantic_error(f"{self._name} may put a row into at most {WINDOWS_PER_ROW_MAX:,} windows")
+        return count
 
     def _over(self, call: SqlText, time: SqlValue | None = None) -> Sql:
         """Return a window function over a partition. The input's own order breaks ties."""

@@ -213,7 +213,7 @@ def _define_functions(database: duckdb.DuckDBPyConnection) -> None:
     pure("sort_doubles", _sort_doubles, [doubles], doubles)
     volatile("reserve_strings", _reserve_strings, [BIGINT], BOOLEAN)
     volatile("reserve_arrays", _reserve_arrays, [BIGINT], BOOLEAN)
-    volatile("variation_index", _variation_index, [BIGINT, BIGINT, DOUBLE, DOUBLE], BIGINT)
+    volatile("variation_index", _variation_index, [BIGINT, BIGINT, DOUBLE, DOUBLE, BOOLEAN], BIGINT)
     volatile("call_python", _call_python, [VARCHAR, strings], VARCHAR, null_handling=FunctionNullHandling.SPECIAL)
 
 
@@ -272,12 +272,16 @@ def _convert_time(modes: pa.ChunkedArray, zones: pa.ChunkedArray, micros: pa.Chu
 
 
 def _variation_index(
-    calls: pa.ChunkedArray, rows: pa.ChunkedArray, values: pa.ChunkedArray, deltas: pa.ChunkedArray
+    calls: pa.ChunkedArray,
+    rows: pa.ChunkedArray,
+    values: pa.ChunkedArray,
+    deltas: pa.ChunkedArray,
+    breaks: pa.ChunkedArray,
 ) -> pa.Array:
     """Number the windows of VARIATION in the next vector of a call's input. DuckDB calls this as a SQL function."""
     state = _current_connection.get().variations.setdefault(calls[0].as_py(), VariationState())
     numbers = np.asarray(from_arrow(values, ClientType.DOUBLE).values)
-    return integer_array(state.advance(to_int64(rows), numbers, deltas[0].as_py()))
+    return integer_array(state.advance(to_int64(rows), numbers, deltas[0].as_py(), breaks.to_pylist()))
 
 
 def _sort_doubles(lists: pa.ChunkedArray) -> pa.ChunkedArray:

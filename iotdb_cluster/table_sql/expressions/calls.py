@@ -227,10 +227,9 @@ class TableSqlFunction:
     is_per_device: bool = False  # it follows each device through time, and gets `SqlCall.device`
     from_neighbors: Callable[[SqlCall, NeighborRows], Sql] | None = None  # its window function without a sort
 
-    @property
-    def has_default_time(self) -> bool:
-        """Whether the last argument may be left out, and is then the time column."""
-        return bool(self.parameters) and self.parameters[-1].name == "time" and self.parameters[-1].optional
+    def takes_default_time(self, count: int) -> bool:
+        """Return whether a call with this many arguments gets the time column as its next one."""
+        return any(each.name == "time" and each.optional for each in self.parameters[count : count + 1])
 
     @property
     def signature(self) -> str:

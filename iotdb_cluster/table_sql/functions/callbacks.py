@@ -80,15 +80,18 @@ class VariationState:
     index: int = 0
     baseline: float = math.nan
 
-    def advance(self, rows: Int64Array, values: Array, delta: float) -> Int64Array:
-        """Return the window of each row. `rows` count from 1 in each partition, and NaN is a missing value."""
+    def advance(self, rows: Int64Array, values: Array, delta: float, breaks: list[bool]) -> Int64Array:
+        """Return the window of each row. `rows` count from 1 in each partition, and NaN is a missing value.
+
+        A row that is marked in `breaks` starts a window whatever its value.
+        """
         if ((np.diff(rows, prepend=self.row) != 1) & (rows != 1)).any():
             raise ValueError("VARIATION did not get its rows in order")
         indexes, index, baseline = [], self.index, self.baseline
-        for row, value in zip(rows.tolist(), values.tolist(), strict=True):
+        for row, value, is_break in zip(rows.tolist(), values.tolist(), breaks, strict=True):
             if row == 1:
                 index, baseline = 0, value
-            elif abs(value - baseline) > delta:
+            elif is_break or abs(value - baseline) > delta:
                 index, baseline = index + 1, value
             elif math.isnan(baseline):
                 baseline = value

@@ -70,6 +70,11 @@ _TYPE_GROUPS: dict[tuple[Type, ...], str] = {
 _POSTGRES_TYPE_GROUPS = _TYPE_GROUPS | {STRING_TYPES: "text", AS_TIME: "timestamp", AS_DURATION: "interval"}
 
 
+def function_kind(function: TableSqlFunction) -> str:
+    """Return "scalar", "aggregate" or "window"."""
+    return next(title.lower() for kind, (title, _) in _SECTIONS.items() if isinstance(function, kind))
+
+
 def described_functions(functions: Mapping[str, TableSqlFunction]) -> dict[str, TableSqlFunction]:
     """Return the functions that the table reference lists, without aliases. Other pages describe the rest."""
     return {name: each for name, each in sorted(functions.items()) if name == each.name and each.description}

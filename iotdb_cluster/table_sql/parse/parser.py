@@ -56,11 +56,10 @@ _CLAUSES = (
 _LIMITS = (TokenType.LIMIT, TokenType.OFFSET, TokenType.FETCH)
 _NOT_BEFORE_COMMA = {TokenType.COMMA, TokenType.L_PAREN, TokenType.SELECT, TokenType.GROUP_BY, TokenType.ORDER_BY}
 _NOT_AFTER_COMMA = {TokenType.R_PAREN, TokenType.FROM, *_CLAUSES} - {TokenType.WINDOW}
-_WINDOW_TABLES = ("TUMBLE", "HOP", "CUMULATE", "SESSION", "VARIATION", "CAPACITY")
+WINDOW_TABLES = ("TUMBLE", "HOP", "CUMULATE", "SESSION", "VARIATION", "CAPACITY")
 INTERVAL_FIELDS = ("YEAR", "MONTH", "DAY", "HOUR", "MINUTE", "SECOND")
 # Syntax of other systems that this dialect cannot parse. It gets a better message than "syntax error".
 _FOREIGN_SYNTAX = {
-    r"\bMATCH_RECOGNIZE\b": "MATCH_RECOGNIZE",
     r"\bTABLE\s*\(": "this table function",
     r"\b(?:UN)?PIVOT\s*\(": "PIVOT",
     r"\bSIMILAR\s+TO\b": "SIMILAR TO",
@@ -164,12 +163,12 @@ class QueryParser(Parser):
 
     def fill(self) -> Fill:
         self._advance()
-        if not self._match_texts(("PREVIOUS", "LINEAR", "CONSTANT")):
-            self.raise_error("Expected PREVIOUS, LINEAR or CONSTANT")
+        if not self._match_texts(("PREVIOUS", "NEXT", "LINEAR", "CONSTANT")):
+            self.raise_error("Expected PREVIOUS, NEXT, LINEAR or CONSTANT")
         fill = Fill(this=self._prev.text.upper())
         if fill.this == "CONSTANT":
             fill.set("constant", self._required(self._parse_unary()))
-        if fill.this == "PREVIOUS" and self._match_text_seq("TIME_BOUND"):
+        if fill.this in ("PREVIOUS", "NEXT") and self._match_text_seq("TIME_BOUND"):
             fill.set("bound", self._duration())
         if self._match_text_seq("TIME_COLUMN"):
             fill.set("time", self._number())
@@ -222,7 +221,7 @@ class QueryParser(Parser):
 
     def _parse_table_part(self, schema: bool = False) -> exp.Expr | None:
         is_wrapped = self._match_pair(TokenType.TABLE, TokenType.L_PAREN)
-        if not self._is_word(*_WINDOW_TABLES) or self._next.token_type is not TokenType.L_PAREN:
+        if not self._is_word(*WINDOW_TABLES) or self._next.token_type is not TokenType.L_PAREN:
             return self._required(None) if is_wrapped else super()._parse_table_part(schema)
         name = self._curr.text
         self._advance()
@@ -458,6 +457,10 @@ def _check_tokens(statement: QueryText, tokens: list[Token]) -> None:
 
 
 def _invalid(statement: QueryText, offset: int) -> CallerError:
+    if re.search(r"\bMATCH_RECOGNIZE\b", statement.shape, re.IGNORECASE):
+        return semantic_error(
+            "MATCH_RECOGNIZE is not supported: use window functions, as in docs/recipes.md#episodes-above-a-limit"
+        )
     for pattern, construct in _FOREIGN_SYNTAX.items():
         if re.search(pattern, statement.shape, re.IGNORECASE):
             return unsupported(construct)

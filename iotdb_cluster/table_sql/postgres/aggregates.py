@@ -237,7 +237,7 @@ _AGGREGATES = (
     replace(_COUNT, compose=_count),
     _of_number("sum", _sum, INTERVAL),
     _of_number("avg", _avg, INTERVAL),
-    replace(AGGREGATES["corr"], compose=_correlation),
+    replace(AGGREGATES["corr"], parameters=AGGREGATES["covar_pop"].parameters, compose=_correlation),
     replace(WINDOWS["ntile"], returns=INT32, build=_ntile),
     replace(WINDOWS["nth_value"], build=_nth_value),
 )

@@ -73,6 +73,7 @@ _CLAUSES = ClauseRules(
     infers_parameter_types=True,
     has_partial_aliases=True,
     has_outer_aggregates=True,
+    select_list_sees_aliases=False,
     sort_expressions_see_aliases=False,
     constant_keys_are_positions=True,
     distinct_keys_lead_order=True,

@@ -36,7 +36,7 @@ _SYMBOLS = {"(": "_LPAR", ")": "_RPAR", ",": "_COMMA", ".": "_DOT", ";": "_SEMIC
 _SYMBOLS |= {"=": "EQ", "+": "PLUS", "-": "MINUS"}
 _NOT_KEYWORDS = frozenset({*_SYMBOLS.values(), "_ONLY_CONDITION"})
 _AFTER_EXPRESSIONS = frozenset({",", ";", ")", "WHERE", "LIMIT", "OFFSET"})
-QUERY_START = re.compile(rf"(?>{SPACE}\()*+{SPACE}(?:select|with(?!{SPACE}\()|table)\b", re.IGNORECASE)
+QUERY_START = re.compile(rf"(?>{SPACE}\()*+{SPACE}(?:select|from|with(?!{SPACE}\()|table)\b", re.IGNORECASE)
 
 
 def expression_end(text: str, start: int) -> int:

@@ -37,7 +37,7 @@ from iotdb_cluster.tables.statements import (
     TreeStatement,
 )
 
-_QUERY = re.compile(rf"{SPACE}(?:\(|(?:select|with|values|table|explain)\b)", re.IGNORECASE)
+_QUERY = re.compile(rf"{SPACE}(?:\(|(?:select|from|with|values|table|explain)\b)", re.IGNORECASE)
 _SHARED_WITH_TREE = re.compile(
     rf"{SPACE}(?:(?:create|drop|alter|list)\s+(?:user|role)|(?:grant|revoke)\s+role|kill|clear|set\s+system"
     r"|(?:load|set)\s+configuration|(?:start|stop)\s+repair|show\s+available"

@@ -21,7 +21,15 @@ from iotdb_cluster.table_sql.functions.aggregates.sums import AVG
 
 _PAIR = (replace(REAL, name="y"), REAL)
 _REGRESSION_PAIR = (Parameter("y", AS_NUMBER, DOUBLE), Parameter("x", (*AS_NUMBER, TIMESTAMP), DOUBLE))
+_CORRELATED_PAIR = tuple(Parameter(name, (*AS_NUMBER, TIMESTAMP), DOUBLE) for name in "yx")
 _SLOPE = "{xy} / nullif({xx}, 0)"
+
+
+def _paired(call: SqlCall) -> tuple[Sql, Sql]:
+    """Return a call's first and last argument, each null in the rows that lack the other."""
+    x, y = call.sql[0], call.sql[-1]
+    template = "CASE WHEN {} IS NOT NULL THEN {} END"
+    return (x, y) if x == y else (Sql(template, y, x), Sql(template, x, y))
 
 
 class _Moments:
@@ -30,9 +38,7 @@ class _Moments:
     def __init__(self, call: SqlCall, partials: Partials) -> None:
         self._call = call
         self._partials = partials
-        x, y = call.sql[0], call.sql[-1]
-        self.x = x if x == y else Sql("CASE WHEN {} IS NOT NULL THEN {} END", y, x)
-        self.y = y if x == y else Sql("CASE WHEN {} IS NOT NULL THEN {} END", x, y)
+        self.x, self.y = _paired(call)
         self.count = partials.aggregate(call.apply("count", self.x), INT64)
 
     def comoment(self, first: Sql, second: Sql) -> Sql:
@@ -64,10 +70,16 @@ def _standard_deviation(correction: int, call: SqlCall, partials: Partials) -> S
     return Sql("sqrt({})", _covariance(correction, call, partials))
 
 
-def _correlation(call: SqlCall, partials: Partials) -> Sql:
+def _correlation(call: SqlCall) -> Sql:
+    spreads = (Sql("{} - {}", call.apply("max", side), call.apply("min", side)) for side in _paired(call))
+    return Sql("CASE WHEN {} <> 0 AND {} <> 0 THEN {} END", *spreads, call.apply("corr", *call.sql))
+
+
+def _merged_correlation(call: SqlCall, partials: Partials) -> Sql:
     moments = _Moments(call, partials)
     x, y = moments.x, moments.y
-    return Sql("{} / (sqrt({}) * sqrt({}))", moments.comoment(x, y), moments.comoment(x, x), moments.comoment(y, y))
+    template = "{} / (sqrt(nullif({}, 0)) * sqrt(nullif({}, 0)))"
+    return Sql(template, moments.comoment(x, y), moments.comoment(x, x), moments.comoment(y, y))
 
 
 # fmt: off
@@ -88,9 +100,9 @@ MOMENTS = (
         "var_pop", (REAL,), DOUBLE, "var_pop", "Population variance.", "var_pop(n) -> 8.0",
         split=partial(_covariance, 0)),
     SqlAggregateFunction(
-        "corr", _PAIR, DOUBLE, "corr",
-        "Pearson correlation coefficient. In a table session, NaN if x or y is constant.",
-        "corr(n, x) -> 0.945", split=_correlation),
+        "corr", _CORRELATED_PAIR, DOUBLE, _correlation,
+        "Pearson correlation coefficient; null if x or y is constant.",
+        "corr(n, x) -> 0.945", split=_merged_correlation),
     COVAR_POP,
     SqlAggregateFunction(
         "covar_samp", _PAIR, DOUBLE, "covar_samp", "Sample covariance.", "covar_samp(n, x) -> 2.5",

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
+from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.table_sql.expressions.calls import (
     Parameter,
     Partials,
@@ -14,13 +16,15 @@ from iotdb_cluster.table_sql.expressions.calls import (
 )
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.neighbor_rows import ReadingStep
-from iotdb_cluster.table_sql.expressions.tree import Sql
-from iotdb_cluster.table_sql.expressions.types import AS_NUMBER, AS_TIME, DOUBLE, FLOATS, INT64, MICRO_TIMESTAMP
-from iotdb_cluster.table_sql.expressions.values import bind, failure
+from iotdb_cluster.table_sql.expressions.tree import Sql, joined
+from iotdb_cluster.table_sql.expressions.types import AS_NUMBER, AS_TIME, DOUBLE, FLOATS, INT64, MICRO_TIMESTAMP, Type
+from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, failure
 from iotdb_cluster.tables.errors import semantic_error
 
 _METHODS = ("linear", "previous")
 _VALUE, _TIME = Parameter("x", AS_NUMBER), Parameter("time", (*AS_TIME, MICRO_TIMESTAMP), optional=True)
+_WINDOWED = (_VALUE, _TIME, replace(_TIME, name="start"), replace(_TIME, name="end"))
+_NEAR_INTERVALS = 1.1  # a series is taken to reach the end of a window that is nearer than this many mean intervals
 _TIED_READINGS = "two different readings have the same time: group the rows by device"
 _EARLIER_TIMES = " RANGE BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW EXCLUDE GROUP"
 
@@ -69,6 +73,8 @@ def _counter_diff(call: SqlCall) -> Sql:
 
 
 def _increase(call: SqlCall, partials: Partials | None = None) -> Sql:
+    if len(call.values) > 2:
+        return _Series("increase", call, partials).increase()
     value, previous, _ = _step(call)
     growth = _total("sum", _growth(call, value, previous), partials)
     return Sql("coalesce({}, CASE WHEN {} > 0 THEN 0 END)", growth, _total("count", value, partials))
@@ -98,13 +104,127 @@ def _total(function: str, value: Sql, partials: Partials | None) -> Sql:
     return sql if partials is None else Sql("sum({})", partials.aggregate(sql, DOUBLE if function == "sum" else INT64))
 
 
+class _Series:
+    """Builds the aggregates over a group that holds the readings of one device.
+
+    The arguments are the value, its time and optionally the bounds of a window, to which results are extrapolated by
+    the rule of Prometheus.
+    """
+
+    def __init__(self, name: str, call: SqlCall, partials: Partials | None) -> None:
+        if len(call.values) == 3:
+            raise semantic_error(f"write {name}(x, time, start, end), or leave out both start and end", "42883")
+        self._name = name
+        self._call = call
+        self._partials = partials
+        self._bounds = call.values[2:]
+        self._value, self._previous, elapsed = _step(replace(call, values=call.values[:2]))
+        self._elapsed = self._if_reading(elapsed)
+        self._steps = _total("count", Sql("nullif({}, 0)", self._elapsed), partials)
+        self._first_ns, self._last_ns = self._range_ns(call.values[1])
+        self._span = _seconds(self._first_ns, self._last_ns)
+
+    def increase(self) -> Sql:
+        growth = _total("sum", _growth(self._call, self._value, self._previous), self._partials)
+        if not self._bounds:
+            return self._checked(growth)
+        before, after = self._margins()
+        first = self._at_end("min", Sql("CAST({} AS DOUBLE)", self._value), DOUBLE)
+        # A counter cannot have started below zero.
+        template = "{growth} * (1 + {after}) + least({growth} * {before}, CASE WHEN {first} >= 0 THEN {first} END)"
+        return self._checked(Sql(template, growth, after, before, first))
+
+    def rate(self) -> Sql:
+        return Sql("{} / {}", self.increase(), _seconds(*self._window_ns()) if self._bounds else self._span)
+
+    def irate(self) -> Sql:
+        growth = _growth(self._call, self._value, self._previous)
+        slope = Sql("{} * {} / nullif({}, 0)", growth, self._per_second(self._call.values[1]), self._elapsed)
+        return self._checked(self._at_end("max", slope, DOUBLE))
+
+    def delta(self) -> Sql:
+        kind = self._call.values[0].type
+        first, last = (self._at_end(side, self._value, kind) for side in ("min", "max"))
+        change = Sql("CAST(CAST({} AS {}) - {} AS DOUBLE)", last, "DOUBLE" if kind in FLOATS else "HUGEINT", first)
+        return self._checked(Sql("{} * (1 + {} + {})", change, *self._margins()) if self._bounds else change)
+
+    def _margins(self) -> list[Sql]:
+        """Return how far the series extends before its first reading and after its last, as fractions of its span."""
+        start, end = self._window_ns()
+        template = "CASE WHEN {gap} < {span} / {steps} * {} THEN {gap} / {span} ELSE 0.5 / {steps} END"
+        gaps = _seconds(start, self._first_ns), _seconds(self._last_ns, end)
+        return [Sql(template, gap, self._span, self._steps, str(_NEAR_INTERVALS)) for gap in gaps]
+
+    def _checked(self, result: Sql) -> Sql:
+        """Make a result null for fewer than two readings, and an error if the group is not one series in one window."""
+        devices = _total("count", Sql("CASE WHEN {} IS NULL THEN {} END", self._elapsed, self._value), self._partials)
+        problems = {"the readings of one device: group the rows by all tags": Sql("{} > 1", devices)}
+        if self._bounds:
+            starts, ends = map(self._range_ns, self._bounds)
+            problems["one window for each group: group the rows by its start and end"] = Sql(
+                "{} <> {} OR {} <> {}", *starts, *ends
+            )
+            problems["readings between start and end: select them with WHERE"] = Sql(
+                "{} < {} OR {} > {}", self._first_ns, starts[0], self._last_ns, ends[0]
+            )
+            result = Sql("CASE WHEN {} < {} THEN {} END", starts[0], ends[0], result)  # either may be null
+        cases = (Sql("WHEN {} THEN {}", test, failure(f"{self._name} needs {need}")) for need, test in problems.items())
+        return Sql("CASE {} WHEN {} > 0 THEN {} END", joined(cases, " "), self._steps, result)
+
+    def _if_reading(self, sql: Sql) -> Sql:
+        return Sql("CASE WHEN {} IS NOT NULL THEN CAST({} AS BIGINT) END", self._value, sql)
+
+    def _per_second(self, time: SqlValue) -> int:
+        return PER_SECOND["us"] if time.type is MICRO_TIMESTAMP else self._call.calendar.per_second
+
+    def _window_ns(self) -> list[Sql]:
+        return [self._range_ns(bound)[0] for bound in self._bounds]
+
+    def _range_ns(self, time: SqlValue) -> list[Sql]:
+        """Return the least and the greatest value of a time among the readings, in nanoseconds."""
+        ends = []
+        for side in ("min", "max"):
+            end = Sql("{}({})", side, self._if_reading(time.sql))
+            if self._partials is not None:
+                end = Sql("{}({})", side, self._partials.aggregate(end, INT64))
+            ends.append(Sql("(CAST({} AS HUGEINT) * {})", end, PER_SECOND["ns"] // self._per_second(time)))
+        return ends
+
+    def _at_end(self, side: str, value: Sql, kind: Type) -> Sql:
+        """Return the earliest ("min") or latest ("max") value that is not null."""
+        time = Sql("CASE WHEN {} IS NOT NULL THEN CAST({} AS BIGINT) END", value, self._call.sql[1])
+        if self._partials is not None:
+            value = self._partials.aggregate(Sql("{}({}, {})", f"arg_{side}", value, time), kind)
+            time = self._partials.aggregate(Sql("{}({})", side, time), INT64)
+        return Sql("{}({}, {})", f"arg_{side}", value, time)
+
+
+def _seconds(start_ns: Sql, end_ns: Sql) -> Sql:
+    return Sql("(CAST({} - {} AS DOUBLE) / 1e9)", end_ns, start_ns)
+
+
+def _of_series(
+    name: str, parameters: tuple[Parameter, ...], method: Callable[[_Series], Sql], description: str, example: str
+) -> SqlAggregateFunction:
+    def build(call: SqlCall, partials: Partials | None = None) -> Sql:
+        return method(_Series(name, call, partials))
+
+    description += " See [rates](table-select.md#rates)."
+    return _aggregate(name, parameters, DOUBLE, build, description, example, split=build)
+
+
 _aggregate = partial(SqlAggregateFunction, refuses=("DISTINCT", "OVER"), is_per_device=True)
 # fmt: off
 READING_AGGREGATES = (
-    _aggregate("increase", (_VALUE, _TIME), DOUBLE, _increase,
+    _aggregate("increase", _WINDOWED, DOUBLE, _increase,
                "The growth of a counter from the group's first reading to its last, added up over the devices. A "
-               "decrease is a reset to 0. For periods that add up, see [daily energy](recipes.md#daily-energy).",
+               "decrease is a reset to 0. For periods that add up, see [daily energy](recipes.md#daily-energy). "
+               "For `start` and `end`, see [rates](table-select.md#rates).",
                "increase(n) -> 6.0", split=_increase),
+    _of_series("rate", _WINDOWED, _Series.rate, "The growth of one device's counter per second.", "rate(n) -> 2000.0"),
+    _of_series("irate", (_VALUE, _TIME), _Series.irate,
+               "The growth of one device's counter per second, between its last two readings.", "irate(n) -> 3000.0"),
+    _of_series("delta", _WINDOWED, _Series.delta, "One device's last reading minus its first.", "delta(x) -> 1.5"),
     _aggregate("time_weighted_avg",
                (replace(_VALUE, converted=DOUBLE), Parameter("method", optional=True, default="linear"), _TIME), DOUBLE,
                _time_weighted_average,
