@@ -76,7 +76,9 @@ def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
 @click.option("--measurement-column", help="Column with the quantity that each row measures.")
 @click.option("--wide", is_flag=True, help="Do not detect tags or intervals: store every column as a series or field.")
 @click.option("--time", help="Time column, or several separated by commas, such as date,clock.")
-@click.option("--time-format", help="s, ms, us, ns, excel, day-first, month-first, or a pattern such as %d-%b-%Y.")
+@click.option(
+    "--time-format", help="s, ms, us, ns, excel, day-first, month-first, year-first, or a pattern such as %d-%b-%Y."
+)
 @click.option("--zone", help="Zone of times without an offset, such as Europe/Berlin (default: this machine's).")
 @click.option("--separator", help="Field separator: one character, tab or space.")
 @click.option("--decimal", type=click.Choice([".", ","]), help="Decimal separator.")

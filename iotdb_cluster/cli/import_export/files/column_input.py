@@ -10,6 +10,7 @@ from typing import Protocol, cast
 from iotdb_cluster.cli.import_export.files.batch import ImportBatch
 from iotdb_cluster.cli.import_export.files.conflicts import explain_changed_label, likely_cause
 from iotdb_cluster.cli.import_export.files.convert import PartBatch, convert_part
+from iotdb_cluster.cli.import_export.files.date_orders import check_common_order
 from iotdb_cluster.cli.import_export.files.describe import describe_plan, format_utc_time
 from iotdb_cluster.cli.import_export.files.input_table import InputPart
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
@@ -88,6 +89,7 @@ def column_inputs(
     for plan in plans:
         if plan.tag_question:
             raise _file_error(plan.tag_question, plan.source, sources)
+    check_common_order({plan.source.title: choice for plan in plans if (choice := plan.time_reader.order_choice)})
     check_rounding(plans, series_lookup)
     check_units(plans, series_lookup)
     overlapping = overlapping_in_tree(plans, series_lookup) if existing is None else overlapping_in_table(plans)

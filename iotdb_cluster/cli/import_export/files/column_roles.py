@@ -9,6 +9,7 @@ from enum import IntEnum
 
 from iotdb_cluster.cli.import_export.files.headers import (
     allows_numeric_times,
+    allows_packed_dates,
     date_parts,
     declared_categories,
     is_complete_date,
@@ -22,6 +23,7 @@ from iotdb_cluster.cli.import_export.files.headers import (
 )
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.packed_dates import packed_form
 from iotdb_cluster.cli.import_export.files.paths import is_series_path
 from iotdb_cluster.cli.import_export.files.times import NEXT_DAY
 from iotdb_cluster.tables.catalog import Category
@@ -40,6 +42,9 @@ _DAY_AND_HOUR = rf"{_DAY}(?:[01]\d|2[0-3])"
 _IS_DATE = re.compile(_DATE)
 _IS_CLOCK = re.compile(rf"{_CLOCK}(?:{re.escape(NEXT_DAY)})?")
 _IS_DATETIME = re.compile(rf"{_DATE}(?:[T ,_]+{_CLOCK}|T\d{{1,2}}).*|{_DAY}[T_ -]?\d{{4}}(?:\d\d)?Z?|{_DAY_AND_HOUR}")
+_IS_CLOCK_WITH_WORDS = re.compile(
+    r"(?:[^\W\d]\D{0,7})?\d{1,2}:\d\d(?::\d\d(?:[.,]\d+)?)?\s?(?:[^\W\d]\D{0,7})?(?:\+[\d:]+)?"
+)
 _IS_NUMBER = re.compile(r"-?\d+(?:\.\d*)?(?:[eE][+-]?\d+)?")
 _UNIX_TIME_MIN = 1e8  # 1973 in seconds
 _CLOCK_NUMBER_MAX = 240_000  # hhmmss
@@ -85,7 +90,18 @@ def resolve_column(text: str, names: Sequence[str], option: str) -> int:
 
 
 def classify_columns(layout: FileLayout) -> list[CellShape]:
-    return [classify_cells([row[index] for row in layout.sample if index < len(row)]) for index in range(layout.width)]
+    return [_classify_column(name, sample_cells(layout, index)) for index, name in enumerate(layout.names)]
+
+
+def _classify_column(name: str, cells: Sequence[str]) -> CellShape:
+    """Classify a column by its cells, and by its name if they leave a doubt."""
+    shape = classify_cells(cells)
+    if shape is CellShape.NUMBER and allows_packed_dates(name) and packed_form(cells, has_clock=False):
+        return CellShape.DATE
+    may_be_clock = shape is CellShape.OTHER and is_time_of_day_header(name)
+    if may_be_clock and 2 * sum(bool(_IS_CLOCK_WITH_WORDS.fullmatch(cell)) for cell in cells) > len(cells):
+        return CellShape.TIME_OF_DAY
+    return shape
 
 
 def find_time_columns(layout: FileLayout, shapes: Sequence[CellShape], options: Options) -> tuple[int, ...]:
@@ -112,9 +128,7 @@ def find_time_columns(layout: FileLayout, shapes: Sequence[CellShape], options: 
     if len(date) > 1 or (date and is_time_header(names[date[0]])):
         return date
     guessed = _guess_time_columns(layout, shapes, date)
-    named_time = next(
-        (index for index in ranked if is_time_header(names[index]) and _sample_cells(layout, index)), None
-    )
+    named_time = next((index for index in ranked if is_time_header(names[index]) and sample_cells(layout, index)), None)
     if named_time is not None and named_time not in guessed and shapes[named_time] is not CellShape.TIME_OF_DAY:
         if guessed and not date and not (len(guessed) > 2 and shapes[named_time] is CellShape.OTHER):
             raise DataFileError(
@@ -172,28 +186,30 @@ def _date_and_clock(layout: FileLayout, shapes: Sequence[CellShape], dates: Sequ
     clocks += [
         index
         for index, shape in enumerate(shapes)
-        if shape is CellShape.TIME_OF_DAY and ":" in _sample_cells(layout, index)[0]
+        if shape is CellShape.TIME_OF_DAY and ":" in sample_cells(layout, index)[0]
     ]
     return (date, clocks[0]) if clocks else (date,)
 
 
 def is_packed_clock(layout: FileLayout, index: int) -> bool:
     """Return whether a column has times of day without separators, such as 930 for 09:30, instead of hours."""
-    cells = _sample_cells(layout, index)
-    numbers = [int(match[1]) for cell in cells if (match := re.fullmatch(r"([0-9]{1,6})(?:\.0)?", cell))]
+    cells = sample_cells(layout, index)
+    numbers = [cell.partition(".")[0] for cell in cells if re.fullmatch(r"[0-9]{1,6}(?:\.0)?|[0-9]{5,6}\.\d+", cell)]
     if 2 * len(numbers) <= len(cells):
         return False
     if packed_clock_digits(layout.names[index]):
         return True
-    return sum(number >= 100 for number in numbers) * 10 > len(numbers) and all(number % 100 < 60 for number in numbers)
+    return sum(len(number) > 2 for number in numbers) * 10 > len(numbers) and all(
+        int(number) % 100 < 60 for number in numbers
+    )
 
 
-def _sample_cells(layout: FileLayout, index: int) -> list[str]:
+def sample_cells(layout: FileLayout, index: int) -> list[str]:
     return [row[index].strip() for row in layout.sample if index < len(row) and row[index].strip()]
 
 
 def _median(layout: FileLayout, index: int) -> float:
-    numbers = sorted(abs(float(cell)) for cell in _sample_cells(layout, index) if _IS_NUMBER.fullmatch(cell))
+    numbers = sorted(abs(float(cell)) for cell in sample_cells(layout, index) if _IS_NUMBER.fullmatch(cell))
     return numbers[len(numbers) // 2] if numbers else float("inf")
 
 

@@ -37,23 +37,8 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
     if any(target.cell_format.decimal == "," for target in plan.targets):
         format_notes.append("with decimal commas")
     tablets = convert_part(plan, next(plan.parts()).head(), series_lookup).tablets
-    times = [
-        format_utc_time(int(time), plan.time_reader.rule.precision)
-        for tablet in tablets[:1]
-        for time in tablet.times[:2]
-    ]
-    zone = f", read in {plan.zone_name}" if plan.zone_name else ""
-    lines = [
-        f"{plan.source.title}: {count_of(plan.rows, 'rows')}, {', '.join(format_notes)}",
-        f"  time: {' and '.join(plan.time_reader.columns.names)}{zone}: {', '.join(times)} ...",
-    ]
-    if plan.time_reader.counted_days:
-        lines.append(
-            f"  hours: counted from midnight on {', '.join(plan.time_reader.counted_days)}, when the clocks change"
-        )
-    if plan.skipped_time:
-        lines.append(f"  warning: {plan.skipped_time}")
-    lines += _describe_tags(plan)
+    lines = [f"{plan.source.title}: {count_of(plan.rows, 'rows')}, {', '.join(format_notes)}"]
+    lines += _describe_times(plan) + _describe_tags(plan)
     values = {
         (tablet.device, name): column[:_SHOWN_VALUES].tolist()
         for tablet in tablets
@@ -68,6 +53,10 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
         target, path = plan.targets[index], plan.display_name(destination)
         cells = ", ".join(_format_cell(cell, data_type) for cell in values.get((device, measurement), ()))
         unit = f" (without {target.cell_format.unit})" if target.cell_format.unit else ""
+        if target.cell_format.has_hemispheres:
+            unit = " (south and west are negative)"
+        if data_type in (ClientType.TEXT, ClientType.STRING):
+            unit = ""
         is_renamed = plan.tags.quantity is None and not path.endswith(parse_header(target.header).text)
         lines.append(f"  {path} {data_type.name}{unit}: {cells}{f'  <- {target.header}' if is_renamed else ''}")
     if more := sum(1 for _ in series):
@@ -86,6 +75,24 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
         f"  skipped: {names[column_index] or f'column {column_index + 1}'}, {reason}"
         for column_index, reason in unused.items()
     ]
+
+
+def _describe_times(plan: ImportPlan) -> list[str]:
+    reader = plan.time_reader
+    first = min(summary.min_time for summary in plan.keys.values())
+    last = max(summary.max_time for summary in plan.keys.values())
+    period = " to ".join(format_utc_time(time, reader.rule.precision) for time in (first, last))
+    zone = f", read in {plan.zone_name}" if plan.zone_name else ""
+    lines = [f"  time: {' and '.join(reader.columns.names)}{zone}: {period if first <= last else 'no valid time'}"]
+    if (choice := reader.order_choice) is not None and choice.example:
+        reading = f"{choice.example} is read with the {choice.order.name.lower()} first"
+        doubt = f"warning: {reading}, as is usual; if that is wrong, use --time-format {' or '.join(choice.rivals)}"
+        lines.append(f"  {doubt}" if choice.rivals else f"  dates: {reading}")
+    if reader.counted_days:
+        lines.append(f"  hours: counted from midnight on {', '.join(reader.counted_days)}, when the clocks change")
+    if plan.skipped_time:
+        lines.append(f"  warning: {plan.skipped_time}")
+    return lines
 
 
 def _describe_tags(plan: ImportPlan) -> list[str]:

@@ -103,8 +103,19 @@ def is_date_header(text: str) -> bool:
     return normalize_header(text) in _DATE
 
 
+def _without_source(text: str) -> str:
+    """Normalize a header, and remove the name of a clock or zone, as in `GPS date` and `Time, GMT+02:00`."""
+    return re.sub(r"^(?:utc|gmt|gps|rtc|local|lcl|log)_?|,?_?(?:utc|gmt|gps|local).*", "", normalize_header(text))
+
+
+def allows_packed_dates(text: str) -> bool:
+    """Return whether a number such as 240611 under this header is a date."""
+    word = _without_source(text)
+    return (word in _DATE and word not in ("data", "tag")) or bool(re.search("yymmdd|ddmmyy|mmddyy", text.lower()))
+
+
 def is_time_of_day_header(text: str) -> bool:
-    return normalize_header(text) in _CLOCK or bool(packed_clock_digits(text))
+    return _without_source(text) in _CLOCK or bool(packed_clock_digits(text))
 
 
 def packed_clock_digits(text: str) -> int:

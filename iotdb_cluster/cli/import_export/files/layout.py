@@ -130,10 +130,7 @@ def _build_layout(dialect: CsvDialect, rows: list[SampleRow], data: bytes, optio
         body = rows if options.skip_rows is None else [row for row in rows if row.line > options.skip_rows]
         if not options.names or not body:
             excerpt = dialect.separator.join(rows[0].cells)[:80]
-            raise DataFileError(
-                f"No headers! Line {rows[0].line} contains values ({excerpt}): "
-                f"use --names time,{','.join(f'x{index}' for index in range(1, len(rows[0].cells)))}"
-            )
+            raise DataFileError(f"No headers! Line {rows[0].line} contains values ({excerpt}): {_names_advice(rows)}")
         data_offset, line, names, text = body[0].offset, body[0].line, list(options.names), ""
         preamble = [row.cells for row in rows if row.line < line]
     else:
@@ -150,6 +147,35 @@ def _build_layout(dialect: CsvDialect, rows: list[SampleRow], data: bytes, optio
         body = rows[header_index + 1 :]
     cells = [other_row.cells for other_row in body]
     return FileLayout(dialect, _fit_names(names, cells), text.rstrip("\r\n"), data_offset, line, cells, preamble, units)
+
+
+def _names_advice(rows: list[SampleRow]) -> str:
+    """Suggest names for a file without a header, by which import will find the columns that have the time."""
+    width = Counter(len(row.cells) for row in rows).most_common(1)[0][0]
+    records = [row for row in rows if len(row.cells) == width]
+    columns = [[row.cells[index].strip() for row in records] for index in range(width)]
+
+    def matching(pattern: str | re.Pattern[str]) -> list[int]:
+        counts = (sum(re.match(pattern, cell) is not None for cell in cells) for cells in columns)
+        return [index for index, count in enumerate(counts) if 2 * count > len(records)]
+
+    numbers = matching(r"\d+(?:\.\d+)?\Z")
+    packed = matching(r"[0-3]\d[0-5]\d{3}(?:\.\d+)?\Z")
+    clocks = matching(r"\D{0,3}\d{1,2}:\d\d")
+    # A long number may be a serial number, especially if it never changes.
+    dates = sorted(
+        matching(_DATE), key=lambda index: (index in numbers, -len(set(columns[index])) * (index in numbers))
+    )
+    dates = dates or [index for index in packed if index + 1 in (*packed, *clocks)]
+    names = dict.fromkeys(dates[:1], "time")
+    if dates and dates[0] in matching(r"(?!\d{9})[^:]*\Z"):
+        clocks += [index for index in packed if index == dates[0] + 1 and dates[0] in numbers]
+        names = {dates[0]: "date", clocks[0]: "time"} if clocks else names
+    others = (f"x{number}" for number in range(1, width + 1))
+    advice = "use --names " + ",".join(names.get(index) or next(others) for index in range(width))
+    if records[0] is not rows[0] and not any(map(_DATE.match, rows[0].cells)):
+        advice += f" --skip-rows {records[0].line - 1}"
+    return advice if names else f"{advice}, but call the time column time, or its parts year, month, day and so on"
 
 
 def _find_header(rows: list[SampleRow], options: Options) -> int | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, tzinfo
+from enum import StrEnum
 
 from iotdb_cluster.common.value_types import ClientType
 
@@ -15,6 +16,14 @@ class DataFileError(Exception):
 
 class NoRecords(DataFileError):
     """The file or sheet has no rows to import. Among several files, it is skipped."""
+
+
+class DateOrder(StrEnum):
+    """The part that comes first in a date such as 11.06.24, as a value of --time-format. The most usual is first."""
+
+    DAY = "day-first"
+    MONTH = "month-first"
+    YEAR = "year-first"
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +68,15 @@ class Options:
         """The spelling of the option for `device_columns` that suits the target, for messages."""
         return "--device-column" if self.database is None else "--tag"
 
+    @property
+    def time_pattern(self) -> str:
+        """The strptime pattern of the times, or "" if none was given."""
+        return self.time_format if self.time_format and "%" in self.time_format else ""
+
+    @property
+    def date_order(self) -> DateOrder | None:
+        return next((order for order in DateOrder if order == self.time_format), None)
+
     def resume_key(self, titles: list[str]) -> str:
         """Return the text that identifies an import of these inputs with these options.
 
@@ -95,4 +113,4 @@ class Options:
         return f"(Options({listed}), {titles!r}){suffix}"
 
 
-TIME_FORMATS = ("s", "ms", "us", "ns", "excel", "day-first", "month-first")
+TIME_FORMATS = ("s", "ms", "us", "ns", "excel", *DateOrder)

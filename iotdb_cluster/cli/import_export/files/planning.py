@@ -14,6 +14,7 @@ from iotdb_cluster.cli.import_export.files.column_roles import (
     find_time_columns,
     is_export_header,
     resolve_column,
+    sample_cells,
 )
 from iotdb_cluster.cli.import_export.files.day_rows import with_row_per_interval
 from iotdb_cluster.cli.import_export.files.evidence import ColumnEvidence
@@ -46,6 +47,7 @@ from iotdb_cluster.cli.import_export.files.plan import (
 )
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
 from iotdb_cluster.cli.import_export.files.redundant_columns import redundancy_candidates
+from iotdb_cluster.cli.import_export.files.signs import are_hemispheres, check_suffix
 from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, InputSource
 from iotdb_cluster.cli.import_export.files.survey import FileSurvey
 from iotdb_cluster.cli.import_export.files.table_plan import (
@@ -62,7 +64,13 @@ from iotdb_cluster.cli.import_export.files.tag_search import search_tag
 from iotdb_cluster.cli.import_export.files.tag_types import TagTypes
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, is_value_name, suspected_tags, tag_columns
 from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns, TimeReader
-from iotdb_cluster.cli.import_export.files.time_rules import check_times, choose_time_rule, needs_zone, time_columns_of
+from iotdb_cluster.cli.import_export.files.time_rules import (
+    check_times,
+    choose_time_rule,
+    infer_order,
+    needs_zone,
+    time_columns_of,
+)
 from iotdb_cluster.cli.import_export.files.values import CellFormat
 from iotdb_cluster.cli.import_export.files.zones import default_zone, find_zone_column
 from iotdb_cluster.common.value_types import ClientType
@@ -233,6 +241,7 @@ class _Planner:
             raise DataFileError(tag_question)
         if self._decimal is None:
             _check_decimals(survey)
+        self._check_suffixes(survey)
         prefix = device_prefix(source, self.options)
         targets = self._targets(survey, "" if self.tags.indexes else prefix)
         keys = self._summarize_keys(survey, targets)
@@ -293,12 +302,40 @@ class _Planner:
         with suppress(DataFileError):  # later rows may resolve it; if not, it is raised below
             time_reader = self._time_reader(survey)
         for _ in range(_PASSES_MAX):
-            survey = self._new_survey(_choose_cell_formats(survey, self._decimal), time_reader).run(progress)
+            survey = self._new_survey(self._cell_formats(survey), time_reader).run(progress)
             time_reader = self._time_reader(survey)
-            if time_reader == survey.time_reader and _choose_cell_formats(survey, self._decimal) == survey.cell_formats:
+            if time_reader == survey.time_reader and self._cell_formats(survey) == survey.cell_formats:
                 return survey, time_reader
         survey.parsed = None  # with other settings than the final ones
         return survey, time_reader or self._time_reader(survey)
+
+    def _cell_formats(self, survey: FileSurvey) -> dict[int, CellFormat]:
+        cell_formats = _choose_cell_formats(survey, self._decimal)
+        for index, evidence in survey.columns.items():
+            names = self.layout.names[index], self.renamed.get(index, "")
+            is_signed = any(are_hemispheres(evidence.units - {""}, name) for name in names)
+            if is_signed or cell_formats[index].has_hemispheres:
+                cell_formats[index] = replace(cell_formats[index], unit="", has_hemispheres=True)
+        return cell_formats
+
+    def _check_suffixes(self, survey: FileSurvey) -> None:
+        """Raise `DataFileError` if a column would lose a suffix that may be a sign, unless --type names the column."""
+        formats = survey.cell_formats
+        coordinates = {
+            index for index, each in formats.items() if each.has_hemispheres or each.unit in ("N", "S", "E", "W")
+        }
+        for index, cell_format in formats.items():
+            if not cell_format.unit or index in self.types:
+                continue
+            kind = self._declared_type(index)
+            kind = self._infer_type(survey, index, self._quotes_mark_strings(survey)) if kind is None else kind
+            others = [other for other in coordinates if formats[other].unit != cell_format.unit]
+            lacks_partner = cell_format.unit.isupper() and len(others) == 1
+            if kind not in (ClientType.TEXT, ClientType.STRING):
+                name = self.layout.names[index] or str(index + 1)
+                check_suffix(
+                    cell_format.unit, name, sample_cells(self.layout, index), has_other_coordinate=lacks_partner
+                )
 
     def _new_survey(self, cell_formats: dict[int, CellFormat], time_reader: TimeReader | None) -> FileSurvey:
         names, tags = self.layout.names, self.tags
@@ -338,10 +375,14 @@ class _Planner:
             self.layout, self.time.indexes, self.options, is_needed=has_local_times and self.time.zone is None
         )
         rule = choose_time_rule(self.layout, self.time, evidence, zone, self.options)
+        if (choice := infer_order(self.layout, self.time, evidence, self.options)) is not None:
+            rule = replace(rule, order=choice.order)
         is_local = rule.compact or rule.number_unit == "excel" or evidence.without_zone >= max(1, evidence.cells)
+        if rule.pattern and evidence.numbers:
+            is_local = "%s" not in rule.pattern
         is_same_rule = survey.time_reader is not None and survey.time_reader.rule == rule
         counted_days = survey.hour_evidence.counted_days(self._zone_name) if is_same_rule else {}
-        return TimeReader(self.time, rule, is_local, self.options, counted_days)
+        return TimeReader(self.time, rule, is_local, self.options, counted_days, choice)
 
     def _tag_question(self, survey: FileSurvey) -> str:
         """Return the error message for the first column that may be a tag and varies within a device, or ""."""

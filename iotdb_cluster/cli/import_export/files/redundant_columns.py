@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC
+from itertools import product
 from typing import Any
 
 import numpy as np
@@ -14,6 +15,7 @@ import pyarrow.compute as pc
 from iotdb_cluster.cli.import_export.files.column_roles import CellShape
 from iotdb_cluster.cli.import_export.files.headers import parse_header
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
+from iotdb_cluster.cli.import_export.files.options import DateOrder
 from iotdb_cluster.cli.import_export.files.times import TimeRule, parse_times
 from iotdb_cluster.cli.import_export.files.values import to_mask, trim_cells, try_cast
 from iotdb_cluster.common.columns import BoolArray, Int64Array
@@ -24,10 +26,10 @@ _SAMPLE_ROWS = 200
 ParsedTimes = tuple[Int64Array, BoolArray]  # times and their validity mask, as from `parse_times`
 
 
-def _sample_times(layout: FileLayout, indexes: Sequence[int], day_first: bool) -> ParsedTimes:
+def _sample_times(layout: FileLayout, indexes: Sequence[int], order: DateOrder) -> ParsedTimes:
     rows = layout.sample[:_SAMPLE_ROWS]
     strings = [" ".join(row[index].strip() for index in indexes if index < len(row)) for row in rows]
-    return parse_times(pa.array(strings, pa.string()), TimeRule(UTC, day_first=day_first))
+    return parse_times(pa.array(strings, pa.string()), TimeRule(UTC, order=order))
 
 
 def _days(times: ParsedTimes) -> ParsedTimes:
@@ -45,8 +47,7 @@ class RedundantColumn:
     """A column that has only repeated the time or numbered the rows in all parts read so far."""
 
     shape: CellShape
-    # day first
-    date_orders: tuple[tuple[bool, bool], ...] = ((True, True), (False, False), (True, False), (False, True))
+    date_orders: tuple[tuple[DateOrder, DateOrder], ...] = tuple(product(DateOrder, DateOrder))  # its own, the time's
     next_number: int | None = None
 
     @property
@@ -76,9 +77,9 @@ class RedundantColumn:
         self.next_number = first + len(numbers)
         return bool(np.array_equal(np.asarray(numbers), first + np.arange(len(numbers))))
 
-    def _equals_time(self, strings: Any, time_strings: Any, day_first: bool, time_day_first: bool) -> bool:
-        column_times, is_valid = parse_times(strings, TimeRule(UTC, "ns", day_first=day_first))
-        times, has_time = parse_times(time_strings, TimeRule(UTC, "ns", number_unit="ms", day_first=time_day_first))
+    def _equals_time(self, strings: Any, time_strings: Any, order: DateOrder, time_order: DateOrder) -> bool:
+        column_times, is_valid = parse_times(strings, TimeRule(UTC, "ns", order=order))
+        times, has_time = parse_times(time_strings, TimeRule(UTC, "ns", number_unit="ms", order=time_order))
         if self.shape is CellShape.DATE:
             times = times - times % DAY_NS
         elif self.shape is CellShape.TIME_OF_DAY:
@@ -105,16 +106,13 @@ def redundancy_candidates(
     }
 
 
-def infer_day_first(layout: FileLayout, shapes: Sequence[CellShape], time: tuple[int, ...]) -> bool | None:
-    """Infer from another, unambiguous date column whether the time column has the day first; None if unknown."""
-    days_by_order = {day_first: _days(_sample_times(layout, time, day_first)) for day_first in (True, False)}
+def order_from_other_column(layout: FileLayout, shapes: Sequence[CellShape], time: tuple[int, ...]) -> DateOrder | None:
+    """Infer the order of the time column's dates from another, unambiguous date column; None if unknown."""
     for index, shape in enumerate(shapes):
         if index in time or shape not in (CellShape.DATE, CellShape.DATETIME):
             continue
-        day_first_days, month_first_days = (
-            _days(_sample_times(layout, (index,), day_first)) for day_first in (True, False)
-        )
-        fits = [day_first for day_first, days in days_by_order.items() if _are_equal(days, day_first_days)]
-        if _are_equal(day_first_days, month_first_days) and len(fits) == 1:
+        days, month_first, _ = (_days(_sample_times(layout, (index,), order)) for order in DateOrder)
+        fits = [order for order in DateOrder if _are_equal(_days(_sample_times(layout, time, order)), days)]
+        if len(fits) == 1 and _are_equal(days, month_first):
             return fits[0]
     return None

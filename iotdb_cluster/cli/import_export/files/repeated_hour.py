@@ -1,4 +1,7 @@
-"""Resolves local times in the hour that occurs twice when daylight saving time ends, by the order of the rows."""
+"""Resolves local times in the hour that occurs twice when daylight saving time ends, by the order of the rows.
+
+Rows in the order of their recording jump back once. Rows that are sorted by local time have each time twice in a row.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +17,8 @@ from iotdb_cluster.cli.import_export.files.zone_offsets import offsets_at
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.time_units import DAY_S
 
+_NEIGHBORS = 12  # rows on each side of the hour, which show how many rows a time normally has
+
 
 class RepeatedHourPosition(NamedTuple):
     """The state of the rows with one combination of tags, if a part of the file ends inside a repeated hour."""
@@ -21,6 +26,8 @@ class RepeatedHourPosition(NamedTuple):
     time: int  # the last row's time, read as the first occurrence
     has_turned: bool  # the rows have already jumped to the other occurrence
     is_descending: bool
+    copies: int  # the number of rows that a time has outside the hour
+    last_rows: int  # the number of rows with the last time so far
 
 
 RepeatedHourPositions: TypeAlias = Mapping[TagKey, RepeatedHourPosition]
@@ -69,18 +76,44 @@ def resolve_repeated_hour(
         position = before.get(key) if is_first else None
         if position is not None and abs(position.time - int(run[0])) > shifts[start]:
             position = None
-        steps = np.diff(run, prepend=run[0] if position is None else position.time)
-        if position is not None:
-            is_descending = position.is_descending
-        elif not is_first or not is_last:
-            is_descending = bool(parsed_times[stop] < run[-1] if is_first else parsed_times[start - 1] > run[0])
-        else:
-            is_descending = bool(np.count_nonzero(steps < 0) > np.count_nonzero(steps > 0) > 0)
-        turns = steps > 0 if is_descending else steps < 0
-        if len(run) + (position is not None) == 2 and steps[-1] == 0:  # hourly data has the same time twice
-            turns[-1] = True
-        has_turned = np.logical_or.accumulate(turns) | (position is not None and position.has_turned)
-        times[indexes[start:stop]] += shifts[start] * (has_turned != is_descending)
+        if position is None:
+            earlier, later = (
+                parsed_times[side][codes[side] == codes[start]]
+                for side in (slice(max(0, start - _NEIGHBORS), start), slice(stop, stop + _NEIGHBORS))
+            )
+            position = _first_position(run, earlier, later)
+        is_second, position = _advance(position, run, is_complete=not is_last)
+        times[indexes[start:stop]] += shifts[start] * is_second
         if is_last:
-            after[key] = RepeatedHourPosition(int(run[-1]), bool(has_turned[-1]), is_descending)
+            after[key] = position
     return after
+
+
+def _first_position(run: Int64Array, earlier: Int64Array, later: Int64Array) -> RepeatedHourPosition:
+    """Return the state before the times of a repeated hour, given those of the rows around it."""
+    if len(earlier) or len(later):
+        is_descending = earlier[-1] > run[0] if len(earlier) else later[0] < run[-1]
+    else:
+        falls, repeats, rises = np.bincount(np.sign(np.diff(run)) + 1, minlength=3)
+        is_descending = falls > rises and rises + repeats > 0
+    counts = np.sort(np.unique(np.append(earlier, later), return_counts=True)[1])
+    copies = int(counts[len(counts) // 2]) if len(counts) else 1
+    return RepeatedHourPosition(int(run[0]), False, bool(is_descending), copies, 0)
+
+
+def _advance(
+    position: RepeatedHourPosition, run: Int64Array, *, is_complete: bool
+) -> tuple[BoolArray, RepeatedHourPosition]:
+    """Return which of the next times of a repeated hour are in its second occurrence, and the state after them."""
+    steps = np.diff(run, prepend=position.time)
+    has_turned = np.logical_or.accumulate(steps > 0 if position.is_descending else steps < 0) | position.has_turned
+    rows = np.arange(len(run))
+    ranks = rows - np.maximum.accumulate(np.where(steps != 0, rows, -position.last_rows))  # among equal times
+    counts = ranks[np.append(steps[1:] != 0, True)] + 1
+    is_doubled = counts == 2 * position.copies
+    if not is_complete:  # the next part may have more rows of the last time
+        is_doubled = np.append(is_doubled[:-1], [True] * int(counts[-1] > position.copies))
+    is_sorted = not has_turned[-1] and 2 * is_doubled.sum() > len(is_doubled)
+    is_other = ranks >= position.copies if is_sorted else has_turned
+    after = position._replace(time=int(run[-1]), has_turned=bool(has_turned[-1]), last_rows=int(counts[-1]))
+    return is_other != position.is_descending, after

@@ -10,9 +10,11 @@ from typing import Any, NamedTuple
 import numpy as np
 import pyarrow.compute as pc
 
+from iotdb_cluster.cli.import_export.files.date_orders import OrderChoice
 from iotdb_cluster.cli.import_export.files.day_hours import DayHours
 from iotdb_cluster.cli.import_export.files.headers import DAY_OF_YEAR, time_separators
 from iotdb_cluster.cli.import_export.files.options import Options
+from iotdb_cluster.cli.import_export.files.packed_dates import PackedDate
 from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings
 from iotdb_cluster.cli.import_export.files.repeated_hour import (
     RepeatedHourPosition,
@@ -20,6 +22,7 @@ from iotdb_cluster.cli.import_export.files.repeated_hour import (
     resolve_repeated_hour,
 )
 from iotdb_cluster.cli.import_export.files.tags import RowsByTags, TagKey
+from iotdb_cluster.cli.import_export.files.time_words import TimeWords
 from iotdb_cluster.cli.import_export.files.times import TimeRule, parse_times
 from iotdb_cluster.cli.import_export.files.values import replace_with_null, trim_cells
 from iotdb_cluster.cli.import_export.files.zone_offsets import is_repeated_local_time, near_forward_change, offsets_at
@@ -28,6 +31,8 @@ from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX
 from iotdb_cluster.common.precision import PER_MS, PER_SECOND
 from iotdb_cluster.common.zone_rules import region, region_names
+
+_PACKED_CLOCKS = {4: (r"^0*(\d\d)(\d\d)$", r"\1:\2"), 6: (r"^0*(\d\d)(\d\d)(\d\d(?:\.\d+)?)$", r"\1:\2:\3")}
 
 
 def _join_cells(columns: Sequence[Any], names: Sequence[str]) -> Any:
@@ -54,6 +59,8 @@ class TimeColumns:
     zone_header: str = ""
     clock_digits: int | None = None  # if the last column is the time of day: 4 for HHMM, 6 for HHMMSS, 0 for HH:MM
     has_hours: bool = False  # the last column has hours, which may be counted from midnight; see `day_hours`
+    packed: PackedDate | None = None  # the form of the first column, if its dates lack separators
+    words: TimeWords | None = None  # set if the times have words that must be rewritten
 
     @property
     def all_indexes(self) -> tuple[int, ...]:
@@ -64,19 +71,27 @@ class TimeColumns:
 
     def join(self, columns: Sequence[Any]) -> Any:
         """Return one time per row, given the cells of each time column."""
+        strings = self._joined(self._unpacked(columns))
+        return strings if self.words is None else self.words.rewrite(strings)
+
+    def _unpacked(self, columns: Sequence[Any]) -> Sequence[Any]:
+        return columns if self.packed is None else [self.packed.with_separators(columns[0]), *columns[1:]]
+
+    def _joined(self, columns: Sequence[Any]) -> Any:
         if self.clock_digits is None:
             return _join_cells(columns, self.names)
         clocks = replace_with_null(trim_cells(columns[-1]), ("",))
         if self.has_hours:
             clocks = pc.replace_substring_regex(clocks, r"\.0$", "")
         if self.clock_digits:
-            digits = pc.utf8_lpad(pc.replace_substring_regex(clocks, r"\.0$", ""), self.clock_digits, "0")
-            separated = r"\1:\2" if self.clock_digits == 4 else r"\1:\2:\3"
-            clocks = pc.replace_substring_regex(digits, "^" + r"(\d\d)" * (self.clock_digits // 2) + "$", separated)
+            digits = pc.binary_join_element_wise("0" * 5, pc.replace_substring_regex(clocks, r"\.0$", ""), "")
+            pattern, separated = _PACKED_CLOCKS[self.clock_digits]
+            is_packed = pc.match_substring_regex(digits, pattern)
+            clocks = pc.if_else(is_packed, pc.replace_substring_regex(digits, pattern, separated), clocks)
         return pc.binary_join_element_wise(self._dates(columns), clocks, " ")
 
     def day_hours(self, cells: PartCells) -> DayHours:
-        columns = [cells.columns[index] for index in self.indexes]
+        columns = self._unpacked([cells.columns[index] for index in self.indexes])
         return DayHours.of(self._dates(columns), columns[-1])
 
     def _dates(self, columns: Sequence[Any]) -> Any:
@@ -102,6 +117,7 @@ class TimeReader:
     is_local: bool
     options: Options = field(compare=False)
     counted_days: Mapping[str, int] = field(default_factory=dict)  # see `DayHourEvidence.counted_days`
+    order_choice: OrderChoice | None = field(default=None, compare=False)  # if the order was inferred
 
     @property
     def latest_time(self) -> int:

@@ -1,4 +1,4 @@
-"""Decides how the cells of the time column are read: their unit, and whether the day or the month is first."""
+"""Decides how the cells of the time column are read: their unit, and the order of day, month and year."""
 
 from __future__ import annotations
 
@@ -15,31 +15,81 @@ from iotdb_cluster.cli.import_export.files.column_roles import (
     classify_columns,
     is_export_header,
     is_packed_clock,
+    sample_cells,
 )
+from iotdb_cluster.cli.import_export.files.date_orders import OrderChoice, choose_order, stated_order
 from iotdb_cluster.cli.import_export.files.day_hours import HOUR_CELL
-from iotdb_cluster.cli.import_export.files.headers import is_complete_date, packed_clock_digits
+from iotdb_cluster.cli.import_export.files.headers import (
+    allows_packed_dates,
+    declared_categories,
+    is_complete_date,
+    packed_clock_digits,
+)
 from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
-from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
-from iotdb_cluster.cli.import_export.files.redundant_columns import infer_day_first
+from iotdb_cluster.cli.import_export.files.options import DataFileError, DateOrder, Options
+from iotdb_cluster.cli.import_export.files.packed_dates import PackedDate, packed_form
+from iotdb_cluster.cli.import_export.files.redundant_columns import order_from_other_column
 from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns
-from iotdb_cluster.cli.import_export.files.times import TimeEvidence, TimeRule, add_time_evidence, parse_times
+from iotdb_cluster.cli.import_export.files.time_words import TimeWords, format_advice
+from iotdb_cluster.cli.import_export.files.times import (
+    RECENT_SECONDS,
+    TimeEvidence,
+    TimeRule,
+    add_time_evidence,
+    parse_times,
+)
 from iotdb_cluster.cli.import_export.files.values import trim_cells
 from iotdb_cluster.common.precision import PER_SECOND
 
-_RECENT_SECONDS = (1e9, 2.2e9)  # Unix seconds of 2001 and of 2039
+_UNIX_TIME_MIN = 1e8  # 1973 in seconds
 _PER_SECOND = (1, *PER_SECOND.values())
 
 
 def time_columns_of(table: InputTable, indexes: tuple[int, ...], options: Options) -> TimeColumns:
     """Decide how the cells of these columns are joined into times."""
+    time = replace(_with_clock(table, indexes, options), packed=_packed_date(table.layout, indexes, options))
+    cells = trim_cells(_sample(table.layout, time))
+    words = TimeWords(" and ".join(time.names), options)
+    has_words = pc.any(pc.match_substring_regex(cells, r"[^\d\s:./,+TZ-]")).as_py()
+    return replace(time, words=words) if has_words and not words.rewrite(cells).equals(cells) else time
+
+
+def _packed_date(layout: FileLayout, indexes: tuple[int, ...], options: Options) -> PackedDate | None:
+    """Return the form of dates such as 240611 in the first time column. Raise `DataFileError` if they may be months."""
+    is_export = is_export_header(layout.names) or declared_categories(layout.names)
+    if len(indexes) > 2 or (options.date_order is None and (options.time_format or is_export)):
+        return None
+    name = layout.names[indexes[0]]
+    cells = sample_cells(layout, indexes[0])
+    if len(indexes) == 1 and (form := packed_form(cells, has_clock=True)):
+        return form
+    if len(indexes) == 1 and not (options.date_order or allows_packed_dates(name)):
+        return None
+    form = packed_form(cells, has_clock=False)
+    if options.date_order or not cells:
+        return form
+    orders = f", or for other dates use --time-format {' or '.join(DateOrder)}" if form else ""
+    if len(indexes) == 1 and all(re.fullmatch(r"(?:19|20)\d\d(?:0[1-9]|1[0-2])", cell) for cell in cells):
+        raise DataFileError(f"column {name}: {cells[0]} may be a year and a month: use --time-format '%Y%m'{orders}")
+    if form and all(re.fullmatch(r"[2-7]\d{4}(?:\.0)?", cell) for cell in cells):
+        remedy = "use --time-format excel" if len(indexes) == 1 else "format the column as dates"
+        raise DataFileError(f"column {name}: {cells[0]} may be a spreadsheet's day number: {remedy}{orders}")
+    return form
+
+
+def _with_clock(table: InputTable, indexes: tuple[int, ...], options: Options) -> TimeColumns:
+    """Return the time columns, with the form of the time of day if it has its own."""
     names = tuple(table.layout.names[index] for index in indexes)
     time = TimeColumns(indexes, names)
-    if len(indexes) == 1 or "%" in (options.time_format or ""):
+    if len(indexes) == 1 or options.time_pattern:
         return time
     shapes = classify_columns(table.layout)
     has_date_parts = is_complete_date(names[:-1])
-    has_date = has_date_parts or (len(indexes) == 2 and shapes[indexes[0]] is CellShape.DATE)
+    is_date = shapes[indexes[0]] is CellShape.DATE or packed_form(
+        sample_cells(table.layout, indexes[0]), has_clock=False
+    )
+    has_date = has_date_parts or (len(indexes) == 2 and is_date)
     if has_date and is_packed_clock(table.layout, indexes[-1]):
         return replace(time, clock_digits=packed_clock_digits(names[-1]) or _clock_digits(table, indexes[-1]))
     if not has_date:
@@ -55,7 +105,7 @@ def time_columns_of(table: InputTable, indexes: tuple[int, ...], options: Option
 
 def _clock_digits(table: InputTable, index: int) -> int:
     """Tell HHMM from HHMMSS. This reads the whole file, because they look the same just after midnight."""
-    with_seconds = r"^(?:[0-2]?\d[0-5]\d|2[5-9]|[3-5]\d)[0-5]\d(?:\.0)?$"
+    with_seconds = r"^(?:[0-2]?\d[0-5]\d|2[5-9]|[3-5]\d)[0-5]\d(?:\.\d+)?$"
     columns = (trim_cells(part.cells(table.layout.width).columns[index]) for part in table.parts(lambda _: None))
     return 6 if any(pc.any(pc.match_substring_regex(cells, with_seconds)).as_py() for cells in columns) else 4
 
@@ -78,45 +128,59 @@ def needs_zone(layout: FileLayout, time: TimeColumns) -> bool:
 def check_times(layout: FileLayout, time: TimeColumns, options: Options) -> None:
     """Raise `DataFileError` unless at least half of the sampled time cells parse with one of the candidate formats."""
     strings = _sample(layout, time)
-    rules = [TimeRule(UTC, day_first=day_first) for day_first in (True, False)]
-    if options.time_format and "%" in options.time_format:
-        rules = [TimeRule(UTC, pattern=options.time_format)]
+    rules = (TimeRule(UTC, order=order, pattern=_pattern(time, options)) for order in DateOrder)
     if all(2 * int(parse_times(strings, rule)[1].sum()) < len(strings) for rule in rules):
-        name = " and ".join(time.names)
-        raise DataFileError(
-            f"column {name}: '{strings[0]}' is not in a known time format: use --time for another column, or "
-            "--time-format with a pattern such as %d-%b-%Y"
-        )
+        written = _sample(layout, TimeColumns(time.indexes, time.names))
+        problem = "does not match the pattern" if options.time_pattern else "is not in a known time format"
+        raise DataFileError(f"column {' and '.join(time.names)}: '{written[0]}' {problem}: {format_advice(written)}")
+
+
+def _pattern(time: TimeColumns, options: Options) -> str:
+    return options.time_pattern if time.words is None else time.words.pattern
+
+
+def infer_order(layout: FileLayout, time: TimeColumns, evidence: TimeEvidence, options: Options) -> OrderChoice | None:
+    """Infer the order of a file's dates, unless it is evident or given. Raise `DataFileError` if it is ambiguous."""
+    if not evidence.dates or options.date_order or options.time_pattern:
+        return None
+    headers = [row[index] for row in (layout.names, *layout.units) for index in time.indexes if index < len(row)]
+    hint = order_from_other_column(layout, classify_columns(layout), time.indexes) or stated_order(headers)
+    return choose_order(evidence.dates, " ".join(time.names), hint, is_packed=time.packed is not None)
 
 
 def choose_time_rule(
     layout: FileLayout, time: TimeColumns, evidence: TimeEvidence, zone: tzinfo, options: Options
 ) -> TimeRule:
-    """Choose how to parse a file's times from the evidence and the options. Raise `DataFileError` if ambiguous."""
+    """Choose the pattern of a file's times, or the unit of its numbers. Raise `DataFileError` if ambiguous."""
     name, is_export = " ".join(time.names), is_export_header(layout.names)
-    rule = TimeRule(zone, options.precision)
-    if options.time_format and "%" in options.time_format:
-        return replace(rule, pattern=options.time_format)
-    if options.time_format in ("day-first", "month-first"):
-        rule = replace(rule, day_first=options.time_format == "day-first")
-    elif evidence.is_order_ambiguous:
-        by_others = infer_day_first(layout, classify_columns(layout), time.indexes)
-        by_steps = (
-            True in evidence.evenly_spaced_orders
-            if evidence.evenly_spaced_orders is not None and len(evidence.evenly_spaced_orders) == 1
-            else None
-        )
-        if by_others is None and by_steps is None:
-            raise DataFileError(
-                f"column {name}: {evidence.example} can be read with the day or the month first, and no other row "
-                "resolves the ambiguity: use --time-format day-first or month-first"
-            )
-        rule = replace(rule, day_first=bool(by_steps if by_others is None else by_others))
-    elif evidence.second_max > 12 >= evidence.first_max:
-        rule = replace(rule, day_first=False)
-    if options.time_format not in (None, "day-first", "month-first"):
-        return replace(rule, number_unit=options.time_format or "")
-    return _number_rule(rule, evidence, name, is_export) if evidence.numbers else rule
+    rule = TimeRule(zone, options.precision, order=options.date_order or DateOrder.DAY)
+    if options.time_pattern:
+        return replace(rule, pattern=_pattern(time, options))
+    if options.time_format and not options.date_order:
+        return replace(rule, number_unit=options.time_format)
+    if not evidence.numbers:
+        return rule
+    rule = _number_rule(rule, evidence, name, is_export)
+    if evidence.largest < _UNIX_TIME_MIN and not (rule.compact or rule.number_unit or is_export):
+        _check_no_other_date(layout, time, options)
+    return rule
+
+
+def _check_no_other_date(layout: FileLayout, time: TimeColumns, options: Options) -> None:
+    """Raise `DataFileError` if small numbers would become times in 1970 although a column seems to have dates."""
+    for index, name in enumerate(layout.names):
+        cells = sample_cells(layout, index)
+        if not cells or (options.time and index not in time.indexes):
+            continue
+        advice = f"--time-format {options.precision} if the numbers count from 1970"
+        is_clock = index not in time.indexes and is_packed_clock(layout, time.indexes[0])
+        if is_clock and len(cells[0]) >= 6 and len(set(cells)) < len(cells) and packed_form(cells, has_clock=False):
+            advice = f"--time '{name},{time.names[0]}' if it is, or {advice}"
+        elif allows_packed_dates(name) and len(cells[0]) >= 5:
+            advice += ", or rewrite the dates in a form such as 2024-06-30"
+        else:
+            continue
+        raise DataFileError(f"the times would be in 1970, but {cells[0]} in column {name} may be a date: use {advice}")
 
 
 def _number_rule(rule: TimeRule, evidence: TimeEvidence, name: str, is_export: bool) -> TimeRule:
@@ -125,10 +189,10 @@ def _number_rule(rule: TimeRule, evidence: TimeEvidence, name: str, is_export: b
     Integers in an exported file get another unit only if all of them are recent dates in that unit.
     """
     is_recent = any(
-        _RECENT_SECONDS[0] * ticks_per_second
+        RECENT_SECONDS[0] * ticks_per_second
         <= evidence.smallest
         <= evidence.largest
-        < _RECENT_SECONDS[1] * ticks_per_second
+        < RECENT_SECONDS[1] * ticks_per_second
         for ticks_per_second in _PER_SECOND
     )
     if is_export and not evidence.fractions and not is_recent:
@@ -141,7 +205,7 @@ def _number_rule(rule: TimeRule, evidence: TimeEvidence, name: str, is_export: b
         and not is_export
     ):
         return replace(rule, number_unit="year")
-    sizes = ((1e8, ""), (1e11, "s"), (1e14, "ms"), (1e17, "us"))
+    sizes = ((_UNIX_TIME_MIN, ""), (1e11, "s"), (1e14, "ms"), (1e17, "us"))
     unit = next((unit for size, unit in sizes if evidence.largest < size), "ns")
     is_serial = evidence.smallest >= 20_000 and evidence.largest <= 80_000
     if unit == "" and (evidence.fractions or (is_serial and not is_export)):

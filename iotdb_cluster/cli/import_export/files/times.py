@@ -3,22 +3,23 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, tzinfo
 from functools import lru_cache
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from iotdb_cluster.cli.import_export.files.options import DateOrder
 from iotdb_cluster.cli.import_export.files.records import plain_strings
 from iotdb_cluster.cli.import_export.files.values import CellFormat, clean_numeric_cells, to_mask, trim_cells, try_cast
 from iotdb_cluster.cli.import_export.files.zone_offsets import offset_at_local_time, offsets_at_local_times
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import PER_SECOND
-from iotdb_cluster.common.time_units import DAY_MS, DAY_S
+from iotdb_cluster.common.time_units import DAY_S
 
 Fields: TypeAlias = dict[str, Any]
 NEXT_DAY = " (+1)"  # follows a time of day that is on the day after its date
@@ -33,7 +34,7 @@ _MONTH = r"(?P<n>\p{L}{3,12})\.?"
 _WEEKDAY = r"^(?:\p{L}{2,12}\.?,? )?"
 _FORMS = (
     r"^(?P<y>\d{4})(?:[-/. 年](?P<m>\d{1,2})(?:[-/. 月](?P<d>\d{1,2})日?)?月?)?" + _CLOCK,
-    r"^(?P<a>\d{1,2})[-/. ](?P<b>\d{1,2})[-/. ](?P<y>\d{4}|\d{2})" + _CLOCK,
+    r"^(?P<a>\d{1,2})[-/. ](?P<b>\d{1,2})[-/. ](?P<y>\d{4}|\d{1,2})" + _CLOCK,
     _WEEKDAY + r"(?P<d>\d{1,2})\.?[-/ ]?" + _MONTH + r"[-/, ]+(?P<y>\d{4}|\d{2})" + _CLOCK,
     _WEEKDAY + _MONTH + r"[- ](?P<d>\d{1,2})(?:, ?| |-)(?P<y>\d{4})" + _CLOCK,
     r"^(?P<y>\d{4})[- ]?Q(?P<q>[1-4])(?P<z>)$",
@@ -41,7 +42,12 @@ _FORMS = (
     r"^(?P<y>\d{4})-(?P<j>\d{3})" + _CLOCK,
     r"^(?P<y>\d{4})[- ]" + _MONTH + r"(?:[- ](?P<d>\d{1,2}))?" + _CLOCK,
 )
-_COMPACT = (
+_UNORDERED_DATE = (
+    r"^(?P<date>\d{1,2}[-/. ]\d{1,2}[-/. ](?:\d{4}|\d{1,2})|\d\d[-/]\p{L}{3,12}[-/]\d\d)(?P<clock>(?:\D.*)?)$"
+)
+DATES_MAX = 100_000  # distinct dates from which their order is inferred
+RECENT_SECONDS = (1e9, 2.2e9)  # Unix seconds of 2001 and of 2039
+COMPACT_TIME = (
     r"^(?P<y>(?:19|20)\d{2})(?P<m>0[1-9]|1[0-2])(?P<d>0[1-9]|[12]\d|3[01])"
     r"(?:[T _-]?(?P<H>[01]\d|2[0-3])(?:(?P<M>[0-5]\d)(?P<S>[0-5]\d)?)?)?(?P<z>Z)?$"
 )
@@ -68,8 +74,16 @@ class TimeRule:
     precision: str = "ms"
     number_unit: str = ""  # s, ms, us, ns, excel or year; "" means the server's precision
     compact: bool = False  # 20210304 is a date
-    day_first: bool = True  # 3/4/2021 is 3 April
+    order: DateOrder = DateOrder.DAY
     pattern: str = ""  # a strptime pattern
+
+
+class DateUse(NamedTuple):
+    """The number of a file's times on one date, and the first and last of them since midnight."""
+
+    times: int
+    first_ms: int
+    last_ms: int
 
 
 @dataclass(slots=True)
@@ -82,16 +96,8 @@ class TimeEvidence:
     largest: float = 0.0
     smallest: float = float("inf")
     compact: int = 0
-    first_max: int = 0  # the largest first and second numbers in dates such as 3/4/2021
-    second_max: int = 0
-    has_dots: bool = False
     without_zone: int = 0
-    example: str = ""  # a date in which either the day or the month may be first
-    evenly_spaced_orders: set[bool] | None = None  # the values of `day_first` that give evenly spaced times
-
-    @property
-    def is_order_ambiguous(self) -> bool:
-        return bool(self.second_max) and not self.has_dots and max(self.first_max, self.second_max) <= 12
+    dates: dict[str, DateUse] = field(default_factory=dict)  # those whose order is open, such as 3/4/2021
 
 
 def _try_cast_times(column: Any, kind: Any) -> Any:
@@ -164,7 +170,7 @@ def _add_number_evidence(numbers: Any, cells: Any, evidence: TimeEvidence) -> No
     evidence.largest = max(evidence.largest, largest)
     evidence.smallest = min(evidence.smallest, smallest)
     if any(smallest < high and largest >= low for low, high in _COMPACT_RANGES):
-        evidence.compact += int(pc.sum(pc.match_substring_regex(plain_strings(cells), _COMPACT)).as_py() or 0)
+        evidence.compact += int(pc.sum(pc.match_substring_regex(plain_strings(cells), COMPACT_TIME)).as_py() or 0)
 
 
 def _is_iso(cells: Any) -> bool:
@@ -175,37 +181,18 @@ def _add_date_evidence(cells: Any, evidence: TimeEvidence) -> None:
     evidence.without_zone += len(cells) - int(pc.sum(pc.match_substring_regex(cells, _HAS_OFFSET)).as_py())
     if _is_iso(cells[:1000]):
         return
-    parsed = _extract_groups(cells, _FORMS[1])
-    matches = pc.is_valid(parsed["y"])
-    if pc.any(matches).as_py():
-        first, second = _to_integers(parsed["a"]), _to_integers(parsed["b"])
-        evidence.first_max, evidence.second_max = (
-            max(evidence.first_max, int(first.max())),
-            max(evidence.second_max, int(second.max())),
-        )
-        matching_cells = pc.filter(cells, matches)
-        evidence.example = evidence.example or matching_cells[0].as_py()
-        evidence.has_dots = evidence.has_dots or bool(
-            pc.all(pc.match_substring_regex(matching_cells, r"^\d+\.\d+\.")).as_py()
-        )
-        if evidence.is_order_ambiguous:
-            _compare_steps(matching_cells, evidence)
-
-
-def _compare_steps(cells: Any, evidence: TimeEvidence) -> None:
-    """Record whether the times are evenly spaced with the day first, and with the month first.
-
-    A regular series continues across midnight in the correct order, and jumps by a month in the other.
-    """
-    even = set()
-    for day_first in (True, False):
-        times, valid = _parse_dates(cells, TimeRule(zone=UTC, precision="ms", day_first=day_first))
-        steps = np.diff(times[valid])
-        if len(steps) > 3 and (steps == steps[0]).all() and 0 < steps[0] < DAY_MS and times[-1] - times[0] > DAY_MS:
-            even.add(day_first)
-    evidence.evenly_spaced_orders = (
-        even if evidence.evenly_spaced_orders is None else evidence.evenly_spaced_orders & even
-    )
+    parts = _extract_groups(pc.unique(cells), _UNORDERED_DATE)
+    dates, clocks = (pc.dictionary_encode(pc.drop_null(parts[name])) for name in ("date", "clock"))
+    clock_ms = _parse_dates(pc.binary_join_element_wise("1970-01-01", clocks.dictionary, ""), TimeRule(UTC))[0]
+    codes = np.asarray(dates.indices)
+    times = clock_ms[np.asarray(clocks.indices)][np.argsort(codes, kind="stable")]
+    counts = np.bincount(codes)
+    firsts, lasts = (end.reduceat(times, counts.cumsum() - counts).tolist() for end in (np.minimum, np.maximum))
+    for date, count, first, last in zip(dates.dictionary.to_pylist(), counts.tolist(), firsts, lasts, strict=True):
+        if (known := evidence.dates.get(date)) is not None:
+            evidence.dates[date] = DateUse(known.times + count, min(known.first_ms, first), max(known.last_ms, last))
+        elif len(evidence.dates) < DATES_MAX:
+            evidence.dates[date] = DateUse(count, first, last)
 
 
 def parse_times(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
@@ -231,10 +218,13 @@ def parse_times(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
     valid = np.zeros(len(cells), np.bool_)
     is_number = to_mask(pc.match_substring_regex(cells, _NUMBER))
     if rule.compact:
-        is_compact = to_mask(pc.match_substring_regex(cells, _COMPACT))
+        is_compact = to_mask(pc.match_substring_regex(cells, COMPACT_TIME))
         is_number &= ~is_compact
         _assign(
-            times, valid, is_compact, _from_calendar_fields(_extract_groups(_filter(cells, is_compact), _COMPACT), rule)
+            times,
+            valid,
+            is_compact,
+            _from_calendar_fields(_extract_groups(_filter(cells, is_compact), COMPACT_TIME), rule),
         )
     _assign(times, valid, is_number, _parse_numbers(_filter(cells, is_number), rule))
     rest = ~is_number & ~valid & to_mask(pc.is_valid(cells))
@@ -355,14 +345,22 @@ def _parse_dates(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
         matches = to_mask(pc.is_valid(fields["y"]))
         if not matches.any():
             continue
-        if "a" in fields:
-            day, month = ("a", "b") if rule.day_first else ("b", "a")
-            fields |= {"d": fields[day], "m": fields[month]}
-        parsed_times, parsed_valid = _from_calendar_fields(fields, rule)
+        parsed_times, parsed_valid = _from_calendar_fields(_in_order(fields, rule.order), rule)
         indexes = np.flatnonzero(remaining)[matches]
         times[indexes], valid[indexes] = parsed_times[matches], parsed_valid[matches]
         remaining[indexes] = False
     return times, valid
+
+
+def _in_order(fields: Fields, order: DateOrder) -> Fields:
+    """Assign the numbers of dates to day, month and year. With the year first, 3/4/2021 becomes invalid."""
+    if "a" in fields:
+        day, month = ("b", "a") if order is DateOrder.MONTH else ("a", "b")
+        fields = fields | {"d": fields[day], "m": fields[month]}
+    if order is not DateOrder.YEAR or "d" not in fields:
+        return fields
+    is_swapped = pc.or_(pc.less(pc.utf8_length(fields["y"]), 4), "a" in fields)
+    return fields | {name: pc.if_else(is_swapped, fields[other], fields[name]) for name, other in ("yd", "dy")}
 
 
 def _from_calendar_fields(parts: Fields, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
@@ -383,6 +381,7 @@ def _from_calendar_fields(parts: Fields, rule: TimeRule) -> tuple[Int64Array, Bo
     zero = np.zeros(len(year), np.int64)
     hour, minute, second = (_to_integers(parts[name]) if name in parts else zero for name in "HMS")
     valid = (month >= 1) & (month <= 12) & (day >= 1) & (day <= _days_in_month(year, month)) & (year > 0)
+    valid &= to_mask(pc.greater(pc.utf8_length(parts["y"]), 1))
     days = _days_since_epoch(year, month, day)
     if "w" in parts:
         days = _first_iso_monday(year) + 7 * _to_integers(parts["w"]) + _to_integers(parts["u"], 1) - 8

@@ -45,6 +45,8 @@ _SIGNED = r"^[+-]?"
 _EXPONENT = r"(?:[eE][+-]?\d+)?$"
 _PROBE_CELLS = 16
 INFINITE = r"^[+-]?(?:inf|Infinity|INF|∞)$"
+NORTH_OR_EAST = r"[°º]?\s?(?i:n|e|north|east)"
+SOUTH_OR_WEST = r"[°º]?\s?(?i:s|w|south|west)"
 
 
 def _number_pattern(decimal: str) -> str:
@@ -67,6 +69,7 @@ class CellFormat:
     nan_is_value: bool = False  # NaN is a value, as in exported files
     quotes_mark_strings: bool = True  # a quoted cell is a string, even if it is empty
     formulas: bool = False  # strings may have the escape of `formulas`
+    has_hemispheres: bool = False  # a point of the compass follows each number; south and west are negative
 
 
 @lru_cache(maxsize=256)
@@ -105,6 +108,9 @@ def clean_numeric_cells(column: Any, cell_format: CellFormat) -> Any:
 
 def normalize_digits(cells: Any, cell_format: CellFormat) -> Any:
     """Remove the unit, and write digits, blanks and negative signs in their ASCII forms."""
+    if cell_format.has_hemispheres:
+        cells = pc.replace_substring_regex(cells, rf"^[+-]?(.*\d)\s?{SOUTH_OR_WEST}$", r"-\1")
+        cells = pc.replace_substring_regex(cells, rf"(\d)\s?{NORTH_OR_EAST}$", r"\1")
     if cell_format.unit:
         cells = pc.utf8_trim(pc.replace_substring(cells, cell_format.unit, ""), characters=_BLANKS)
     cells = pc.replace_substring(pc.utf8_normalize(cells, form="NFKC"), "−", "-")

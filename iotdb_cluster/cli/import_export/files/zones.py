@@ -53,6 +53,7 @@ _ABBREVIATIONS = {
     "NZDT": 13,
 }
 _AMBIGUOUS = frozenset({"CST", "IST", "BST", "AST"})  # each is used for several zones
+ZONE_ABBREVIATIONS = _AMBIGUOUS.union(_ABBREVIATIONS)
 _USGS_COLUMN, _USGS_ZONES = "tz_cd", {"CST": -6, "AST": -4}
 _ZONE_NAMES = frozenset({"tz", _USGS_COLUMN, "timezone", "time_zone", "utc_offset", "tz_offset", "zeitzone", "tzid"})
 _OFFSET = re.compile(r"(?:UTC|GMT)?\s?([+-])(\d{1,2})(?::?([0-5]\d))?")
