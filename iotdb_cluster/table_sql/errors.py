@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.tables.errors import semantic_error
@@ -16,6 +18,14 @@ def shorten(text: str) -> str:
 
 def unsupported(construct: str) -> CallerError:
     return semantic_error(f"{shorten(construct)} is not supported; see docs/table-select.md")
+
+
+def row_pattern_error(text: str) -> CallerError | None:
+    """Return the error for a query that failed to parse because it has MATCH_RECOGNIZE, if it does."""
+    if re.search(r"\bMATCH_RECOGNIZE\b", text, re.IGNORECASE) is None:
+        return None
+    advice = "use window functions, as in docs/recipes.md#episodes-above-a-limit"
+    return semantic_error(f"MATCH_RECOGNIZE is not supported: {advice}")
 
 
 def too_complex() -> CallerError:

@@ -20,14 +20,15 @@ _COLUMNS = {
     "mpp_port:INT32 data_consensus_port:INT32 schema_consensus_port:INT32",
     "databases": "database | ttl(ms) schema_replication_factor:INT32 data_replication_factor:INT32 "
     "time_partition_interval:INT64 schema_region_group_num:INT32 data_region_group_num:INT32",
-    "functions": "function_name | function_type class_name(udf) state",
+    # IoTDB 2.0.12 calls the name function_table, but its manual function_name.
+    "functions": "function_table | function_type class_name(udf) state function_name",
     "materialized_views": "database table_name | source owner state lag_seconds:DOUBLE last_error "
     "frozen_before:TIMESTAMP definition",
     "nodes": "node_id:INT32 | node_type status internal_address internal_port:INT32 version build_info",
     "queries": "query_id | start_time:TIMESTAMP datanode_id:INT32 elapsed_time:FLOAT statement",
     "statements": "user_name database statement | datanode_id:INT32 calls:INT64 total_ms:DOUBLE max_ms:DOUBLE "
     "rows_read:INT64 rows_returned:INT64 last_call:TIMESTAMP",
-    "table_disk_usage": "database table_name | datanode_id:INT32 region_id:INT32 time_partition:INT64 "
+    "table_disk_usage": "database table_name | table_type datanode_id:INT32 region_id:INT32 time_partition:INT64 "
     "size_in_bytes:INT64",
     "tables": "database table_name | ttl(ms) status comment table_type",
     "views": "database table_name | view_definition",
@@ -54,13 +55,16 @@ def database_row(database: Database, replication: int, interval: int, groups: in
     return database.name, ttl_text(database.ttl_ms), replication, replication, interval, groups, groups
 
 
-def table_row(table: Table) -> Row:
-    kind = "SYSTEM VIEW" if table.is_system else "BASE TABLE" if table.view is None else "VIEW FROM TREE"
-    if table.rollup is not None:
-        kind = "MATERIALIZED VIEW"
+def table_type(table: Table) -> str:
     if table.query is not None:
-        kind = "VIEW"
-    return table.database, table.name, ttl_text(table.ttl_ms), STATUS, table.comment, kind
+        return "VIEW"
+    if table.rollup is not None:
+        return "MATERIALIZED VIEW"
+    return "SYSTEM VIEW" if table.is_system else "BASE TABLE" if table.view is None else "VIEW FROM TREE"
+
+
+def table_row(table: Table) -> Row:
+    return table.database, table.name, ttl_text(table.ttl_ms), STATUS, table.comment, table_type(table)
 
 
 def column_rows(table: Table) -> list[Row]:

@@ -4,6 +4,8 @@ import pytest
 
 from iotdb_cluster.cli.shell.splitter import split_statements
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.table_sql.bind.table_dialect import TABLE_DIALECT
+from iotdb_cluster.table_sql.expressions.calls import Volatility
 from tests.support.memory_tables import MemoryTables
 
 
@@ -66,7 +68,6 @@ def test_a_repeated_shape_gets_its_own_literals(db):
         ("SELECT v AS a, t.a FROM t", "'t.a'"),
         ("SELECT 1 AS a, 2 AS a, a", "ambiguous"),
         ("SELECT sum(v) AS a, sum(a) FROM t", "not allowed in an aggregate"),
-        ("SELECT random() AS a, a FROM t", "compute it in a subquery"),
         (f"SELECT v a0, {', '.join(f'a{n} + a{n} a{n + 1}' for n in range(40))} FROM t", "too large"),
         ("FROM t SELECT v FROM u", "syntax error"),
         ("FROM t WHERE v > 1 SELECT v", "syntax error"),
@@ -78,6 +79,10 @@ def test_a_repeated_shape_gets_its_own_literals(db):
 def test_invalid_forms_are_refused(db, text, reason):
     with pytest.raises(CallerError, match=reason):
         db.query(text)
+
+
+def test_no_function_gives_another_value_when_an_alias_repeats_it():
+    assert Volatility.VOLATILE not in {getattr(each, "volatility", None) for each in TABLE_DIALECT.functions.values()}
 
 
 def test_the_postgres_dialect_has_no_earlier_aliases(db):

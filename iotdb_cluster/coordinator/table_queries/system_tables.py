@@ -18,7 +18,7 @@ from iotdb_cluster.table_sql.bind.table_dialect import TABLE_DIALECT
 from iotdb_cluster.table_sql.functions.reference import function_kind
 from iotdb_cluster.table_sql.parse.parser import WINDOW_TABLES
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.information_schema import Row, rows_about
+from iotdb_cluster.tables.information_schema import Row, rows_about, table_type
 
 
 class SystemTables:
@@ -70,7 +70,7 @@ class SystemTables:
     def _disk_usage_rows(self) -> Steps[list[Row]]:
         """Return the sizes of the tables that the user may read in full, since they show when rows were written."""
         names = {
-            storage.id: scope
+            storage.id: (*scope, table_type(table))
             for table in self._visible_tables()
             if not table.is_system
             and self._access.permits(TablePrivilege.SELECT, scope := GrantScope(table.database, table.name))
@@ -99,7 +99,7 @@ class SystemTables:
 def _function_rows() -> list[Row]:
     kinds = {name.upper(): function_kind(function) for name, function in TABLE_DIALECT.functions.items()}
     kinds |= dict.fromkeys(WINDOW_TABLES, "table")
-    return [(name, f"built-in {kind} function", None, "AVAILABLE") for name, kind in sorted(kinds.items())]
+    return [(name, f"built-in {kind} function", None, "AVAILABLE", name) for name, kind in sorted(kinds.items())]
 
 
 def _data_node_rows(cluster: ClusterInfo) -> list[Row]:

@@ -9,6 +9,8 @@ from typing import Any
 
 from sqlglot import exp
 
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.table_sql.errors import row_pattern_error
 from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction, TableSqlFunction
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
 from iotdb_cluster.table_sql.expressions.values import SqlValue
@@ -58,7 +60,10 @@ class SqlDialect:
 
     def split(self, text: str) -> QueryText:
         """Split a query into its literals and its shape. Raises CallerError for invalid tokens."""
-        return replace(self.lexer(text), functions=self.functions)
+        try:
+            return replace(self.lexer(text), functions=self.functions)
+        except CallerError as error:  # a row pattern can have characters that no other clause has
+            raise row_pattern_error(text) or error from None
 
     def function_of(self, node: exp.Expr | None) -> TableSqlFunction | None:
         """Return the function that a syntax node calls, if any."""

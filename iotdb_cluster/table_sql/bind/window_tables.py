@@ -63,7 +63,7 @@ def window_table(node: WindowTable, compiler: SqlCompiler, table: Callable[[exp.
     """Translate a call in FROM. `table` translates its DATA argument."""
     name = node.name.lower()
     arguments = named_arguments(node, _PARAMETERS[name])
-    optional = ("slide",) if name == "capacity" else ("timecol", "origin", "ignore_null")
+    optional = ("slide",) if name == "capacity" else ("timecol", "origin", "delta", "ignore_null")
     if missing := [each for each in _PARAMETERS[name] if each not in (*arguments, *optional)]:
         raise semantic_error(f"{name.upper()} needs the argument {missing[0].upper()}")
     call = _WindowCall(name.upper(), arguments, table(arguments["data"].this), compiler)
@@ -111,7 +111,8 @@ class _WindowCall:
         return self._result(rows, TIMESTAMP, window_start=start, window_end=end)
 
     def variation(self) -> Relation:
-        value, delta = self._column("col"), self._constant("delta").constant
+        value = self._column("col")
+        delta = self._constant("delta").constant if "delta" in self._arguments else 0
         if not isinstance(delta, int | float | Decimal) or not float(delta) >= 0:
             raise semantic_error("the DELTA of VARIATION must be a number that is not negative")
         is_break = self._null_boundary(value)

@@ -24,7 +24,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import STATEMENT_CACHE_CHARS_MAX, STATEMENT_TOKENS_MAX
 from iotdb_cluster.common.password_masking import masked_excerpt
 from iotdb_cluster.runtime.cancellation import interruption_point
-from iotdb_cluster.table_sql.errors import SHOWN_CHARS_MAX, too_complex, unsupported
+from iotdb_cluster.table_sql.errors import SHOWN_CHARS_MAX, row_pattern_error, too_complex, unsupported
 from iotdb_cluster.table_sql.expressions.temporal.units import UNITS
 from iotdb_cluster.table_sql.parse.literals import QueryText
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
@@ -343,6 +343,13 @@ class QueryParser(Parser):
             table.set("alias", self._parse_table_alias())
         return exp.Lateral(this=self._required(table)) if is_lateral else table
 
+    def _parse_from(self, *args: Any, **options: Any) -> exp.From | None:
+        """Parse FROM. sqlglot would ignore a leading one before any other query than a SELECT."""
+        clause = super()._parse_from(*args, **options)
+        if clause is not None and self._curr.token_type in (TokenType.VALUES, TokenType.TABLE, TokenType.L_PAREN):
+            self.raise_error("Expected SELECT")
+        return clause
+
     def _parse_join(self, *args: Any, **options: Any) -> exp.Join | None:
         first, tolerance = self._curr.token_type, None
         if self._match_text_seq("ASOF", "(", "TOLERANCE"):
@@ -457,10 +464,8 @@ def _check_tokens(statement: QueryText, tokens: list[Token]) -> None:
 
 
 def _invalid(statement: QueryText, offset: int) -> CallerError:
-    if re.search(r"\bMATCH_RECOGNIZE\b", statement.shape, re.IGNORECASE):
-        return semantic_error(
-            "MATCH_RECOGNIZE is not supported: use window functions, as in docs/recipes.md#episodes-above-a-limit"
-        )
+    if (error := row_pattern_error(statement.shape)) is not None:
+        return error
     for pattern, construct in _FOREIGN_SYNTAX.items():
         if re.search(pattern, statement.shape, re.IGNORECASE):
             return unsupported(construct)

@@ -49,6 +49,9 @@ def packed_form(cells: Sequence[str], *, has_clock: bool) -> PackedDate | None:
         return None
     for form in _DATES_WITH_CLOCKS if has_clock else _DATES:
         strings = form.with_separators(pa.array(packed, pa.string()))
+        strings = strings.filter(pc.match_substring_regex(strings, r"^\d\d-[0-3]"))
+        if len(strings) < least:
+            continue
         for order in DateOrder:
             times, valid = parse_times(strings, TimeRule(UTC, order=order))
             if valid.sum() >= least and not (has_clock and _are_unix_times(packed, times)):

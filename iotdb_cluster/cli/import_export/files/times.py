@@ -30,8 +30,9 @@ _CLOCK = (
     rf"(?P<next>{re.escape(NEXT_DAY)})?)?"
     r"(?:\s*(?P<z>[Zz]|UTC|GMT|[+-]\d{2}:?(?:\d{2})?))?(?:\[.*\])?$"
 )
-_MONTH = r"(?P<n>\p{L}{3,12})\.?"
-_WEEKDAY = r"^(?:\p{L}{2,12}\.?,? )?"
+_LETTER = r"[A-Za-z\x{c0}-\x{1fff}\x{3040}-\x{d7ff}]"  # Arrow compiles a pattern for each call, and \p{L} slowly
+_MONTH = rf"(?P<n>{_LETTER}{{3,12}})\.?"
+_WEEKDAY = rf"^(?:{_LETTER}{{2,12}}\.?,? )?"
 _FORMS = (
     r"^(?P<y>\d{4})(?:[-/. 年](?P<m>\d{1,2})(?:[-/. 月](?P<d>\d{1,2})日?)?月?)?" + _CLOCK,
     r"^(?P<a>\d{1,2})[-/. ](?P<b>\d{1,2})[-/. ](?P<y>\d{4}|\d{1,2})" + _CLOCK,
@@ -43,7 +44,7 @@ _FORMS = (
     r"^(?P<y>\d{4})[- ]" + _MONTH + r"(?:[- ](?P<d>\d{1,2}))?" + _CLOCK,
 )
 _UNORDERED_DATE = (
-    r"^(?P<date>\d{1,2}[-/. ]\d{1,2}[-/. ](?:\d{4}|\d{1,2})|\d\d[-/]\p{L}{3,12}[-/]\d\d)(?P<clock>(?:\D.*)?)$"
+    r"^(?P<date>\d{1,2}[-/. ]\d{1,2}[-/. ](?:\d{4}|\d{1,2})|\d\d[-/]\D{3,12}[-/]\d\d)(?P<clock>(?:\D.*)?)$"
 )
 DATES_MAX = 100_000  # distinct dates from which their order is inferred
 RECENT_SECONDS = (1e9, 2.2e9)  # Unix seconds of 2001 and of 2039
