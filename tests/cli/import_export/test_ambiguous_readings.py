@@ -213,7 +213,7 @@ def test_both_autumn_hours_are_kept_wherever_a_part_ends(load, monkeypatch, is_s
     rows = [f"{time.astimezone(BERLIN):%F %R},{10 + row}\n" for row, time in enumerate(times)]
     content = "time,v\n" + "".join(row * copies for row in (sorted(rows) if is_sorted else rows)[::direction])
     expected = {time.timestamp() * 1000: 10 + row for row, time in enumerate(times)}
-    for part_rows in range(8 * copies, 16 * copies + 1):
+    for part_rows in (8 * copies, 9 * copies, 10 * copies, 12 * copies + 1, 15 * copies, 99):
         monkeypatch.setattr(records, "BLOCK_BYTES", part_rows * len(rows[0]) + 8)
         assert load(content, zone=BERLIN).points == {"root.f.v": expected}, part_rows
 

@@ -137,7 +137,12 @@ def find_time_columns(layout: FileLayout, shapes: Sequence[CellShape], options: 
             )
         return guessed or (named_time,)
     numbers = [index for index in ranked if shapes[index] is CellShape.NUMBER and allows_numeric_times(names[index])]
-    indexes = guessed or tuple(numbers[:1]) or tuple(date_parts(names))
+    unreadable = [
+        index
+        for index in ranked
+        if allows_numeric_times(names[index]) and re.search(r"\d", "".join(sample_cells(layout, index)))
+    ]
+    indexes = guessed or tuple(numbers[:1]) or tuple(date_parts(names)) or tuple(unreadable[:1])
     if not indexes:
         raise DataFileError(f"no time column was found among {', '.join(names)}: use --time NAME")
     return indexes

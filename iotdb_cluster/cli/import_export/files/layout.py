@@ -173,7 +173,14 @@ def _names_advice(rows: list[SampleRow]) -> str:
         names = {dates[0]: "date", clocks[0]: "time"} if clocks else names
     others = (f"x{number}" for number in range(1, width + 1))
     advice = "use --names " + ",".join(names.get(index) or next(others) for index in range(width))
-    if records[0] is not rows[0] and not any(map(_DATE.match, rows[0].cells)):
+    above = [row.cells for row in rows if row.line < records[0].line]
+    if (
+        above
+        and dates
+        and not any(
+            _DATE.match(cells[dates[0]]) for cells in above if len(cells) > dates[0] and not cells[0].startswith("#")
+        )
+    ):
         advice += f" --skip-rows {records[0].line - 1}"
     return advice if names else f"{advice}, but call the time column time, or its parts year, month, day and so on"
 

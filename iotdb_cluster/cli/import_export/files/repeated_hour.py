@@ -96,9 +96,14 @@ def _first_position(run: Int64Array, earlier: Int64Array, later: Int64Array) -> 
     else:
         falls, repeats, rises = np.bincount(np.sign(np.diff(run)) + 1, minlength=3)
         is_descending = falls > rises and rises + repeats > 0
-    counts = np.sort(np.unique(np.append(earlier, later), return_counts=True)[1])
-    copies = int(counts[len(counts) // 2]) if len(counts) else 1
+    outside = np.append(earlier, later)
+    copies = _usual_copies(outside) if len(outside) else max(1, _usual_copies(run) // 2)
     return RepeatedHourPosition(int(run[0]), False, bool(is_descending), copies, 0)
+
+
+def _usual_copies(times: Int64Array) -> int:
+    counts = np.sort(np.unique(times, return_counts=True)[1])
+    return int(counts[len(counts) // 2])
 
 
 def _advance(
