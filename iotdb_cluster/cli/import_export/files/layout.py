@@ -294,5 +294,5 @@ def _fit_names(names: list[str], body: Sequence[Sequence[str]]) -> list[str]:
         return names + [""] * (width - len(names))
     raise DataFileError(
         f"the header has {len(names)} fields but the records have {width}: use --skip-rows to give the number of "
-        "lines above the header, or --separator"
+        "lines above the header, or --separator. If the file has several tables, split it"
     )

@@ -50,6 +50,8 @@ def time_columns_of(table: InputTable, indexes: tuple[int, ...], options: Option
     """Decide how the cells of these columns are joined into times."""
     time = replace(_with_clock(table, indexes, options), packed=_packed_date(table.layout, indexes, options))
     cells = trim_cells(_sample(table.layout, time))
+    if not options.time_pattern and pc.all(pc.ends_with(cells, "UTC")).as_py():
+        return time  # the parser knows this word, and rewriting is slow
     words = TimeWords(" and ".join(time.names), options)
     has_words = pc.any(pc.match_substring_regex(cells, r"[^\d\s:./,+TZ-]")).as_py()
     return replace(time, words=words) if has_words and not words.rewrite(cells).equals(cells) else time

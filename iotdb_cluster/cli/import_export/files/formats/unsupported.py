@@ -23,7 +23,7 @@ class _Signature(NamedTuple):
 
 _SIGNATURES = (
     _Signature("a NEM13 meter data file", rb'"?100"?,"?NEM13\b'),
-    _Signature("a NEM12 meter data file", rb'"?100"?,"?NEM12\b|200,\w{10},.*\r?\n300,\d{8},'),
+    _Signature("a NEM12 meter data file", rb'"?100"?,"?NEM12\b|200,[^,\n]+,.*\r?\n300,\d{8},'),
     _Signature("an EDIFACT message, such as MSCONS", rb"UNA:\+|UNB\+UNO"),
     _Signature("an HTML page", rb"(?i)<(?:!doctype html|html|table)\b"),
     _Signature("Green Button XML", rb"(?s)<.*naesb\.org/espi", "download the data as CSV"),
