@@ -2,11 +2,13 @@
 
 import csv
 import io
+import math
 import random
 import struct
 
 import pytest
 
+from iotdb_cluster.common.postgres.copy_escapes import unescape_texts
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME
 from iotdb_cluster.server.postgres.errors import PostgresError
 from iotdb_cluster.server.postgres.formats.copy_binary import BinaryReader
@@ -126,3 +128,26 @@ def test_binary_hashes_and_ids_are_not_taken_for_floats() -> None:
         number = rng.getrandbits(64) - 2**63
         for numbers in ([number], [number] * 5, list(range(number, number + 5))):
             assert read_numbers("int8", "q", numbers) == numbers
+
+
+def test_binary_markers_are_not_taken_for_another_type() -> None:
+    for count in 1, 50:
+        assert all(
+            map(math.isnan, read_numbers("float4", "i", [-1] * count) + read_numbers("float8", "q", [-1] * count))
+        )
+        assert read_numbers("int8", "q", [2**62, 0, -(2**62)] * count) == [2**62, 0, -(2**62)] * count
+    assert read_numbers("float8", "d", [5e-324]) == [5e-324]
+    assert read_numbers("int8", "q", [2**62 + 2**52]) == [2**62 + 2**52]
+
+
+def test_header_of_another_width_is_refused_without_reading_its_cells() -> None:
+    with pytest.raises(PostgresError, match=r"^the header has 1001 columns, but COPY expects 2$"):
+        new_reader("(FORMAT csv, HEADER match)").read(b"\xff," * 1_000 + b"\n", True)
+
+
+def test_imported_files_have_the_escapes_of_the_port() -> None:
+    cells = {r"\303\274\xc3\xbc": "üü", r"\1": "\1", "7": "7", "": "", r"\\n\n\v\q\xg\501": "\\n\n\vqxgA"}
+    data = "".join(f"{cell}\t\n" for cell in cells).encode()
+    assert new_reader("").read(data, True).arrays[0].to_pylist() == unescape_texts(list(cells)) == list(cells.values())
+    assert unescape_texts(["a\\", "n", r"\374"]) == ["a\\", "n", "ü"]
+    assert unescape_texts([]) == []

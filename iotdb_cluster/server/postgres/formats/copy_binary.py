@@ -124,12 +124,24 @@ class BinaryReader(CopyReader):
     def _check_plausible(self, name: str, kind: PostgresType, values: NDArray[Any]) -> None:
         """Raise if a column's first values are numbers of another type with the same size, which the format hides."""
         values = values[values != 0]
-        if not len(values):
+        if _are_special(values):
             return
         if sent := _mistaken_type(values, kind):
             reason = f'column "{name}" is of type {kind.sql_name}, but its binary values look like {sent}'
             raise PostgresError(SqlState.INVALID_BINARY, f"{reason}: convert them before sending, or use FORMAT text")
         self._plausible.add(name)
+
+
+def _are_special(values: NDArray[Any]) -> bool:
+    """Return whether nonzero values prove nothing about their type, because programs send them as markers or limits.
+
+    These are any number of NaNs with all bits set or of 2^62, and a few of the smallest float or of round integers.
+    """
+    bits = values.view(f"i{values.itemsize}")
+    is_few = len(values) < _CLEARLY_DIFFERENT_MIN
+    if values.dtype.kind == "f":
+        return bool(((bits == -1) | ((bits == 1) & is_few)).all())
+    return all(number.bit_count() <= 2 for number in bits.tolist()) if is_few else bool((abs(bits) == 2**62).all())
 
 
 def _mistaken_type(values: NDArray[Any], kind: PostgresType) -> str:

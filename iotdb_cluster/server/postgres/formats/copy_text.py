@@ -7,19 +7,16 @@ from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
-from numpy.typing import NDArray
 
 from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.postgres.copy_escapes import BACKSLASH, Bytes, active_escapes, unescape
 from iotdb_cluster.server.postgres.copy_options import CopyOptions
+from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
 from iotdb_cluster.server.postgres.formats.copy_input import CopyReader, CopyRows, cut_cells, utf8_strings
 
-_BACKSLASH, _NEWLINE, _RETURN, _DOT, _HEX_MARK = b"\\\n\r.x"
+_NEWLINE, _RETURN, _DOT = b"\n\r."
 _END_MARKER = re.compile(rb"\\\.\r?\n")  # only at the start of a line
-_UNESCAPED = np.frombuffer(bytes.maketrans(b"bfnrtv", b"\b\f\n\r\t\v"), np.uint8)
-_DIGITS = np.array([int(chr(byte), 16) if byte in b"0123456789abcdefABCDEF" else 16 for byte in range(256)])
 _NO_POSITIONS = np.zeros(0, np.int64)
-
-Bytes = NDArray[np.uint8]
 
 
 class _Syntax(NamedTuple):
@@ -67,14 +64,17 @@ class TextReader(CopyReader):
         if self._awaits_header and len(starts):
             width = int(is_line_end.argmax()) + 1
             if self._options.matches_header:
+                if width != len(self.names):
+                    reason = f"the header has {width} columns, but COPY expects {len(self.names)}"
+                    raise PostgresError(SqlState.BAD_COPY_FORMAT, reason)
                 own_marks = marks[: marks.searchsorted(ends[width - 1])]
-                cells = self._strings(octets, starts[:width], ends[:width], own_marks, width)
+                cells = self._strings(octets, starts[:width], ends[:width], own_marks)
                 header = [array[0].as_py() or "" for array in cells]
             marks = marks[marks.searchsorted(ends[width - 1]) :]
             starts, ends, is_line_end = starts[width:], ends[width:], is_line_end[width:]
             self._awaits_header = False
         self._check_widths(is_line_end)
-        arrays = self._strings(octets, starts, ends, marks, len(self.names)) if len(starts) else []
+        arrays = self._strings(octets, starts, ends, marks) if len(starts) else []
         return CopyRows(arrays, header), consumed
 
     def _is_separator(self, octets: Bytes) -> BoolArray:
@@ -82,7 +82,7 @@ class TextReader(CopyReader):
         return is_separator
 
     def _text_syntax(self, octets: Bytes) -> _Syntax:
-        escapes = _active_escapes(np.flatnonzero(octets == _BACKSLASH))
+        escapes = active_escapes(np.flatnonzero(octets == BACKSLASH))
         is_separator = self._is_separator(octets)
         is_separator[escapes[escapes < len(octets) - 1] + 1] = False
         return _Syntax(np.flatnonzero(is_separator), escapes)
@@ -100,7 +100,7 @@ class TextReader(CopyReader):
             marks = quotes[~is_doubled]
         else:
             # After an escape, a quote is either data or the start of a quoted part. Any other quote starts or ends one.
-            escapes = _active_escapes(np.flatnonzero(octets[:-1] == escape))
+            escapes = active_escapes(np.flatnonzero(octets[:-1] == escape))
             follows_escape = np.isin(quotes - 1, escapes)
             last_certain = np.maximum.accumulate(np.where(follows_escape, numbers, 0))
             is_open = np.append(False, (numbers - last_certain) % 2 == 0)
@@ -145,10 +145,9 @@ class TextReader(CopyReader):
                 raise self._malformed("extra data after last expected column", row)
             raise self._malformed(f'missing data for column "{self.names[widths[row]]}"', row)
 
-    def _strings(
-        self, octets: Bytes, starts: Int64Array, ends: Int64Array, marks: Int64Array, width: int
-    ) -> list[pa.Array]:
-        """Return the values of cells without their quotes and escapes, as `width` columns."""
+    def _strings(self, octets: Bytes, starts: Int64Array, ends: Int64Array, marks: Int64Array) -> list[pa.Array]:
+        """Return the values of cells without their quotes and escapes, by column."""
+        width = len(self.names)
         null = self._options.null.encode()
         is_null = _equal_cells(octets, starts, ends, null)
         if self._options.format == "text" and len(marks):
@@ -157,11 +156,11 @@ class TextReader(CopyReader):
             marks, cell_of_mark = marks[is_data], cell_of_mark[is_data]
             if (is_marker := octets[marks + 1] == _DOT).any():
                 raise self._malformed("end-of-copy marker corrupt", int(cell_of_mark[is_marker.argmax()]) // width)
-            octets, marks = _unescape(octets, marks, ends[cell_of_mark])
+            octets, marks = unescape(octets, marks, ends[cell_of_mark])
         if len(marks):
             octets = np.delete(octets, marks)
             starts, ends = starts - marks.searchsorted(starts), ends - marks.searchsorted(ends)
-        if width == len(self.names) and (any(self._never_null) or any(self._also_null)):
+        if any(self._never_null) or any(self._also_null):
             is_quoted_null = _equal_cells(octets, starts, ends, null) & ~is_null
             is_null &= ~np.resize(self._never_null, len(starts))
             is_null |= is_quoted_null & np.resize(self._also_null, len(starts))
@@ -172,38 +171,9 @@ class TextReader(CopyReader):
         ]
 
 
-def _active_escapes(positions: Int64Array) -> Int64Array:
-    """Return those positions of an escape character at which it is not itself escaped."""
-    numbers = np.arange(len(positions))
-    run_starts = np.maximum.accumulate(np.where(np.diff(positions, prepend=-2) > 1, numbers, 0))
-    active: Int64Array = positions[(numbers - run_starts) % 2 == 0]
-    return active
-
-
 def _equal_cells(octets: Bytes, starts: Int64Array, ends: Int64Array, text: bytes) -> BoolArray:
     is_equal: BoolArray = ends - starts == len(text)
     cells = np.flatnonzero(is_equal)
     for index, byte in enumerate(text):
         is_equal[cells] &= octets[starts[cells] + index] == byte
     return is_equal
-
-
-def _unescape(octets: Bytes, escapes: Int64Array, cell_ends: Int64Array) -> tuple[Bytes, Int64Array]:
-    """Replace each backslash by the byte that its escape means. Return the bytes, and the positions to remove."""
-    if not len(escapes):
-        return octets, escapes
-    first, second, third = (
-        np.where(escapes + ahead < cell_ends, _DIGITS[octets.take(escapes + ahead, mode="clip")], 16)
-        for ahead in (1, 2, 3)
-    )
-    is_octal = first < 8
-    is_hex = (octets[escapes + 1] == _HEX_MARK) & (second < 16)
-    base = np.where(is_octal, 8, 16)
-    has_second = is_hex | (is_octal & (second < 8))
-    has_third = has_second & (third < base)
-    values = np.where(is_octal, first, np.where(is_hex, 0, _UNESCAPED[octets[escapes + 1]]))
-    values = np.where(has_second, values * base + second, values)
-    values = np.where(has_third, values * base + third, values)
-    unescaped = octets.copy()
-    unescaped[escapes] = values % 256
-    return unescaped, np.sort(np.concatenate([escapes + 1, escapes[has_second] + 2, escapes[has_third] + 3]))

@@ -9,6 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from iotdb_cluster.common.postgres.copy_escapes import ESCAPE_LETTERS
 from iotdb_cluster.common.postgres.queries import PostgresColumn
 from iotdb_cluster.server.postgres import messages
 from iotdb_cluster.server.postgres.copy_options import ALL_COLUMNS, CopyOptions
@@ -26,7 +27,6 @@ from iotdb_cluster.server.postgres.formats.binary import (
 from iotdb_cluster.server.postgres.formats.text import text_values
 
 _BINARY_HEADER = COPY_SIGNATURE + bytes(8)
-_TEXT_ESCAPES = {"\\": "\\", "\b": "b", "\f": "f", "\n": "n", "\r": "r", "\t": "t", "\v": "v"}
 
 
 def _frame(kind: bytes, pieces: Sequence[Piece]) -> memoryview:
@@ -96,9 +96,9 @@ class CopyEncoder:
     def _escape(self, strings: pa.Array, *, is_forced: bool) -> pa.Array:
         options, data = self._options, bytes(buffers.bytes_of(strings))
         if options.format == "text":
-            for character in dict.fromkeys([*_TEXT_ESCAPES, options.delimiter]):
+            for character in dict.fromkeys([*ESCAPE_LETTERS, options.delimiter]):
                 if ord(character) in data:
-                    strings = pc.replace_substring(strings, character, "\\" + _TEXT_ESCAPES.get(character, character))
+                    strings = pc.replace_substring(strings, character, "\\" + ESCAPE_LETTERS.get(character, character))
             return strings
         needs_quotes = buffers.flags_of(pc.equal(strings, buffers.operand(options.null))) | is_forced
         if len(self._columns) == 1:  # such a line would mark the end of the data

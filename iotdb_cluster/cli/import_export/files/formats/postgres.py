@@ -7,7 +7,7 @@ characters. They are replaced with NUL, which PostgreSQL's text cannot contain, 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import IO, Any
@@ -32,12 +32,11 @@ from iotdb_cluster.cli.import_export.files.sources import (
     line_chunks,
 )
 from iotdb_cluster.cli.import_export.files.values import NO_VALUE, replace_with_null, try_cast
+from iotdb_cluster.common.postgres.copy_escapes import unescape_texts
 
 TABLES_LISTED_MAX = 20
 _PROBED_LINES = 50
 _NULL = "\\N"
-_ESCAPE = re.compile(r"\\([0-7]{1,3}|x[0-9a-fA-F]{1,2}|.)")
-_CONTROLS = dict(zip("bfnrtv", "\b\f\n\r\t\v", strict=True))
 _WRITTEN_ESCAPE = re.compile(rb"\\[\\bfnrtv]|(?<![^\t\n])\\N(?![^\t\r\n])")  # PostgreSQL writes no others
 # Two backslashes that start a word can also be a Windows path, such as \\nas\reports.
 _CERTAIN_ESCAPE = re.compile(rb"(?<=[^\s\"'(=])\\\\|\\\\x[0-9a-f]*(?![^\t\r\n])|(?<![^\t\n])\\N(?![^\t\r\n])")
@@ -50,14 +49,8 @@ _BLOCK_EDGE = re.compile(rf"(?m)^(?:COPY ({_NAME}(?:\.{_NAME})?) \((.*)\) FROM s
 _VERBATIM = rf"^$|^\s|\s$|\\|^(?:{'|'.join(map(re.escape, NO_VALUE))})$"
 
 
-def _unescape(text: str) -> str:
-    def character(escape: re.Match[str]) -> str:
-        code = escape[1]
-        if code[0] in "01234567" or (code[0] == "x" and len(code) > 1):
-            return chr(int(code[1:], 16) if code[0] == "x" else int(code, 8))
-        return _CONTROLS.get(code, code)
-
-    return _ESCAPE.sub(character, text.replace("\0", '"'))
+def _unescape(cells: Iterable[str]) -> list[str]:
+    return unescape_texts([cell.replace("\0", '"') for cell in cells])
 
 
 def _decode(column: Any) -> Any:
@@ -70,7 +63,7 @@ def _decode(column: Any) -> Any:
     if not pc.any(is_special).as_py():
         return column
     special = pc.dictionary_encode(column.filter(is_special))
-    decoded = pa.array([QUOTE_MARK + _unescape(text) for text in special.dictionary.to_pylist()], pa.string())
+    decoded = pa.array([QUOTE_MARK + text for text in _unescape(special.dictionary.to_pylist())], pa.string())
     return pc.replace_with_mask(column, is_special, decoded.take(special.indices))
 
 
@@ -119,9 +112,9 @@ def _copy_table(source: InputSource | TemporaryCopy, encoding: str, options: Opt
 def _decoded(layout: FileLayout) -> FileLayout:
     return replace(
         layout,
-        names=list(map(_unescape, layout.names)),
+        names=_unescape(layout.names),
         header_line=layout.header_line.replace("\0", '"'),
-        sample=[["" if cell == _NULL else _unescape(cell) for cell in row] for row in layout.sample],
+        sample=[_unescape("" if cell == _NULL else cell for cell in row) for row in layout.sample],
     )
 
 
