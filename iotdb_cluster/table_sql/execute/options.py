@@ -11,7 +11,7 @@ from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.bind.table_dialect import TABLE_DIALECT
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.optimize.rules import RULES, Rule
-from iotdb_cluster.table_sql.parse.literals import QueryText, rounded_size
+from iotdb_cluster.table_sql.parse.literals import QueryText, element_size, rounded_size
 from iotdb_cluster.table_sql.planner import PlanExtension
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
 
@@ -50,7 +50,8 @@ class TableQueryOptions:
     def with_parameter_sizes(self, statement: QueryText) -> QueryText:
         if not self.parameters:
             return statement
-        return replace(statement, parameter_bytes=max(rounded_size(value or "") for _, value in self.parameters))
+        sizes = [(rounded_size(value or ""), element_size(value or "")) for _, value in self.parameters]
+        return replace(statement, parameter_bytes=tuple(sizes))
 
     def workspace(self, statement: QueryText) -> Workspace:
         now, transaction_start_ms = self.clock

@@ -272,6 +272,16 @@ class Literal(Leaf):
         return pinned(self.source)
 
 
+class BulkText(Leaf):
+    """A long string of data. It does not count towards the size of its expression, and has a limit of its own."""
+
+    __slots__ = ("content",)
+
+    def __init__(self, content: str) -> None:
+        Leaf.__init__(self, f"bulk {content}", LITERAL_SIZE)
+        self.content = content
+
+
 def assume_same_equalities(compared: Collection[Sql]) -> None:
     """Restrict a plan to the executions in which the same literals of these expressions are equal.
 

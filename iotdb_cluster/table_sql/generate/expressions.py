@@ -6,6 +6,8 @@ from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from typing import Any
 
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.table_sql.errors import too_complex
 from iotdb_cluster.table_sql.expressions.picks import Ranking, RowPick
 from iotdb_cluster.table_sql.expressions.temporal.zone_calls import ZoneFunction
 from iotdb_cluster.table_sql.expressions.tree import (
@@ -13,12 +15,15 @@ from iotdb_cluster.table_sql.expressions.tree import (
     LITERAL_SIZE,
     RESERVES_VECTOR,
     VARIABLE,
+    BulkText,
     EngineFunction,
     Leaf,
     Literal,
     Sql,
 )
 from iotdb_cluster.table_sql.expressions.variables import Late, derive
+
+BULK_CHARS_MAX = 20 * MIB  # of all `BulkText` in a query, in hexadecimal
 
 
 class ExpressionWriter:
@@ -34,6 +39,7 @@ class ExpressionWriter:
         self._literals: list[Late[str]] = []
         self.vector_count = 0
         self.string_chars = 0
+        self.bulk_chars = 0
         self.regions: set[str] = set()  # the time zones on whose rules the expressions depend
 
     def expression(self, sql: Sql) -> str:
@@ -76,13 +82,22 @@ class ExpressionWriter:
         pieces[1::2] = map(self._text, sql.operands)
         return "".join(pieces)
 
+    def _placeholder(self, literal: Late[str]) -> str:
+        self._literals.append(literal)
+        return f"{HOLE}{len(self._literals) - 1}{HOLE}"
+
     def _leaf(self, leaf: Leaf) -> str:
         if isinstance(leaf, Literal):
             self.string_chars += leaf.size - LITERAL_SIZE
             if not (self._defers and leaf.traits & VARIABLE):
                 return _literal_text(leaf.value, leaf.sql_type)
-            self._literals.append(derive(_literal_text, leaf.source, leaf.sql_type))
-            return f"{HOLE}{len(self._literals) - 1}{HOLE}"
+            return self._placeholder(derive(_literal_text, leaf.source, leaf.sql_type))
+        if isinstance(leaf, BulkText):
+            text = _literal_text(leaf.content, "VARCHAR")
+            self.bulk_chars += len(text)
+            if self.bulk_chars > BULK_CHARS_MAX:
+                raise too_complex()
+            return self._placeholder(text) if self._defers else text
         if not isinstance(leaf, EngineFunction):
             raise TypeError(f"{leaf!r} can only be written as part of a plan")
         self.vector_count += bool(leaf.traits & RESERVES_VECTOR)

@@ -42,6 +42,8 @@ from iotdb_cluster.table_sql.plan.scans import Reduction
 from iotdb_cluster.table_sql.plan.subqueries import Subquery
 from iotdb_cluster.tables.catalog import Category
 
+BULK_CHARS_PER_CODE_CHAR = 12  # this much data needs as much memory as one character of an expression
+
 
 class QuerySql(NamedTuple):
     """The text of a query, its length without long literals, and what its `ExpressionWriter` recorded."""
@@ -87,7 +89,8 @@ def query_sql(plan: QueryPlan, stages: Mapping[PlanNode, Stage] | None = None) -
     sql = writer.relation(plan.root)
     if plan.converts_results:
         sql = f"(SELECT {writer.expression(joined(plan.results))} FROM {sql})"
-    return QuerySql(writer.finish(sql), len(sql) - writer.string_chars, writer.vector_count, frozenset(writer.regions))
+    code_chars = len(sql) - writer.string_chars + writer.bulk_chars // BULK_CHARS_PER_CODE_CHAR
+    return QuerySql(writer.finish(sql), code_chars, writer.vector_count, frozenset(writer.regions))
 
 
 def probe_sql(plan: QueryPlan, probe: Probe) -> Late[str]:

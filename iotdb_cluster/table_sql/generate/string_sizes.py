@@ -19,7 +19,7 @@ from iotdb_cluster.table_sql.expressions.result_sizes import (
 )
 from iotdb_cluster.table_sql.expressions.variables import Variable, assume, derive
 from iotdb_cluster.table_sql.functions.aggregates.strings import is_result_column
-from iotdb_cluster.table_sql.parse.literals import LiteralToken, QueryText, rounded_size
+from iotdb_cluster.table_sql.parse.literals import LiteralToken, QueryText, element_size, rounded_size
 from iotdb_cluster.table_sql.parse.parser import Conversion, parse
 
 _SOURCES = ("with_", "from_", "joins")
@@ -47,6 +47,8 @@ class StringSizes:
             node = pending.pop()
             self.has_subquery |= bool(self._nodes) and isinstance(node, exp.Query)
             self._nodes.append(node)
+            if isinstance(node, exp.Literal) and _is_only_unpacked(node):
+                self._literal_bytes[int(node.this)] = _element_bytes(self._literals[int(node.this)], statement)
             if not isinstance(node, exp.Column | exp.Literal):
                 pending += sorted(node.iter_expressions(), key=lambda child: child.arg_key not in _SOURCES)
             if isinstance(node, exp.Values | exp.SetOperation):
@@ -100,7 +102,7 @@ class StringSizes:
 
     def _result_size(self, node: exp.Expr, operands: Sequence[int]) -> ResultSize:
         if isinstance(node, Conversion):
-            return ResultSize(max(FORMATTED_BYTES, *operands))
+            return ResultSize(max(FORMATTED_BYTES, *operands), is_built=not _is_constant(node))
         if isinstance(node, exp.Window):
             return ResultSize(operands[0])
         if (function := self._function(node)) is None:
@@ -121,9 +123,39 @@ class StringSizes:
 
 def _literal_bytes(literal: LiteralToken, statement: QueryText) -> int:
     if literal.kind not in ("string", "blob"):
-        return statement.parameter_bytes if literal.kind == "parameter" else 0
+        return _parameter_bytes(literal, statement)[0] if literal.kind == "parameter" else 0
     size = derive(lambda text: len(text.encode(errors="replace")) - 2, literal.source)
     return assume(rounded_size, literal.source) if isinstance(size, Variable) else size
+
+
+def _element_bytes(literal: LiteralToken, statement: QueryText) -> int:
+    if literal.kind == "parameter":
+        return _parameter_bytes(literal, statement)[1]
+    return assume(element_size, literal.source)
+
+
+def _parameter_bytes(literal: LiteralToken, statement: QueryText) -> tuple[int, int]:
+    index = int(literal.text[1:]) - 1
+    return statement.parameter_bytes[index] if 0 <= index < len(statement.parameter_bytes) else (0, 0)
+
+
+def _is_constant(node: exp.Expr) -> bool:
+    """Return whether a node is a literal, a parameter or an array of them, whose casts are computed only once."""
+    while isinstance(node, Conversion | exp.Paren | exp.Neg):
+        node = node.this
+    return (
+        all(map(_is_constant, node.expressions))
+        if isinstance(node, exp.Array)
+        else isinstance(node, exp.Literal | exp.Null)
+    )
+
+
+def _is_only_unpacked(node: exp.Expr) -> bool:
+    """Return whether rows get only single elements of a value, because it is an argument of unnest."""
+    parent = node.parent
+    while isinstance(parent, Conversion | exp.Paren):
+        parent = parent.parent
+    return isinstance(parent, exp.Anonymous) and parent.name.lower() == "unnest"
 
 
 def _is_sort_key(node: exp.Expr) -> bool:

@@ -46,6 +46,7 @@ _TOKEN = re.compile(
     re.VERBOSE | re.IGNORECASE | re.DOTALL,
 )
 _INTEGER = re.compile("(?P<integer>[0-9]+)")
+_ELEMENT = re.compile(rb'(?>[^",\\]++|\\.?|"(?>[^"\\]++|\\.?)*+"?)++', re.DOTALL)
 _PLACEHOLDER = re.compile(r""""(?>[^"]|"")*+"|'([0-9]+)'|\b([0-9]+)\b""")
 _EXPLAIN = re.compile(r"\s*EXPLAIN\b\s*(ANALYZE\b\s*(?:VERBOSE\b)?)?", re.IGNORECASE)
 _TABLE = re.compile(r"^\s*TABLE\b", re.IGNORECASE)
@@ -73,6 +74,13 @@ def rounded_size(text: str) -> int:
     return len(text.encode(errors="replace")) | 63
 
 
+def element_size(text: str) -> int:
+    """Return the `rounded_size` of the longest element if a text is an array, and otherwise that of the text."""
+    if not text.startswith(("{", "'{")):
+        return rounded_size(text)
+    return max(element.end() - element.start() for element in _ELEMENT.finditer(text.encode(errors="replace"))) | 63
+
+
 def string_content(literal: str) -> str:
     """Return the content of a quoted literal, which may follow a keyword."""
     return literal[literal.index("'") + 1 : -1].replace("''", "'")
@@ -92,7 +100,7 @@ class QueryText:
     analyze: bool
     pushdown: bool
     grammar: Dialect | None = None
-    parameter_bytes: int = 0  # the size of the longest parameter value
+    parameter_bytes: tuple[tuple[int, int], ...] = ()  # the `rounded_size` and `element_size` of each parameter
     views: tuple[QueryText, ...] = ()
     functions: Mapping[str, TableSqlFunction] = field(default_factory=dict, compare=False)  # those of its dialect
     # Given the number of characters from a token to the end of the shape, returns the token's offset in the query.

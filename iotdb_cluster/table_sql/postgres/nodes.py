@@ -30,7 +30,15 @@ from iotdb_cluster.table_sql.expressions import operators
 from iotdb_cluster.table_sql.expressions.calls import Volatility
 from iotdb_cluster.table_sql.expressions.operators import any_of, between
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
-from iotdb_cluster.table_sql.expressions.tree import COORDINATOR, RANDOM, VOLATILE, EngineFunction, Sql, joined
+from iotdb_cluster.table_sql.expressions.tree import (
+    COORDINATOR,
+    RANDOM,
+    VOLATILE,
+    BulkText,
+    EngineFunction,
+    Sql,
+    joined,
+)
 from iotdb_cluster.table_sql.expressions.types import (
     BOOLEAN,
     DOUBLE,
@@ -95,6 +103,8 @@ def _untyped(compiler: SqlCompiler, source: Late[str]) -> SqlValue:
         if word in _RELATIVE_DAYS:
             time = compiler.rules.arithmetic("+", time, constant(_RELATIVE_DAYS[word], INT32))
         rules_of(compiler).relative_times[text] = time
+    if isinstance(text, str) and len(text) > LITERAL_CHARS_MAX:  # an array, which may exceed the size of an expression
+        return SqlValue(BulkText(text), STRING, text, is_repeatable=True, is_untyped=True)
     return replace(constant(text, STRING), is_untyped=True)
 
 

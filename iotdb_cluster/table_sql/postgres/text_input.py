@@ -56,7 +56,7 @@ _MONTH_NAMES = "january february march april may june july august september octo
 _MONTHS = {form: number for number, name in enumerate(_MONTH_NAMES.split(), 1) for form in (name, name[:3])}
 _OTHER_TIME_FORMATS = re.compile(r"\d|now|today|tomorrow|yesterday|infinity|allballs", re.IGNORECASE)
 _BYTE_ESCAPE = re.compile(rb"\\(\\|[0-3][0-7]{2})?")
-ARRAY_CHARS_MAX = 1 * MIB
+ARRAY_CHARS_MAX = 5 * MIB // 4  # enough for `ARRAY_ELEMENTS_MAX` timestamps or UUIDs
 ARRAY_ELEMENTS_MAX = 32_768
 ALL_ARRAYS_CHARS_MAX = 8 * MIB  # long arrays in one statement; each use of a parameter counts, since it is copied
 

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from decimal import Decimal
 from typing import NamedTuple
 
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.expressions.arrays import element_type
-from iotdb_cluster.table_sql.expressions.tree import Sql, as_sql, joined
-from iotdb_cluster.table_sql.expressions.types import INT64, Type
+from iotdb_cluster.table_sql.expressions.decimals import sortable_text
+from iotdb_cluster.table_sql.expressions.tree import BulkText, Sql, as_sql, joined
+from iotdb_cluster.table_sql.expressions.types import BLOB, INT64, INTERVAL, NUMERIC, SQL_TYPES, Type
 from iotdb_cluster.table_sql.expressions.values import SqlValue, failure
+from iotdb_cluster.table_sql.expressions.variables import assume
 from iotdb_cluster.table_sql.plan.nodes import Expand, PlanNode
 
 SET_ROWS_MAX = 10_000_000  # rows of one call
+BULK_ELEMENTS_MIN = 256  # from this length on, a constant array reaches DuckDB as one string
 
 # DuckDB builds the lists of 2,048 rows at once. Counting in these strides keeps each list within 256 numbers.
 _STRIDES = (65_536, 256, 1)
@@ -68,4 +72,22 @@ def expand_rows(
 
 def array_rows(workspace: Workspace, array: SqlValue) -> SetCall:
     column = workspace.new_column(element_type(array, "unnest"))
+    if array.is_constant and column.type not in (BLOB, INTERVAL) and assume(_is_bulk, array.known):
+        elements = array.constant
+        text = ",".join([_element_text(element, column.type) for element in elements])
+        bulk = Sql("CAST({} AS {})", BulkText(f"[{text}]"), SQL_TYPES[array.type])
+        return SetCall(column, [], lambda: Sql("{}", len(elements)), lambda position: Sql("{}[{} + 1]", bulk, position))
     return SetCall(column, [array], lambda a: Sql("len({})", a), lambda position, a: Sql("{}[{} + 1]", a, position))
+
+
+def _is_bulk(elements: object) -> bool:
+    return isinstance(elements, tuple) and len(elements) >= BULK_ELEMENTS_MIN
+
+
+def _element_text(element: object, kind: Type) -> str:
+    """Return a constant as it is written in a string that DuckDB casts to a list."""
+    if isinstance(element, Decimal):
+        element = sortable_text(element) if kind is NUMERIC else f"{element:f}"
+    if isinstance(element, str):
+        return '"' + element.replace("\\", "\\\\").replace('"', '\\"') + '"'
+    return "NULL" if element is None else str(element)
