@@ -21,7 +21,8 @@ RUN pip install --no-cache-dir --no-deps /source \
  && install -d -o iotdb -m 700 /var/lib/iotdb /var/lib/iotdb/conf
 COPY --chown=iotdb deploy/container.properties /var/lib/iotdb/conf/iotdb-cluster.properties
 
-USER iotdb
+# A number, because Kubernetes cannot verify runAsNonRoot for a name
+USER 5556
 WORKDIR /var/lib/iotdb
 VOLUME /var/lib/iotdb
 ENV IOTDB_HOME=/var/lib/iotdb

@@ -310,6 +310,15 @@ groups:
             Their senders do not repeat them. `iotdb doctor` names the topics, and the console's MQTT page has samples
             and creates rules.
 
+      - alert: IotdbWritesRejected
+        expr: increase(iotdb_rejected_writes_total{interface!~"MQTT|Line protocol"}[15m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects writes ({{ $labels.interface }}, {{ $labels.reason }})"
+          description: >-
+            Most collectors drop such rows. `iotdb doctor` shows the latest error and its sender.
+
       - alert: IotdbLinesRejected
         expr: increase(iotdb_influx_rejected_lines_total[15m]) > 0
         for: 1m

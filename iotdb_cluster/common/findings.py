@@ -8,6 +8,9 @@ import msgspec
 
 NO_INTACT_COPY = "no replica has an intact copy"  # ends the description of such a shard in `nodetool groups`
 
+PROBLEM_MS = 3_600_000  # a rejected write is reported as a problem for this long, ...
+REPORTED_MS = 24 * PROBLEM_MS  # ... and as advice for this long
+
 
 class Finding(NamedTuple):
     """A problem or a piece of advice.

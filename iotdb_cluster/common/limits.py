@@ -101,6 +101,7 @@ MQTT_BATCH_ROWS = 200  # rows per insert, which bounds the time on the event loo
 
 # --- PostgreSQL port --------------------------------------------------------------------------------------------------
 POSTGRES_CONNECTIONS_MAX = 1_000  # default of postgres_max_connections
+COMPUTED_BYTES_MAX = 32 * MIB  # the results of all expressions in the VALUES of an INSERT
 POSTGRES_LOGIN_MS_MAX = 60_000  # from the connection to the end of its login, which may be throttled
 POSTGRES_STARTUP_BYTES_MAX = 10_000  # size of a message before the login
 POSTGRES_MESSAGE_BYTES_MAX = STATEMENT_CHARS_MAX  # size of any other message of a client, and of a row of COPY

@@ -82,6 +82,7 @@ class Operations:
             membership.placement,
             sickness,
             coordinator.port.service.published,
+            coordinator.port.service.rejected_writes,
             maintenance,
         )
         services = (status, membership, backup_commands, load, checkup, pending_expiry)

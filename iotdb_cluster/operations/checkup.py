@@ -17,7 +17,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, SystemFault
-from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.findings import PROBLEM_MS, Finding
 from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, KIB
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.common.zone_rules import load_all_rules, local_region_name
@@ -26,9 +26,9 @@ from iotdb_cluster.meta import MetaState, NodeRecord
 from iotdb_cluster.operations.link_health import check_links
 from iotdb_cluster.operations.sickness_report import SicknessReport
 from iotdb_cluster.rpc.published_messages import PublishedMessages
+from iotdb_cluster.rpc.rejected_writes import RejectedWrites
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import Glob, split_path
-from iotdb_cluster.tables.line_protocol.counters import PROBLEM_MS
 
 CALL_TIMEOUT_MS = 3 * CHECKUP_SYNC_MS_MAX
 MEASUREMENT_MS_MAX = 2 * CHECKUP_SYNC_MS_MAX  # a node whose disk hangs must still send its report
@@ -50,6 +50,7 @@ class Checkup:
     _placement: Callable[[nodetool.GetPlacement], Awaitable[nodetool.Placement]]
     _sickness: SicknessReport
     _published: PublishedMessages
+    _rejected: RejectedWrites
     _maintenance: Maintenance
 
     def __post_init__(self) -> None:
@@ -101,6 +102,7 @@ class Checkup:
             warnings=[warning.sentence for warning in await self._warnings()],
             findings=[
                 *(Finding(True, f"cannot reach node {other}: {what}", do) for other, (_, what, do) in problems.items()),
+                *self._rejected.findings(),
                 *node.line_counters.findings(node.world.clock.monotonic_ms()),
                 *_mqtt_findings(node, self._published),
                 *_rule_findings(node, self._published),

@@ -242,6 +242,9 @@ class MetricsCollector:
         yield Metric("mqtt_rejections_total", "MQTT messages that can never be stored in full", rejections, ("reason",))
         text = "Retained MQTT messages that a bridge sent again, and that added no rows"
         yield _scalar("mqtt_replays_total", text, service.published.replays)
+        text = "Write requests with rows that can never be stored"
+        rejected: list[Sample] = list(service.rejected_writes.final_counts.items())
+        yield Metric("rejected_writes_total", text, rejected, ("interface", "reason"))
         lines = self._node.line_counters.counts
         for name, text, reasons in (
             ("influx_rejected_lines_total", "Lines of line protocol that were dropped", list(REMEDIES)),

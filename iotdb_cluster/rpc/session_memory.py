@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
+from functools import partial
 
 from iotdb_cluster.common.budget_accounts import BudgetAccount
 from iotdb_cluster.common.errors import CallerError
@@ -61,11 +62,11 @@ class SessionMemory:
             self._sizes.pop(key, None)
 
     @contextmanager
-    def reserve(self, size: int) -> Iterator[None]:
-        """Charge memory for the duration of a block. Raises CallerError."""
+    def reserve(self, size: int) -> Iterator[Callable[[int], None]]:
+        """Charge memory during a block, which gets a function to change the amount. Both raise as `resize` does."""
         self.resize(key := object(), size)
         try:
-            yield
+            yield partial(self.resize, key)
         finally:
             self.resize(key, 0)
 

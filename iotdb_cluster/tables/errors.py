@@ -115,5 +115,13 @@ def time_collision() -> CallerError:
     )
 
 
+def colliding_rows(count: int) -> CallerError:
+    return semantic_error(
+        f"{count} of the rows would overwrite a value whose time differs only below the cluster's timestamp_precision, "
+        "so only the other rows are stored: add a tag that tells them apart, or round the times to overwrite",
+        "22008",
+    )
+
+
 def fine_timestamp() -> CallerError:
     return semantic_error("the timestamp is finer than the cluster's precision: round it in the sender")

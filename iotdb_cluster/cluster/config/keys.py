@@ -502,7 +502,7 @@ _ENGINE: list[ConfigKey] = [
     _e("mqtt_port", "1883", "mqtt_port", "port", "port for MQTT"),
     _e("mqtt_max_connections", "10000", "mqtt_connections_max", "positive", "maximum number of MQTT clients of a node"),
     _e("mqtt_max_message_size", "1048576", "mqtt_message_bytes_max", "positive", "size limit of an MQTT message in "
-       "bytes; a client that sends a longer one is disconnected"),
+       "bytes; a longer one is skipped and counted as rejected"),
     _e("default_storage_group_level", "1", "storage_group_level", "positive", "number of path nodes below root in the "
        "name of a database that an insert creates", common=True),
     _e("boolean_string_infer_type", "BOOLEAN", "infer_boolean", "type", "type inferred for true and false",

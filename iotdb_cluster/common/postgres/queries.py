@@ -19,6 +19,7 @@ class PostgresSession(NamedTuple):
 
     `views` has the rows of the `SESSION_VIEWS` that the query names. The query must not read `waiting_tables`, the ids
     of tables with uncommitted rows. `target_id` is set if its result is stored; see `TableQueryOptions`.
+    If it `is_preparing`, the query is only described, for which any privilege on its tables is enough.
     """
 
     database: str
@@ -30,6 +31,7 @@ class PostgresSession(NamedTuple):
     server_start_ms: int = 0
     waiting_tables: frozenset[int] = frozenset()
     target_id: int | None = None
+    is_preparing: bool = False
 
 
 class BackendActivity(Struct):

@@ -18,6 +18,7 @@ from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.lines.catalog import creation_error
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.tables.fine_times import mark_truncated
 from iotdb_cluster.coordinator.tables.writer import TableWriter, is_write_outdated
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.dialects.write_outcomes import most_severe
@@ -163,13 +164,10 @@ class RuleWriter:
         return current is not None and current.id == table.id and current.has_truncated_times
 
     async def _mark_truncated(self, table: Table, deadline: Deadline) -> None:
-        """Mark a table, so that all nodes also compare the rows whose times need no truncation with stored ones."""
         self._privileges.require_writable()
         async with self._creating:
             if not self._is_marked(table):
-                change = changes.MarkTruncatedTimes(table.database, table=table.name, if_exists=True)
-                await change_catalog(self._node, change, deadline)
-                await self._node.meta.settle(deadline)
+                await mark_truncated(self._node, table, deadline)
 
     async def _store(self, table: Table, converted: MessageRows, deadline: Deadline) -> None:
         """Write the rows and their attributes, and add the failures to `converted.errors`."""

@@ -236,7 +236,7 @@ class TableQueries:
             parameters=tuple(parameters),
             target_id=session.target_id,
         )
-        return PostgresReader(self._node, call.session, start_ms, session.waiting_tables), options
+        return PostgresReader(self._node, call.session, start_ms, session), options
 
     def _options(self, call: StatementCall, start_ms: int, **specific: Any) -> TableQueryOptions:
         from iotdb_cluster.table_sql.execute.options import TableQueryOptions

@@ -16,6 +16,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.fine_times import write_truncated
 from iotdb_cluster.coordinator.tables.writer import AutoCreate, TableWriter
 from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.dialects.write_outcomes import most_severe, outcome_of
@@ -23,11 +24,18 @@ from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, run_by_cos
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import Table, TableColumn
-from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.errors import colliding_rows, semantic_error
 from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.statements import Cell, CellKind, TableInsertStatement
 from iotdb_cluster.tables.writes.assignments import assigned_values
-from iotdb_cluster.tables.writes.inserts import MergedRowCounter, cell_of, inserted_columns, literal_rows, rows_of
+from iotdb_cluster.tables.writes.inserts import (
+    MergedRowCounter,
+    cell_of,
+    check_computed_size,
+    inserted_columns,
+    literal_rows,
+    rows_of,
+)
 
 EXPRESSIONS_PER_QUERY = 100
 
@@ -57,9 +65,14 @@ class TableInserts:
         arguments = table, columns, statement.rows, await self._evaluate(call, statement.expressions), context
         cost = len(call.text) / INLINE_STATEMENT_CHARS_MAX
         rows, invalid = await run_by_cost(node.world.workers, cost, literal_rows, *arguments)
-        _raise_failure(
-            await self._writer.write(call.session, rows, AutoCreate.NOTHING, self._node.write_deadline()), invalid
-        )
+        if rows.remainders is None or not len(rows.times):
+            _raise_failure(
+                await self._writer.write(call.session, rows, AutoCreate.NOTHING, node.write_deadline()), invalid
+            )
+        else:
+            collisions, error = await write_truncated(node, self._writer, call.session, table, rows, rows.remainders)
+            if error := most_severe([error, invalid, colliding_rows(collisions) if collisions else None]):
+                raise error
         if len(rows.times) == 1:
             return {"written": 1, "merged": 0}
         counter = MergedRowCounter(table)
@@ -69,6 +82,7 @@ class TableInserts:
     async def _evaluate(self, call: StatementCall, expressions: Sequence[str]) -> dict[Cell, Cell]:
         """Return the literal that each expression evaluates to."""
         values: dict[Cell, Cell] = {}
+        size = 0
         for start in range(0, len(expressions), EXPRESSIONS_PER_QUERY):
             batch = expressions[start : start + EXPRESSIONS_PER_QUERY]
             query = "SELECT " + ", ".join(f"({text})" for text in batch)
@@ -81,6 +95,8 @@ class TableInserts:
                 batch, result.header.type_names or (), row.columns if row else (), strict=True
             ):
                 values[CellKind.EXPRESSION, text] = cell_of(column.tolist()[0], ClientType[kind])
+                size += column.nbytes
+            check_computed_size(size)
         return values
 
     async def _insert_select(

@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 import numpy as np
 import pyarrow as pa
 
-from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.postgres.inserts import ConflictUpdate, TargetName, TextValue
 from iotdb_cluster.common.postgres.quoting import quote_name
@@ -18,9 +18,11 @@ from iotdb_cluster.table_sql.postgres.assignments import (
     InputSettings,
     StoredValue,
     check_assignable,
+    is_assignable,
+    stored_time,
     stored_value,
 )
-from iotdb_cluster.table_sql.postgres.column_input import InvalidRow, assigned_column, refuse_rows
+from iotdb_cluster.table_sql.postgres.column_input import InvalidRow, assigned_column, assigned_times, refuse_rows
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error, sqlstate_of, unknown_column
 from iotdb_cluster.tables.spellings import stored_name
@@ -101,35 +103,49 @@ class WriteTarget:
             except CallerError as error:
                 raise semantic_error(f'column "{column.name}": {error.message}', sqlstate_of(error)) from None
 
+    @staticmethod
+    def can_cast(source: str, cast: str) -> bool:
+        """Return whether `from_values` can apply a cast to a value of this type. Any other cast needs a query."""
+        return source in TEXT_TYPES or is_assignable(source, cast)
+
     def from_arrays(self, arrays: Sequence[pa.Array], sources: Sequence[str], first_row: int) -> TableBatch:
         """Convert an array for each column. `first_row` is the number by which errors refer to the first row."""
         values = {}
         for column, array, source in zip(self.columns, arrays, sources, strict=True):
             interruption_point()
             try:
-                values[column] = assigned_column(array, source, column.type, self._settings)
+                if column is self.table.time:
+                    values[column], remainders = assigned_times(array, source, self._settings)
+                else:
+                    values[column] = assigned_column(array, source, column.type, self._settings)
                 self._check(column, values[column])
             except InvalidRow as invalid:
                 raise _located(invalid.error, first_row + invalid.row, column) from None
-        return self._batch(values)
+        return self._batch(values, remainders)
 
-    def from_values(self, rows: Sequence[Sequence[TextValue | ComputedValue]]) -> TableBatch:
-        """Convert the rows of a VALUES list."""
+    def from_values(self, rows: Sequence[Sequence[TextValue | ComputedValue]], first_row: int) -> TableBatch:
+        """Convert rows of a VALUES list. `first_row` is the number by which errors refer to the first of them."""
+        remainders = []
         values = {}
         for column, cells in zip(self.columns, zip(*rows, strict=True), strict=True):
             stored: list[StoredValue | None] = []
             try:
                 for cell in cells:
                     interruption_point()
-                    stored.append(self._stored(cell, column))
+                    if column is self.table.time:
+                        time, remainder = self._stored_time(cell)
+                        stored.append(time)
+                        remainders.append(remainder)
+                    else:
+                        stored.append(self._stored(cell, column))
                 values[column] = Column.of(column.type.stored_type, stored)
                 self._check(column, values[column])
             except InvalidRow as invalid:
                 row = len(stored) if len(stored) < len(cells) else invalid.row
-                raise _located(invalid.error, row + 1, column) from None
+                raise _located(invalid.error, first_row + row, column) from None
             except CallerError as error:
-                raise _located(error, len(stored) + 1, column) from None
-        return self._batch(values)
+                raise _located(error, first_row + len(stored), column) from None
+        return self._batch(values, np.array(remainders, np.int64))
 
     def _stored(self, cell: TextValue | ComputedValue, column: TableColumn) -> StoredValue | None:
         if isinstance(cell, TextValue):
@@ -137,6 +153,13 @@ class WriteTarget:
             return None if text is None else stored_value(text, source, cast, column.type, self._settings)
         value: StoredValue | None = assigned_column(*cell, column.type, self._settings).tolist()[0]
         return value
+
+    def _stored_time(self, cell: TextValue | ComputedValue) -> tuple[int | None, int]:
+        if isinstance(cell, TextValue):
+            text, source, cast = cell
+            return (None, 0) if text is None else stored_time(text, source, cast, self._settings)
+        times, remainders = assigned_times(*cell, self._settings)
+        return times.tolist()[0], int(remainders[0])
 
     def _check(self, column: TableColumn, values: Column) -> None:
         if column is self.table.time:
@@ -151,9 +174,9 @@ class WriteTarget:
             advice = f"write SET {name} = coalesce(excluded.{name}, {quote_name(self.table.name)}.{name})"
             refuse_rows(~values.valid, lambda _: semantic_error(f"a null does not replace a stored value: {advice}"))
 
-    def _batch(self, values: dict[TableColumn, Column]) -> TableBatch:
+    def _batch(self, values: dict[TableColumn, Column], remainders: Int64Array) -> TableBatch:
         times = np.asarray(values.pop(self.table.time).values)
-        return TableBatch(self.table, times, values)
+        return TableBatch(self.table, times, values, remainders if remainders.any() else None)
 
 
 def expired_row(table: Table) -> CallerError:

@@ -16,6 +16,7 @@ from iotdb_cluster.coordinator.table_queries.postgres_targets import WriteTarget
 from iotdb_cluster.coordinator.table_queries.reader import postgres_scope
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import current_definition
+from iotdb_cluster.coordinator.tables.fine_times import write_truncated
 from iotdb_cluster.coordinator.tables.writer import TableWriter
 from iotdb_cluster.coordinator.write.ttl import oldest_accepted
 from iotdb_cluster.dialects.write_outcomes import most_severe
@@ -77,11 +78,11 @@ class PostgresWriter:
         """Raise CallerError if the node is in read-only mode."""
         self._privileges.require_writable()
 
-    async def compact(self, batches: Sequence[TableBatch]) -> list[TableBatch]:
+    async def compact(self, batches: Sequence[TableBatch], bytes_max: int = WRITE_BYTES) -> list[TableBatch]:
         """Return the same rows in fewer batches."""
         cost = sum(batch.size for batch in batches) / INLINE_BYTES
         return await run_by_cost(
-            self._node.world.workers, cost, lambda: list(map(join_batches, group_batches(batches, WRITE_BYTES)))
+            self._node.world.workers, cost, lambda: list(map(join_batches, group_batches(batches, bytes_max)))
         )
 
     async def check(self, session: Session, batches: Sequence[TableBatch]) -> int:
@@ -111,12 +112,26 @@ class PostgresWriter:
         cost = sum(batch.size for batch in batches) / INLINE_BYTES
         return await run_by_cost(self._node.world.workers, cost, count_merged)
 
-    async def write(self, session: Session, batch: TableBatch) -> None:
-        """Store all rows of a batch, or raise CallerError, after which any of them may be stored."""
+    async def write(self, session: Session, batches: Sequence[TableBatch]) -> int:
+        """Store all rows except those whose truncated times collide, and return the number of those.
+
+        Raises CallerError, after which any of the rows may be stored.
+        """
+        truncated = {batch.table.id for batch in batches if batch.remainders is not None}
+        return sum([await self._write(session, batch, is_compared=batch.table.id in truncated) for batch in batches])
+
+    async def _write(self, session: Session, batch: TableBatch, *, is_compared: bool) -> int:
         await self._writer.widenings.catch_up()
         table = current_definition(self._node, batch.table)
         cost = 0 if table is batch.table else batch.size / INLINE_BYTES
         rows = await run_by_cost(self._node.world.workers, cost, batch.rows_for, table)
-        failures = await self._writer.write_to(session, table, rows, self._node.write_deadline())
-        if (error := most_severe(failure.error for failure in failures)) is not None:
+        collisions = 0
+        if is_compared:
+            remainders = batch.all_remainders()
+            collisions, error = await write_truncated(self._node, self._writer, session, table, rows, remainders)
+        else:
+            failures = await self._writer.write_to(session, table, rows, self._node.write_deadline())
+            error = most_severe(failure.error for failure in failures)
+        if error is not None:
             raise expired_row(table) if error.code is Status.OUT_OF_TTL else error
+        return collisions

@@ -10,6 +10,7 @@ import pyarrow as pa
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.postgres.queries import PostgresSession
 from iotdb_cluster.coordinator.table_queries.system_tables import SystemTables
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.query.requests import FindPartitions, ReadCounters, Steps
@@ -108,13 +109,18 @@ class ClusterTableReader:
 class PostgresReader(ClusterTableReader):
     """The reader of a PostgreSQL session. It refuses the `waiting_tables`, whose uncommitted rows it would omit."""
 
-    def __init__(self, node: NodeContext, session: Session, now_ms: int, waiting_tables: frozenset[int]) -> None:
+    def __init__(self, node: NodeContext, session: Session, now_ms: int, state: PostgresSession) -> None:
         super().__init__(node, session, now_ms)
-        self._waiting_tables = waiting_tables
+        self._waiting_tables = state.waiting_tables
+        self._is_preparing = state.is_preparing
 
     def table(self, database: str | None, name: str) -> Table:
         """Return a table. `database` is the name of its schema, if the query has one. `name` may have capitals."""
         scope = postgres_scope(self._access, self._database, database, name)
+        if self._is_preparing:  # before a COPY, drivers prepare a SELECT to learn the types, and never run it
+            stored = self._node.meta.state.tables.get(*scope)
+            if stored is not None and stored.is_base_table and self._access.sees(stored):
+                return stored
         table = self._access.readable_table(scope)
         if table.id in self._waiting_tables:
             text = f"cannot read {table.name}, because rows of this transaction wait to be written to it: COMMIT first"

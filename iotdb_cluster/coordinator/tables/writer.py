@@ -102,6 +102,10 @@ class TableWriter:
             raise unknown_column(plan.missing[0].name)
         return await self._write_by_id(plan, rows, granted, deadline) if len(rows.times) else []
 
+    def require_writable(self) -> None:
+        """Raise CallerError if the node is in read-only mode."""
+        self._privileges.require_writable()
+
     async def _write_by_id(
         self, plan: WritePlan, rows: TableRows, granted: GrantedDevices, deadline: Deadline
     ) -> list[WriteFailure]:

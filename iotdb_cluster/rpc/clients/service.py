@@ -551,9 +551,8 @@ class ClientService:
                 return status_reply(wire, message, response)
         except CallerError as error:
             self.record_failure(connection.first_session(), message.name, error)
-            self.rejected_writes.add_statement(
-                getattr(request, "statement", None) or "", connection.first_session(), error
-            )
+            statements = getattr(request, "statements", None) or [getattr(request, "statement", None) or ""]
+            self.rejected_writes.add_statements(statements, connection.first_session(), error)
             return _failure_reply(wire, message, method, request, status_of(error, connection.dialect(request)))
         except Exception as error:
             self.call_stats.of(message.name).record_failure(Status.INTERNAL_SERVER_ERROR)
@@ -609,8 +608,6 @@ class ClientService:
         self.call_stats.of(method).record_failure(error.code)
         if method.startswith("insert"):
             self.rejected_writes.add("Session API", session, error)
-        elif method == "executeBatchStatement":
-            self.rejected_writes.add("SQL", session, error)
         if session is not None:
             self._on_failure(session, method, error)
 

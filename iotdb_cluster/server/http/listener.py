@@ -54,6 +54,7 @@ from iotdb_cluster.server.http.transfers import DEFAULT_UPLOAD, TransferBudget, 
 from iotdb_cluster.server.local_zone import machine_zone
 from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.port_threads import STOP_S_MAX, NodeLoop, PortThread
+from iotdb_cluster.tables.errors import RejectedLines
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -119,6 +120,7 @@ class _Site:
         router = self.application.router
         readiness = ReadinessProbe(lambda: node_loop.run(node.unready_reason()), node.patience_ms)
         router.add_get("/ready", readiness.respond)
+        router.add_get("/live", _serve_liveness)
         add_influx_api(router, self)
         if is_influx:
             add_influx_probes(router, self)
@@ -238,7 +240,7 @@ class _Site:
     def count_rejection(self, interface: WriteInterface, request: web.Request, error: CallerError) -> None:
         """Record a failed write request, if the node is serving."""
         if (clients := self._node.clients) is not None:
-            clients.rejected_writes.add(interface, request.remote, error)
+            clients.rejected_writes.add(interface, request.remote, error, is_itemized=isinstance(error, RejectedLines))
 
     def _handler(self, path: str, call: RestCall | QueryCall) -> Handler:
         if isinstance(call, QueryCall):
@@ -343,6 +345,11 @@ def _has_dns_host(request: web.Request) -> bool:
     """
     _, dot, top = request.host.partition(":")[0].rpartition(".")
     return bool(dot) and not (top.isdigit() or top == "localhost")
+
+
+async def _serve_liveness(_: web.Request) -> web.Response:
+    """Succeed even while the node starts or waits for a quorum, because a restart would only delay it."""
+    return web.json_response({"live": True})
 
 
 def _json_response(body: bytes, status: int = 200) -> web.Response:

@@ -268,8 +268,6 @@ class MqttConnection(asyncio.Protocol):
         except ProtocolError as error:
             logger.warning("MQTT client %r at %s was disconnected: %s", client.id, self._address, error)
             self._closing_reason = error.reason
-            if error.reason is Reason.PACKET_TOO_LARGE:
-                self._server.ingest.record_oversized(client.session, client.id, str(error))
         finally:
             self._server.sessions.detach(client.state, persists=client.expiry_s > 0 and not client.session.has_ended)
             if is_persistent:
@@ -305,13 +303,16 @@ class MqttConnection(asyncio.Protocol):
             while not packets.has_packet(self._buffer, self._body_bytes_max):
                 if self._buffer:
                     is_partial = True
+                    oversized = packets.take_oversized(
+                        self._buffer, self._body_bytes_max, may_publish=self._is_accepted
+                    )
+                    if oversized is not None:
+                        return await self._skip_payload(oversized, timeout_s or CLIENT_STALL_MS_MAX / 1000)
                     self._server.buffers.update(self, len(self._buffer), self._address)
                     if deadline_s == math.inf:
                         deadline_s = self._loop.time() + CLIENT_STALL_MS_MAX / 1000
                 if not self._reading:
                     return None
-                if self._loop.time() >= deadline_s:
-                    raise ProtocolError(Reason.KEEP_ALIVE_TIMEOUT, "no complete packet arrived in time")
                 if self._buffer and self._server.buffers.must_pause(self, len(self._buffer), self._wake):
                     self._pause()
                 elif self._is_paused and not self._transport.is_closing():
@@ -319,9 +320,7 @@ class MqttConnection(asyncio.Protocol):
                     has_resumed = True
                 elif not has_resumed:
                     self._pings.busy_since_s = None
-                self._wake_by(deadline_s)
-                self._waiter = self._loop.create_future()
-                await self._waiter
+                await self._next_event(deadline_s)
         finally:
             self._waiter = None
             if is_partial:
@@ -330,12 +329,36 @@ class MqttConnection(asyncio.Protocol):
         self._add_backlog(len(self._buffer))
         return packets.take_packet(self._buffer, self._body_bytes_max)
 
-    def _wake_by(self, deadline_s: float) -> None:
-        """Wake the task at the deadline or earlier. An earlier timer is kept, so most packets need no new one."""
+    async def _skip_payload(self, packet: Packet, silence_s_max: float) -> Packet | None:
+        """Drop the rest of an oversized packet as it arrives. Return the packet, or None if the connection ends."""
+        self._server.buffers.update(self, len(packet.body), self._address)
+        self._server.buffers.end_upload(self)
+        missing = packet.skipped_bytes
+        deadline_s = self._loop.time() + silence_s_max
+        while len(self._buffer) < missing:
+            if self._buffer:  # on a slow link, the whole packet takes longer than the keep-alive interval
+                deadline_s = self._loop.time() + silence_s_max
+            missing -= len(self._buffer)
+            self._buffer.clear()
+            if not self._reading:
+                return None
+            if self._is_paused and not self._transport.is_closing():
+                self._resume()
+            await self._next_event(deadline_s)
+        del self._buffer[:missing]
+        self._add_backlog(len(self._buffer))
+        return packet
+
+    def _next_event(self, deadline_s: float) -> Awaitable[None]:
+        """Wait for input, at most until the deadline. An earlier timer is kept, so most packets need no new one."""
+        if self._loop.time() >= deadline_s:
+            raise ProtocolError(Reason.KEEP_ALIVE_TIMEOUT, "no complete packet arrived in time")
         if deadline_s < self._timer_s:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer, self._timer_s = self._loop.call_at(deadline_s, self._on_timer), deadline_s
+        self._waiter = self._loop.create_future()
+        return self._waiter
 
     def _on_timer(self) -> None:
         self._timer, self._timer_s = None, math.inf
@@ -359,7 +382,7 @@ class MqttConnection(asyncio.Protocol):
                     await self._store(client, messages)
                     return False
                 if packet.kind == PacketType.PUBLISH:
-                    message = self._read_message(packet)
+                    message = packets.read_publish(packet, self._version, self._server.message_bytes_max)
                     if message.qos == 2:
                         # A copy is recognized only after the original's write.
                         if message.packet_id in open_ids and not await self._store_now(client, messages, open_ids):
@@ -395,12 +418,6 @@ class MqttConnection(asyncio.Protocol):
                     Reason.PROTOCOL_ERROR, "DISCONNECT sets a session expiry interval, but CONNECT did not"
                 )
             client.expiry_s = min(expiry_s, packets.SESSION_EXPIRY_S_MAX)
-
-    def _read_message(self, packet: Packet) -> Publish:
-        message = packets.read_publish(packet, self._version)
-        if len(message.payload) > self._server.message_bytes_max:
-            raise packets.too_large(len(message.payload))
-        return message
 
     def _respond(self, packet: Packet) -> None:
         if packet.kind == PacketType.PINGREQ:

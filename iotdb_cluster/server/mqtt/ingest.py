@@ -152,9 +152,15 @@ class Ingest:
         clients = self._node.clients
         by_rule: dict[int, RuleMessage] = {}
         others: dict[int, Publish] = {}
+        errors: Errors = [None] * len(messages)
         for index, message in enumerate(messages):
-            if clients is not None and (rule := clients.handler.mqtt_rule(message.topic)) is not None:
-                by_rule[index] = RuleMessage(rule, message.topic, message.payload)
+            rule = None if clients is None else clients.handler.mqtt_rule(message.topic)
+            ruled = None if rule is None else RuleMessage(rule, message.topic, message.payload)
+            if message.defect:
+                errors[index] = CallerError(Status.ILLEGAL_PARAMETER, message.defect)
+                self._record(session, client_id, message, ruled, errors[index])
+            elif ruled is not None:
+                by_rule[index] = ruled
             elif not (message.topic.startswith(BRIDGE_STATE_PREFIX) and message.payload in (b"0", b"1")):
                 others[index] = message
         results: Errors = []
@@ -165,19 +171,12 @@ class Ingest:
                 results += await self._on_node(_write_by_rules(clients, session, list(by_rule.values())))
             if others:
                 results += await self._store_by_format(session, list(others.values()))
-        errors: Errors = [None] * len(messages)
         for index, error in zip((*by_rule, *others), results, strict=True):
             # Keeping one device's message until a GRANT would stop all other devices behind a bridge.
             blocks_others = is_bridge and isinstance(error, CreationDenied)
             errors[index] = CallerError(error.code, error.message) if error and blocks_others else error
             self._record(session, client_id, messages[index], by_rule.get(index), errors[index])
         return errors
-
-    def record_oversized(self, session: Session, client_id: str, reason: str) -> None:
-        """Report a message that closed its connection before its topic was read."""
-        if (clients := self._node.clients) is not None:
-            error = CallerError(Status.ILLEGAL_PARAMETER, f"{reason} (client {client_id!r})")
-            clients.published.add_dropped(UNKNOWN_TOPIC, b"", None, _sender(session), error)
 
     def record_unread(self, session: Session, client_id: str, count: int) -> None:
         """Report QoS 0 messages that had arrived when their connection ended, and that were not decoded."""
@@ -257,7 +256,7 @@ class Ingest:
         if clients is not None:
             clients.published.outcomes[outcome] += 1
             if error is not None:
-                clients.rejected_writes.add("MQTT", session, error)
+                clients.rejected_writes.add("MQTT", session, error, is_final=outcome.is_final, is_itemized=True)
                 if outcome.is_final or not message.qos:
                     rule = None if ruled is None else ruled.rule
                     clients.published.add_dropped(message.topic, message.payload, rule, _sender(session), error)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from enum import Enum, IntEnum
 
@@ -53,8 +54,6 @@ class Reason(IntEnum):
     BAD_AUTHENTICATION_METHOD = 0x8C
     KEEP_ALIVE_TIMEOUT = 0x8D
     SESSION_TAKEN_OVER = 0x8E
-    INVALID_TOPIC = 0x90
-    INVALID_TOPIC_ALIAS = 0x94
     PACKET_TOO_LARGE = 0x95
     INVALID_PAYLOAD = 0x99
 
@@ -122,11 +121,12 @@ def _malformed(message: str) -> ProtocolError:
 
 
 class Packet(msgspec.Struct, frozen=True, gc=False):
-    """A packet whose body is not decoded yet."""
+    """A packet whose body is not decoded yet. `skipped_bytes` were dropped from the end of an oversized one."""
 
     kind: int
     flags: int
     body: bytes
+    skipped_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +147,7 @@ class Connect:
 
 
 class Publish(msgspec.Struct, frozen=True, gc=False):
-    """A decoded PUBLISH packet. `packet_id` is 0 for QoS 0."""
+    """A decoded PUBLISH packet. `packet_id` is 0 for QoS 0. A message with a `defect` has no payload."""
 
     qos: int
     packet_id: int
@@ -155,6 +155,7 @@ class Publish(msgspec.Struct, frozen=True, gc=False):
     payload: bytes
     is_retained: bool = False
     is_resent: bool = False
+    defect: str = ""  # why the message can never be stored
 
 
 class _Reader:
@@ -190,13 +191,7 @@ class _Reader:
         return self.take(self.number(2))
 
     def string(self) -> str:
-        try:
-            text = self.binary().decode()
-        except UnicodeDecodeError:
-            raise _malformed("a string is not valid UTF-8") from None
-        if "\0" in text:
-            raise _malformed("a string contains U+0000")
-        return text
+        return _decode_string(self.binary())
 
     def properties(self, version: Version) -> dict[int, int]:
         """Read a property list, which only MQTT 5 has. Values other than numbers are returned as 0."""
@@ -230,6 +225,16 @@ class _Reader:
         return 0
 
 
+def _decode_string(data: bytes) -> str:
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        raise _malformed("a topic or another string is not valid UTF-8") from None
+    if "\0" in text:
+        raise _malformed("a topic or another string contains U+0000")
+    return text
+
+
 def _read_length(data: bytes | bytearray, offset: int) -> tuple[int, int] | None:
     """Return a variable byte integer and the offset after it, or None if it is incomplete."""
     value = 0
@@ -243,14 +248,30 @@ def _read_length(data: bytes | bytearray, offset: int) -> tuple[int, int] | None
 
 
 def _body_span(buffer: bytearray, body_bytes_max: int) -> tuple[int, int] | None:
-    """Return the start and end of the first packet's body, or None if the packet is incomplete."""
+    """Return the start and end of the first packet's body, or None if the packet is incomplete or oversized."""
     length = _read_length(buffer, 1)
     if length is None:
         return None
     size, start = length
-    if size > body_bytes_max:
-        raise too_large(size)
-    return (start, start + size) if len(buffer) >= start + size else None
+    return (start, start + size) if size <= body_bytes_max and len(buffer) >= start + size else None
+
+
+def take_oversized(buffer: bytearray, body_bytes_max: int, *, may_publish: bool) -> Packet | None:
+    """Remove the topic and identifier of an oversized PUBLISH from the buffer, and return them once they are complete.
+
+    The caller must drop the packet's `skipped_bytes`. Raises ProtocolError for any other oversized packet.
+    """
+    size, start = _read_length(buffer, 1) or (0, 0)
+    if size <= body_bytes_max:
+        return None
+    if not may_publish or buffer[0] >> 4 != PacketType.PUBLISH:
+        raise ProtocolError(Reason.PACKET_TOO_LARGE, f"a packet of {size} bytes exceeds mqtt_max_message_size")
+    kept = 2 + int.from_bytes(buffer[start : start + 2]) + 2
+    if len(buffer) < start + kept:
+        return None
+    packet = Packet(PacketType.PUBLISH, buffer[0] & 0x0F, bytes(buffer[start : start + kept]), size - kept)
+    del buffer[: start + kept]
+    return packet
 
 
 def has_packet(buffer: bytearray, body_bytes_max: int) -> bool:
@@ -258,7 +279,7 @@ def has_packet(buffer: bytearray, body_bytes_max: int) -> bool:
 
 
 def take_packet(buffer: bytearray, body_bytes_max: int) -> Packet | None:
-    """Remove the first packet from the buffer and return it, or None if it is incomplete."""
+    """Remove the first packet from the buffer and return it, or None if it is incomplete or oversized."""
     if not buffer or (span := _body_span(buffer, body_bytes_max)) is None:
         return None
     start, end = span
@@ -286,11 +307,6 @@ def count_unrepeatable(buffer: bytearray) -> int:
     """Return the number of QoS 0 messages in the buffer."""
     first_bytes, _ = peek_packets(buffer, 0, len(buffer))
     return first_bytes.count(PacketType.PUBLISH << 4) + first_bytes.count(PacketType.PUBLISH << 4 | _RETAIN)
-
-
-def too_large(size: int) -> ProtocolError:
-    """Return the error for a message of `size` bytes that exceeds the limit."""
-    return ProtocolError(Reason.PACKET_TOO_LARGE, f"a message of {size} bytes exceeds mqtt_max_message_size")
 
 
 def check_header(packet: Packet, version: Version) -> None:
@@ -350,18 +366,31 @@ def read_connect(packet: Packet, version: Version) -> Connect:
     return Connect(client_id, user, password.decode(errors="replace"), keep_alive_s, not clean, expiry_s, is_bridge)
 
 
-def read_publish(packet: Packet, version: Version) -> Publish:
-    """Decode PUBLISH."""
+def read_publish(packet: Packet, version: Version, payload_bytes_max: float = math.inf) -> Publish:
+    """Decode PUBLISH. Raises ProtocolError only if the packet cannot be acknowledged.
+
+    The specifications also close the connection for other defects, but the client would then resend the message
+    forever, and never get to its later ones.
+    """
     qos = packet.flags >> 1 & 3
     if qos == 3 or (not qos and packet.flags & _DUPLICATE and version is not Version.V3_1):
         raise _malformed(f"PUBLISH has the invalid flags {packet.flags}")
     reader = _Reader(packet.body)
-    topic, packet_id = reader.string(), reader.packet_id() if qos else 0
-    if _TOPIC_ALIAS in reader.properties(version):
-        raise ProtocolError(Reason.INVALID_TOPIC_ALIAS, "topic aliases are not supported")
-    if not topic or "#" in topic or "+" in topic:
-        raise ProtocolError(Reason.INVALID_TOPIC, "the topic of a message must not be empty or contain # or +")
-    return Publish(qos, packet_id, topic, reader.rest(), packet.flags & _RETAIN != 0, packet.flags & _DUPLICATE != 0)
+    name = reader.binary()
+    packet_id = reader.packet_id() if qos else 0
+    try:
+        topic = _decode_string(name)
+        if not packet.skipped_bytes and _TOPIC_ALIAS in reader.properties(version):
+            raise _malformed("topic aliases are not supported")
+        if not topic or "#" in topic or "+" in topic:
+            raise _malformed("the topic of a message must not be empty or contain # or +")
+        payload = reader.rest()
+        if (size := len(payload) + packet.skipped_bytes) > payload_bytes_max:
+            raise _malformed(f"a message of {size} bytes exceeds mqtt_max_message_size: split it, or raise that key")
+    except ProtocolError as error:
+        topic = name.decode(errors="replace")
+        return Publish(qos, packet_id, topic, b"", is_resent=packet.flags & _DUPLICATE != 0, defect=str(error))
+    return Publish(qos, packet_id, topic, payload, packet.flags & _RETAIN != 0, packet.flags & _DUPLICATE != 0)
 
 
 def read_disconnect(packet: Packet, version: Version) -> int | None:

@@ -80,10 +80,14 @@ InsertCell: TypeAlias = TextValue | ParameterCell | ExpressionCell
 
 
 class InsertRows(SessionCommand, frozen=True):
-    """INSERT, with the rows of VALUES or with a query."""
+    """INSERT, with the rows of VALUES or with a query.
+
+    `selected_parameters` are the numbers of the parameters that the query returns as they are, by column index.
+    """
 
     target: TargetName
     source: list[list[InsertCell]] | RunQuery
+    selected_parameters: dict[int, int]
 
 
 class RefusedWrite(SessionCommand, frozen=True):

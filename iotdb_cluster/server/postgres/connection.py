@@ -28,7 +28,7 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.server.local_zone import machine_zone
 from iotdb_cluster.server.postgres import messages
 from iotdb_cluster.server.postgres.channel import ClientChannel
-from iotdb_cluster.server.postgres.errors import FatalError, SqlState
+from iotdb_cluster.server.postgres.errors import FatalError, SqlState, retryable_timeouts
 from iotdb_cluster.server.postgres.interrupts import Interrupts
 from iotdb_cluster.server.postgres.protocol import QueryProtocol
 from iotdb_cluster.server.postgres.queries import PipelinedIndexes, SessionQueries
@@ -96,10 +96,11 @@ class PostgresConnection:
                 self._channel.evict()
                 return
             # A disconnect does not interrupt a login: the delay after a wrong password must not be avoidable.
-            async with self._interrupts.step(POSTGRES_LOGIN_MS_MAX, SqlState.LOGIN_REFUSED, "the login has timed out"):
+            async with self._interrupts.step(POSTGRES_LOGIN_MS_MAX, SqlState.CANNOT_CONNECT, "the login has timed out"):
                 if (options := await self._negotiate()) is None:
                     return
-                session, settings = await self._log_in(options)
+                with retryable_timeouts():
+                    session, settings = await self._log_in(options)
             await self._serve_session(session, settings)
         except CallerError as error:
             logger.debug("closing the PostgreSQL connection of %s: %s", self._channel.address, error.message)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import StrEnum
 
 from iotdb_cluster.common.errors import READ_ONLY_MESSAGE, CallerError, OverBudget, Status
 from iotdb_cluster.coordinator.read.active_query import QueryKilled
-from iotdb_cluster.dialects.write_outcomes import WriteOutcome, exceeds_limit, outcome_of
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, exceeds_limit, is_transient, outcome_of
 from iotdb_cluster.tables.errors import sqlstate_of
 
 
@@ -33,7 +35,6 @@ class SqlState(StrEnum):
     UNKNOWN_CURSOR = "34000"
     UNKNOWN_SAVEPOINT = "3B001"
     UNKNOWN_DATABASE = "3D000"
-    COMPLETION_UNKNOWN = "40003"
     NO_PRIVILEGE = "42501"
     SYNTAX_ERROR = "42601"
     UNKNOWN_OBJECT = "42704"
@@ -49,7 +50,7 @@ class SqlState(StrEnum):
     FIXED_SETTING = "55P02"
     CANCELED = "57014"
     SHUTDOWN = "57P01"
-    CANNOT_CONNECT = "57P03"
+    CANNOT_CONNECT = "57P03"  # also for an unavailable cluster: collectors drop their rows after 40003 or 58000
     IDLE_SESSION_TIMEOUT = "57P05"
     SYSTEM_ERROR = "58000"
     INTERNAL_ERROR = "XX000"
@@ -66,6 +67,7 @@ _STATES = {
     Status.INTERNAL_SERVER_ERROR: SqlState.INTERNAL_ERROR,
 }
 _STATUSES = {state: status for status, state in _STATES.items()}
+_FINAL_CLASSES = ("08", "0A", "21", "22", "23", "3D", "42", "54")
 
 
 class PostgresError(CallerError):
@@ -81,6 +83,13 @@ class FatalError(PostgresError):
     """An error that ends the connection."""
 
 
+class CopyAbandoned(PostgresError):
+    """The client has ended a COPY with an error, as drivers do for a value that they cannot convert."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(SqlState.CANCELED, f"COPY from stdin failed: {reason}")
+
+
 def not_supported(construct: str) -> PostgresError:
     return PostgresError(SqlState.NOT_SUPPORTED, f"{construct} is not supported; see docs/postgres.md")
 
@@ -93,10 +102,26 @@ def write_error(error: CallerError) -> CallerError:
         return PostgresError(SqlState.LIMIT_EXCEEDED, error.message)
     outcome = outcome_of(error)
     if outcome is WriteOutcome.UNKNOWN:
-        return PostgresError(SqlState.COMPLETION_UNKNOWN, f"{error.message}; sending the rows again is safe")
+        return PostgresError(SqlState.CANNOT_CONNECT, f"{error.message}; sending the rows again is safe")
     if outcome is WriteOutcome.REJECTED and state_of(error) == SqlState.SYSTEM_ERROR:
         return PostgresError(SqlState.DATA_EXCEPTION, error.message)
     return error
+
+
+@contextmanager
+def retryable_timeouts() -> Iterator[None]:
+    """Report a timeout of the cluster as unavailability. Clients take 57014 for their own limit, and do not retry."""
+    try:
+        yield
+    except CallerError as error:
+        if error.code is not Status.TIME_OUT or isinstance(error, PostgresError):
+            raise
+        raise PostgresError(SqlState.CANNOT_CONNECT, error.message) from None
+
+
+def is_final(error: CallerError) -> bool:
+    """Return whether an error tells a writer not to send the same rows again."""
+    return isinstance(error, CopyAbandoned) or state_of(error).startswith(_FINAL_CLASSES)
 
 
 def state_of(error: CallerError) -> str:
@@ -107,4 +132,5 @@ def state_of(error: CallerError) -> str:
         return SqlState.CANCELED
     if isinstance(error, OverBudget):
         return SqlState.OUT_OF_MEMORY
-    return sqlstate_of(error) or _STATES.get(error.code, SqlState.SYSTEM_ERROR)
+    fallback = SqlState.CANNOT_CONNECT if is_transient(error) else SqlState.SYSTEM_ERROR
+    return sqlstate_of(error) or _STATES.get(error.code, fallback)

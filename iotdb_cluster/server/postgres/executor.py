@@ -62,7 +62,7 @@ class SessionExecutor:
         self.objects = SessionObjects(resources.objects)
         self.transaction = TransactionState(settings, resources.objects, PendingRows(resources.rows), self._now_ms)
         self.writes = SessionWrites(queries, settings, self.transaction.rows, interrupts, warn)
-        self._inserts = InsertStatements(queries, self.writes, self._open)
+        self._inserts = InsertStatements(queries, self.writes, resources.messages, self._open)
         self.is_batch = False  # true during a Query message with several statements, which form a block
 
     def close(self) -> None:
@@ -78,7 +78,7 @@ class SessionExecutor:
         rolled_back = self.transaction.end(commits=commits)
         self.objects.close_portals(lambda portal: not portal.is_held or portal.scope >= rolled_back)
 
-    def _environment(self) -> QueryEnvironment:
+    def _environment(self, *, is_preparing: bool = False) -> QueryEnvironment:
         login, settings = self._queries.activity, self._settings
         session = PostgresSession(
             login.database,
@@ -87,6 +87,7 @@ class SessionExecutor:
             settings.state.current,
             self.transaction.start_ms(),
             server_start_ms=self._queries.server_start_ms,
+            is_preparing=is_preparing,
         )
         return QueryEnvironment(session, settings.zone, settings.duration_ms("statement_timeout"))
 
@@ -102,7 +103,8 @@ class SessionExecutor:
         columns: Sequence[PostgresColumn] | None
         match command:
             case commands.RunQuery():
-                parameters, columns = await self._queries.describe(command, self._environment(), oids)
+                environment = self._environment(is_preparing=True)
+                parameters, columns = await self._queries.describe(command, environment, oids)
             case commands.DeclareCursor(query=query):
                 parameters, _ = await self._queries.describe(query, self._environment(), oids)
                 columns = None
@@ -223,7 +225,7 @@ class SessionExecutor:
                 self._settings.reset_all()
                 return "RESET"
             case commands.DiscardSession():
-                if transaction.is_block or self.is_batch or transaction.rows.size:
+                if transaction.is_block or self.is_batch or transaction.rows.needs_flush:
                     raise PostgresError(SqlState.ACTIVE_TRANSACTION, "DISCARD ALL cannot run in a transaction block")
                 objects.close_portals()
                 objects.close_named_statements()
@@ -360,7 +362,9 @@ class SessionExecutor:
         if not (command.is_held or self.is_batch):
             self.transaction.require_block("DECLARE CURSOR")
         oids = [parameter.oid for parameter in portal.parameters]
-        statement = await self.prepare(command.query, _kept_text(command.query.text, portal), oids)
+        parameters, columns = await self._queries.describe(command.query, self._environment(), oids)
+        text = _kept_text(command.query.text, portal)
+        statement = PreparedStatement(command.query, text, parameters, columns, self._now_ms())
         cursor = self.bind(statement, portal.parameters, [])
         cursor.is_held, cursor.is_binary_cursor = command.is_held, command.is_binary
         self.objects.add_portal(command.name, cursor)

@@ -32,6 +32,7 @@ _CAST_TYPES = {
 _CONSTANT_TOKENS_MAX = 12
 _CLAUSES = ("on conflict", "returning")
 _QUERY_CLAUSES = ("union", "intersect", "except", "order", "limit", "offset", "fetch")  # they make VALUES a query
+_ITEM_ENDS = (",", ")", "from", "where", "group", "having", *_QUERY_CLAUSES)
 _OVERWRITE = "write ON CONFLICT (time, tags) DO UPDATE SET column = excluded.column, or leave out the clause"
 
 
@@ -53,16 +54,48 @@ def parse_insert(tokens: TokenStream, parse_query: Callable[[TokenStream], comma
     start = tokens.position
     source: list[list[InsertCell]] | commands.RunQuery
     source = tokens.separated(lambda: _row(tokens)) if tokens.accept("values") else []
+    selected = {}
     if not source or tokens.peek().text in _QUERY_CLAUSES:
         tokens.position = start
-        source = parse_query(tokens.split_before(*_CLAUSES))
+        query = tokens.split_before(*_CLAUSES)
+        source = parse_query(query)
+        query.position = 0
+        selected = _selected_parameters(query)
     elif any(len(row) != len(source[0]) for row in source):
         raise PostgresError(SqlState.SYNTAX_ERROR, "VALUES lists must all be the same length")
     if tokens.accept("on conflict"):
         target = target._replace(conflict=_conflict(tokens, alias))
     if tokens.accept("returning"):
         raise not_supported("INSERT with RETURNING")
-    return commands.InsertRows(target, source)
+    return commands.InsertRows(target, source, selected)
+
+
+def _selected_parameters(query: TokenStream) -> dict[int, int]:
+    """Return the numbers of the parameters that are whole items of a SELECT list, by position.
+
+    Positions after a star count from the end, and are negative. An invalid query is left to the translator.
+    """
+    while query.peek().text == "(":
+        query.position += 1
+    if query.peek().text == "with":
+        query.source_until("select")
+    if not query.accept("select all", "select distinct", "select"):
+        return {}
+    items: list[TokenStream] = []
+    while (not items or query.accept(",")) and not query.at_end and query.peek().text not in _ITEM_ENDS:
+        interruption_point()
+        items.append(query.split_until(*_ITEM_ENDS))
+    stars = [index for index, item in enumerate(items) if item.values()[-1] == "*"] or [len(items)]
+    positions = (*range(stars[0]), *range(stars[-1] + 1 - len(items), 0))
+    return {index: number for index in positions if (number := _whole_parameter(items[index]))}
+
+
+def _whole_parameter(item: TokenStream) -> int:
+    """Return the number of the parameter that an item consists of, apart from an alias, or else 0."""
+    cell = _constant(item, _CONSTANT_TOKENS_MAX)
+    item.accept("as")
+    item.position += item.peek().kind in ("word", "quoted") and item.peek().text not in ("isnull", "notnull")
+    return cell.number if isinstance(cell, ParameterCell) and not cell.cast and item.at_end else 0
 
 
 def _row(tokens: TokenStream) -> list[InsertCell]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
+from iotdb_cluster.common.limits import COMPUTED_BYTES_MAX, MIB
 from iotdb_cluster.common.postgres.inserts import TextValue
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME, TYPES_BY_OID, PostgresType
@@ -17,18 +19,28 @@ from iotdb_cluster.server.postgres.commands import ExpressionCell, InsertCell, I
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
 from iotdb_cluster.server.postgres.portals import Portal, RowStream
 from iotdb_cluster.server.postgres.queries import QueryEnvironment, SessionQueries
+from iotdb_cluster.server.postgres.resources import SessionMemory
 from iotdb_cluster.server.postgres.writes import SessionWrites
 
 if TYPE_CHECKING:
-    from iotdb_cluster.coordinator.table_queries.postgres_writer import TableBatch, WriteTarget
+    from iotdb_cluster.coordinator.table_queries.postgres_writer import WriteTarget
 
 EXPRESSIONS_PER_QUERY = 100
 INLINE_CELLS, INLINE_CHARS = 200, 65_536  # longer VALUES lists are converted on a worker thread
 SELECTED_ROWS = 32_768  # per batch of INSERT ... SELECT
 CONVERSION_FACTOR = 3  # estimated memory for converting a batch, relative to its size
+SLICE_BYTES = MIB  # a VALUES list is converted in slices, because its rows can repeat a long parameter
+CELL_BYTES = 64  # estimated memory for converting a value, without its text
+ROW_BYTES_MAX = 16 * MIB
+REPEATED_BYTES_MAX = 128 * MIB  # of the parameters of a VALUES list, counted for each use
+_BELOW_MICROS = re.compile(r"\.[0-9]{7}")
+_TEXT = TYPES_BY_NAME["text"]
+_TIMESTAMP = TYPES_BY_NAME["timestamptz"]
 _UNKNOWN = TYPES_BY_NAME["unknown"]
 
 Rows = list[list[InsertCell]]
+Computed = tuple[pa.Array, str]  # an array of one value, and the name of its type
+ValueRows = list[list[TextValue | Computed]]
 
 
 class InsertStatements:
@@ -38,10 +50,12 @@ class InsertStatements:
         self,
         queries: SessionQueries,
         writes: SessionWrites,
+        memory: SessionMemory,
         open_query: Callable[[RunQuery, Portal, int], Awaitable[RowStream]],
     ) -> None:
         self._queries = queries
         self._writes = writes
+        self._memory = memory
         self._open_query = open_query
         self._workers = queries.clients.world.workers
 
@@ -54,7 +68,12 @@ class InsertStatements:
             parameters, columns = await self._queries.describe(source, environment, oids)
             target = await self._writes.target(command.target, len(columns), environment)
             target.check_types([column.type.name for column in columns])
-            return parameters
+            declared = {number for number, oid in enumerate(oids, 1) if oid not in (0, _UNKNOWN.oid)}
+            assigned = list(parameters)
+            for position, number in command.selected_parameters.items():
+                if number not in declared and assigned[number - 1] == _TEXT:
+                    assigned[number - 1] = target.types[position]
+            return assigned
         target = await self._writes.target(command.target, len(source[0]), environment)
         types, expressions = await run_by_cost(self._workers, _cost(source), _infer_types, source, target.types, oids)
         for query, numbers in _expression_queries([cell for cell in expressions if cell.numbers]):
@@ -77,29 +96,50 @@ class InsertStatements:
         target = await self._writes.target(command.target, len(source[0]), portal.environment)
         chars = len(portal.statement.text) + sum([len(value or "") for _, value in portal.parameters])
         cost = max(_cost(source), chars / INLINE_CHARS)
-        computed = await self._evaluate(await run_by_cost(self._workers, cost, _expressions, source), portal)
-        batch = await run_by_cost(self._workers, cost, _convert, target, source, portal.parameters, iter(computed))
-        await self._writes.add(batch, is_upsert=command.target.conflict is not None)
-        return len(source)
+        rows, expressions = await run_by_cost(self._workers, cost, _checked_rows, source, target, portal.parameters)
+        with self._memory.reserve(0) as reserve:
+            # All expressions come first, because a subquery must not see the rows of its own statement.
+            slices = _slices(rows, portal.parameters, iter(await self._evaluate(expressions, portal, reserve)))
+            count = 0
+            while count < len(rows):
+                values, size = await run_by_cost(self._workers, cost, slices.__next__)
+                with self._memory.reserve(CONVERSION_FACTOR * size):
+                    slice_cost = max(cost, size / INLINE_CHARS)
+                    batch = await run_by_cost(self._workers, slice_cost, target.from_values, values, count + 1)
+                await self._writes.add(batch, is_upsert=command.target.conflict is not None)
+                count += len(values)
+        return count
 
-    async def _evaluate(self, expressions: Sequence[ExpressionCell], portal: Portal) -> list[tuple[pa.Array, str]]:
-        """Return the value of each expression as an array, with the name of its type."""
-        values: list[tuple[pa.Array, str]] = []
+    async def _evaluate(
+        self, expressions: Sequence[ExpressionCell], portal: Portal, reserve: Callable[[int], None]
+    ) -> list[Computed]:
+        """Return the value of each expression. `reserve` is given the total size of the values as it grows."""
+        values: list[Computed] = []
+        size = 0
 
         async def collect(rows: RowStream, batch: pa.RecordBatch) -> None:
+            nonlocal size
+            size += batch.nbytes
+            if size > COMPUTED_BYTES_MAX:
+                reason = f"the expressions in VALUES return more than {COMPUTED_BYTES_MAX // MIB} MiB: send fewer rows"
+                raise PostgresError(SqlState.LIMIT_EXCEEDED, reason)
+            reserve(size + CELL_BYTES * len(values))
             values.extend(zip(batch.columns, (column.type.name for column in rows.columns), strict=True))
 
         for query, numbers in _expression_queries(expressions):
             parameters = [_parameter(portal.parameters, number) for number in numbers]
             rows = await self._open_query(query, replace(_writing_to(portal, 0), parameters=parameters), 2)
-            count = await rows.consume(2, partial(collect, rows))
-            rows.close()
+            try:
+                count = await rows.consume(2, partial(collect, rows))
+            finally:
+                rows.close()
             if count != 1:
                 raise not_supported("a set-returning function in VALUES")
         return values
 
     async def _insert_query(self, command: InsertRows, query: RunQuery, portal: Portal) -> int:
         environment = portal.environment
+        portal = _with_exact_times(command, query, portal)
         _, columns = await self._queries.describe(query, environment, [oid for oid, _ in portal.parameters])
         target = await self._writes.target(command.target, len(columns), environment)
         sources = [column.type.name for column in columns]
@@ -125,6 +165,20 @@ def _writing_to(portal: Portal, table_id: int) -> Portal:
     """Return a copy of a portal for a query whose result is stored in a table. An id of 0 names none."""
     session = portal.environment.session._replace(target_id=table_id)
     return replace(portal, environment=portal.environment._replace(session=session))
+
+
+def _with_exact_times(command: InsertRows, query: RunQuery, portal: Portal) -> Portal:
+    """Return a portal that passes a time with nanoseconds through the query as text, which is not rounded."""
+    parameters = list(portal.parameters)
+    for number in command.selected_parameters.values():
+        oid, text = _parameter(parameters, number)
+        if (
+            oid == _TIMESTAMP.oid
+            and _BELOW_MICROS.search(text or "")
+            and len(re.findall(rf"\${number}\b", query.text)) == 1
+        ):
+            parameters[number - 1] = BoundParameter(_TEXT.oid, text)
+    return replace(portal, parameters=parameters)
 
 
 def _cost(rows: Rows) -> float:
@@ -169,13 +223,54 @@ def _parameter(parameters: Sequence[BoundParameter], number: int) -> BoundParame
     return parameters[number - 1]
 
 
-def _convert(
-    target: WriteTarget, rows: Rows, parameters: Sequence[BoundParameter], computed: Iterator[tuple[pa.Array, str]]
-) -> TableBatch:
-    def value_of(cell: InsertCell) -> TextValue | tuple[pa.Array, str]:
+def _checked_rows(
+    rows: Rows, target: WriteTarget, parameters: Sequence[BoundParameter]
+) -> tuple[Rows, list[ExpressionCell]]:
+    """Return the rows with an expression for each cast that only a query can compute, and all their expressions.
+
+    Raises 54000 if the rows repeat their parameters beyond `REPEATED_BYTES_MAX`.
+    """
+    sizes = [len((text or "").encode()) for _, text in parameters]
+    total_bytes = 0
+
+    def checked(cell: ParameterCell) -> InsertCell:
+        nonlocal total_bytes
+        oid = _parameter(parameters, cell.number).oid
+        total_bytes += sizes[cell.number - 1]
+        if not cell.cast or target.can_cast(TYPES_BY_OID[oid].name, cell.cast):
+            return cell
+        return ExpressionCell(["", f"::{cell.cast}"], [cell.number])
+
+    rows = [[checked(cell) if isinstance(cell, ParameterCell) else cell for cell in row] for row in rows]
+    if total_bytes > REPEATED_BYTES_MAX:
+        reason = f"the values of the statement take more than {REPEATED_BYTES_MAX // MIB} MiB: send fewer, or use COPY"
+        raise PostgresError(SqlState.LIMIT_EXCEEDED, reason)
+    return rows, _expressions(rows)
+
+
+def _slices(
+    rows: Rows, parameters: Sequence[BoundParameter], computed: Iterator[Computed]
+) -> Iterator[tuple[ValueRows, int]]:
+    """Yield the values of consecutive rows, which still share their texts, and the size that they will have."""
+
+    def value_of(cell: InsertCell) -> TextValue | Computed:
         if isinstance(cell, ParameterCell):
             oid, text = _parameter(parameters, cell.number)
             return TextValue(text, TYPES_BY_OID[oid].name, cell.cast)
         return cell if isinstance(cell, TextValue) else next(computed)
 
-    return target.from_values([list(map(value_of, row)) for row in rows])
+    values: ValueRows = []
+    size = 0
+    for number, row in enumerate(rows, 1):
+        values.append(list(map(value_of, row)))
+        row_bytes = sum(
+            [len(cell.text or "") if isinstance(cell, TextValue) else cell[0].nbytes for cell in values[-1]]
+        )
+        if row_bytes > ROW_BYTES_MAX:
+            reason = f"row {number} is longer than {ROW_BYTES_MAX // MIB} MiB: insert fewer columns at a time"
+            raise PostgresError(SqlState.LIMIT_EXCEEDED, reason)
+        size += row_bytes + CELL_BYTES * len(row)
+        if size >= SLICE_BYTES or number == len(rows):
+            yield values, size
+            values = []
+            size = 0

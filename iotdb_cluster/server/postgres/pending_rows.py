@@ -2,28 +2,32 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.rpc.session_memory import SessionMemory
 
 if TYPE_CHECKING:
     from iotdb_cluster.coordinator.table_queries.postgres_writer import TableBatch
+
+OVERHEAD_BYTES_MIN = 256 * KIB  # less is not worth joining the batches
 
 
 @dataclass(slots=True)
 class _Level:
     """The rows since the start of a transaction or since a savepoint, up to the next savepoint."""
 
-    batches: list[TableBatch] = field(default_factory=list)
-    compacted: int = 0  # this many batches at the start have been joined already
+    waiting: Counter[int] = field(default_factory=Counter)  # by table id
     written: int = 0
-    unconfirmed: int = 0  # rows of `batches` that a failed write may have stored
+    unconfirmed: int = 0  # waiting rows that a failed write may have stored
 
 
 class PendingRows:
     """The rows of a transaction by level. Level 0 begins with the transaction, and each further one with a savepoint.
 
+    A level only counts its rows, and each table's rows are in order, so batches can be joined across savepoints.
     Batches stay until all of them are confirmed. After a failed write and ROLLBACK TO, COMMIT therefore repeats the
     earlier ones.
     """
@@ -31,44 +35,61 @@ class PendingRows:
     def __init__(self, memory: SessionMemory) -> None:
         self._memory = memory
         self._levels = [_Level()]
-        self.size = 0  # in bytes
+        self.batches: list[TableBatch] = []
+        self.data_bytes = 0
+        self._overhead_bytes = 0
+        self._joined_overhead_bytes = 0  # after the last join
+        self.collisions = 0  # rows that were rejected for their time, which the client has yet to learn
         self.table_ids: frozenset[int] = frozenset()  # of the waiting rows
         self.is_streaming = False  # the transaction has outgrown its limit, so its rows no longer wait for COMMIT
         self.has_upsert = False  # a statement has asked for rows to be overwritten
 
-    def _resize(self, size: int) -> None:
-        self._memory.resize(self, size)
-        self.size = size
+    @property
+    def needs_flush(self) -> bool:
+        return bool(self.batches or self.collisions)
+
+    @property
+    def needs_join(self) -> bool:
+        """Whether the overhead of the batches has doubled since they were last joined."""
+        return self._overhead_bytes > 2 * self._joined_overhead_bytes + OVERHEAD_BYTES_MIN
+
+    def _charge(self, added: list[TableBatch], removed: list[TableBatch]) -> None:
+        data_bytes = self.data_bytes
+        overhead_bytes = self._overhead_bytes
+        for sign, batches in (1, added), (-1, removed):
+            for batch in batches:
+                data_bytes += sign * batch.data_bytes
+                overhead_bytes += sign * batch.overhead_bytes
+        self._memory.resize(self, data_bytes + overhead_bytes)
+        self.data_bytes = data_bytes
+        self._overhead_bytes = overhead_bytes
+        self._joined_overhead_bytes = min(self._joined_overhead_bytes, overhead_bytes)
 
     def add(self, batch: TableBatch) -> None:
         """Hold a batch. Raises PostgresError if the port lacks the memory."""
-        self._resize(self.size + batch.size)
-        self._levels[-1].batches.append(batch)
+        self._charge([batch], [])
+        self.batches.append(batch)
+        self._levels[-1].waiting[batch.table.id] += len(batch)
         if batch.table.id not in self.table_ids:
             self.table_ids |= {batch.table.id}
 
-    def batches(self) -> list[TableBatch]:
-        return [batch for level in self._levels for batch in level.batches]
-
-    def recent_batches(self) -> list[TableBatch]:
-        """Return the batches that have been added since the last savepoint and the last `replace_recent`."""
-        level = self._levels[-1]
-        return level.batches[level.compacted :]
-
-    def replace_recent(self, joined: list[TableBatch]) -> None:
-        """Replace `recent_batches` by batches with the same rows."""
-        level = self._levels[-1]
-        self._resize(self.size + _size_of(joined) - _size_of(self.recent_batches()))
-        level.batches[level.compacted :] = joined
-        level.compacted = len(level.batches)
+    def replace_batches(self, joined: list[TableBatch]) -> None:
+        """Replace the batches by others with the same rows."""
+        self._charge(joined, self.batches)
+        self.batches = joined
+        self._joined_overhead_bytes = self._overhead_bytes
 
     def start_write(self) -> None:
         for level in self._levels:
-            level.unconfirmed = sum(map(len, level.batches))
+            level.unconfirmed = level.waiting.total()
 
-    def confirm_write(self) -> None:
+    def confirm_write(self, collisions: int) -> None:
+        """Record that all waiting rows are stored, except for a number of `collisions`."""
+        # Their levels are unknown. Deducting them from the first never understates what a rollback leaves behind.
+        next(level for level in self._levels if level.waiting).written -= collisions
+        self.collisions += collisions
         self._levels = [_Level(written=level.written + level.unconfirmed) for level in self._levels]
-        self._resize(0)
+        self.replace_batches([])
         self.table_ids = frozenset()
 
     def remaining(self, level: int = 0) -> str:
@@ -86,25 +107,35 @@ class PendingRows:
         """Make the rows from a level on part of the level before it."""
         parent = self._levels[level - 1]
         for child in self._levels[level:]:
-            parent.batches += child.batches
+            parent.waiting.update(child.waiting)
             parent.written += child.written
             parent.unconfirmed += child.unconfirmed
         del self._levels[level:]
 
     def discard(self, level: int) -> None:
         """Drop the waiting rows from a level on, and forget the written ones. The level starts again."""
-        freed = sum(_size_of(each.batches) for each in self._levels[level:])
+        excess = Counter[int]()
+        for each in self._levels[level:]:
+            excess.update(each.waiting)
         self._levels[level:] = [_Level()]
-        if freed:
-            self._resize(self.size - freed)
-            self.table_ids = frozenset(batch.table.id for batch in self.batches())
+        if not excess:
+            return
+        kept = []
+        for batch in reversed(self.batches):
+            dropped = min(len(batch), excess[batch.table.id])
+            excess[batch.table.id] -= dropped
+            if dropped:
+                rest = [batch.head(len(batch) - dropped)] if dropped < len(batch) else []
+                self._charge(rest, [batch])
+                kept += rest
+            else:
+                kept.append(batch)
+        self.batches = kept[::-1]
+        self.table_ids = frozenset(batch.table.id for batch in kept)
 
     def clear(self) -> None:
         """Start a new transaction."""
         self.discard(0)
         self.is_streaming = False
         self.has_upsert = False
-
-
-def _size_of(batches: list[TableBatch]) -> int:
-    return sum(batch.size for batch in batches)
+        self.collisions = 0

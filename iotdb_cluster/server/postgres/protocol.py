@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 
 import pyarrow as pa
@@ -16,7 +16,7 @@ from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.server.postgres import commands, messages
 from iotdb_cluster.server.postgres.channel import ClientChannel
 from iotdb_cluster.server.postgres.copy_in import CopyStatements
-from iotdb_cluster.server.postgres.errors import FatalError, PostgresError, SqlState, not_supported
+from iotdb_cluster.server.postgres.errors import FatalError, PostgresError, SqlState, not_supported, retryable_timeouts
 from iotdb_cluster.server.postgres.executor import SessionExecutor
 from iotdb_cluster.server.postgres.formats.rows import CopyEncoder, data_rows
 from iotdb_cluster.server.postgres.interrupts import Interrupts
@@ -52,6 +52,7 @@ class QueryProtocol:
         self._executor = SessionExecutor(queries, settings, resources, interrupts, self._warn)
         self._copies = CopyStatements(channel, resources, self._executor.writes)
         self._objects, self._transaction = self._executor.objects, self._executor.transaction
+        self._failures = self._executor.writes.failures
         self._awaits_sync = False  # after an error, all messages up to the next Sync are skipped
 
     async def serve(self, on_message: Callable[[], None]) -> None:
@@ -88,6 +89,7 @@ class QueryProtocol:
         return True
 
     async def _respond(self, kind: bytes, body: bytes) -> None:
+        self._failures.is_writing = False
         try:
             with self._resources.messages.reserve(messages.decoded_bytes(body)):
                 await self._dispatch(kind, body)
@@ -134,9 +136,10 @@ class QueryProtocol:
         """Return whether the waiting rows must be written before the next ReadyForQuery."""
         transaction = self._transaction
         is_due = transaction.rows.is_streaming or not transaction.is_block
-        return is_due and bool(transaction.rows.size) and not transaction.has_failed
+        return is_due and transaction.rows.needs_flush and not transaction.has_failed
 
     def _fail(self, error: CallerError) -> None:
+        self._failures.record(error)
         remaining = "" if isinstance(error, IncompleteRollback) else self._transaction.rows.remaining()
         self._channel.send(messages.error_response(error, note=remaining))
         self._awaits_sync = True
@@ -167,6 +170,7 @@ class QueryProtocol:
         activity.state = _IDLE_STATES[transaction.status] if text is None else "active"
         activity.state_change_ms = self._queries.clients.world.clock.wall_ms()
         if text is not None:
+            self._failures.begin_text(text)
             activity.query = without_passwords(text, ACTIVITY_CHARS_MAX)
             activity.query_start_ms = activity.state_change_ms
 
@@ -211,12 +215,14 @@ class QueryProtocol:
         command, *others = await self._resources.decode(len(body), lambda: parse_commands(text))
         if others:
             raise PostgresError(SqlState.SYNTAX_ERROR, "a prepared statement cannot contain several statements")
-        self._objects.add_statement(name, await self._executor.prepare(command, text, oids))
+        with nullcontext() if self._settings.duration_ms("statement_timeout") else retryable_timeouts():
+            self._objects.add_statement(name, await self._executor.prepare(command, text, oids))
         self._channel.send(messages.PARSE_COMPLETE)
 
     async def _bind(self, body: bytes) -> None:
         bind = await self._resources.decode(len(body), lambda: messages.read_bind(body))
         statement = self._objects.statement(bind.statement)
+        self._failures.begin_command(statement.command)
         parameters = await self._resources.decode(len(body), lambda: bind_parameters(bind, statement.parameters))
         columns = statement.columns
         formats = [] if columns is None else messages.expand_formats(bind.result_formats, len(columns), "columns")
@@ -240,6 +246,7 @@ class QueryProtocol:
     ) -> None:
         """Run a portal. The last statement of a Query message completes only after its transaction is written."""
         command, send = portal.statement.command, self._channel.send
+        self._failures.begin_command(command)
         if isinstance(command, commands.EmptyCommand):
             send(messages.EMPTY_QUERY)
             return

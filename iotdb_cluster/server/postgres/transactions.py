@@ -68,7 +68,7 @@ class TransactionState:
 
     def end(self, *, commits: bool) -> int:
         """End the transaction, and return the first scope that was rolled back. A commit must have written its rows."""
-        check(not (commits and self.rows.size), "a transaction was committed before its rows were written")
+        check(not (commits and self.rows.needs_flush), "a transaction was committed before its rows were written")
         self.rows.clear()
         self.has_queried = False
         start = self._savepoints[0]

@@ -1,7 +1,8 @@
 """Converts single values of PostgreSQL types for the columns of a table. See `column_input` for whole arrays.
 
 Types are given by their names in pg_type. The rules are those of PostgreSQL's assignment casts, except that a value is
-refused where PostgreSQL would drop its fraction or its time of day. Only floats are rounded, to the nearest float.
+refused where PostgreSQL would drop its fraction or its time of day. Floats are rounded to the nearest float, and
+timestamps are truncated to the cluster's precision. An explicit cast rounds and truncates as in PostgreSQL.
 """
 
 from __future__ import annotations
@@ -9,8 +10,8 @@ from __future__ import annotations
 import math
 import re
 import struct
-from datetime import timedelta, tzinfo
-from decimal import Decimal
+from datetime import date, timedelta, tzinfo
+from decimal import ROUND_HALF_EVEN, ROUND_HALF_UP, Decimal
 from typing import NamedTuple, TypeAlias
 
 from iotdb_cluster.common.errors import CallerError
@@ -62,28 +63,24 @@ class InputSettings(NamedTuple):
     precision: str
 
 
+def is_assignable(source: str, target: str) -> bool:
+    if source in (UNKNOWN, target) or (target in TEXT_TYPES and source in _PRINTABLE_TYPES):
+        return True
+    return any(source in family and target in family for family in (NUMBER_TYPES, TIME_TYPES))
+
+
 def check_assignable(source: str, target: str) -> None:
     """Raise 42804 unless values of one type can be converted to the other."""
-    if source in (UNKNOWN, target) or (target in TEXT_TYPES and source in _PRINTABLE_TYPES):
-        return
-    if not any(source in family and target in family for family in (NUMBER_TYPES, TIME_TYPES)):
+    if not is_assignable(source, target):
         text = f"expected type {_sql_name(target)}, but the value has the type {_sql_name(source)}: add a cast"
         raise semantic_error(text, "42804")
 
 
 def stored_value(text: str, source: str, cast: str, column: ClientType, settings: InputSettings) -> StoredValue:
     """Return what a column stores for a text of the type `source`, after a cast to `cast` unless that is empty."""
-    target = COLUMN_TYPES[column].name
-    if source == UNKNOWN or (cast and source in TEXT_TYPES):
-        source = cast or target
-    value = _parse(text, source, settings)
-    for kind in (cast or source, target):
-        if kind != source:
-            check_assignable(source, kind)
-            value = _convert(value, source, kind, settings.zone)
-            source = kind
     if column is ClientType.TIMESTAMP:
-        return _in_precision(int(value), text, settings.precision)
+        return stored_time(text, source, cast, settings)[0]
+    value = _assigned(text, source, cast, COLUMN_TYPES[column].name, settings)
     if column is ClientType.DATE:
         day = EPOCH_DATE + timedelta(int(value) // DAY_NS)
         if day.year not in DATE_YEARS:
@@ -92,6 +89,36 @@ def stored_value(text: str, source: str, cast: str, column: ClientType, settings
     if isinstance(value, bytes):
         return value.decode("latin-1")
     return float(value) if isinstance(value, Decimal) else value
+
+
+def stored_time(text: str, source: str, cast: str, settings: InputSettings) -> tuple[int, int]:
+    """Return the `stored_value` of a TIMESTAMP column, and the nanoseconds that were cut off."""
+    time_ns = int(_assigned(text, source, cast, "timestamptz", settings))
+    time, remainder = divmod(time_ns, PER_SECOND["ns"] // PER_SECOND[settings.precision])
+    if abs(time) >= INT64_MAX:
+        raise time_out_of_range()
+    return time, remainder
+
+
+def _assigned(text: str, source: str, cast: str, target: str, settings: InputSettings) -> TypedValue:
+    if source == UNKNOWN or (cast and source in TEXT_TYPES):
+        source = cast or target
+    value = _parse_date(text, settings) if source == cast == "date" else _parse(text, source, settings)
+    for kind, convert in (cast or source, _cast), (target, _convert):
+        if kind != source:
+            check_assignable(source, kind)
+            value = convert(value, source, kind, settings.zone)
+            source = kind
+    return value
+
+
+def _cast(value: TypedValue, source: str, target: str, zone: tzinfo) -> TypedValue:
+    """Apply an explicit cast, which may drop a fraction or a time of day."""
+    if target == "date":
+        return int(_convert(value, source, "timestamp", zone)) // DAY_NS * DAY_NS
+    if target in INTEGER_BITS and isinstance(value, float | Decimal):
+        value = Decimal(value).to_integral_value(ROUND_HALF_UP if source == "numeric" else ROUND_HALF_EVEN)
+    return _convert(value, source, target, zone)
 
 
 def _sql_name(kind: str) -> str:
@@ -117,11 +144,6 @@ def has_fraction(number: object, kind: str) -> CallerError:
 
 def has_time_of_day() -> CallerError:
     return semantic_error("a date cannot store the time of day: remove it first, as with date_trunc", "22008")
-
-
-def too_fine(time: str, precision: str) -> CallerError:
-    text = f'the timestamp "{shorten(time)}" is finer than the cluster\'s precision ({precision}): round it first'
-    return semantic_error(text, "22008")
 
 
 def _parse(text: str, kind: str, settings: InputSettings) -> TypedValue:
@@ -160,8 +182,6 @@ def _parse_time(text: str, kind: str, settings: InputSettings) -> int:
     nanos = 0
     micros_text = text
     if fraction := _BELOW_MICROS.search(text):
-        if fraction[2][3:].strip("0"):
-            raise too_fine(text, settings.precision)
         nanos = int(fraction[2][:3].ljust(3, "0"))
         micros_text = text[: fraction.end(1)] + text[fraction.end() :]
     parsed_as = MICRO_TIMESTAMP if kind == "timestamptz" else LOCAL_TIMESTAMP
@@ -169,6 +189,14 @@ def _parse_time(text: str, kind: str, settings: InputSettings) -> int:
     if not isinstance(micros, int):
         raise _invalid(text, kind)
     return _midnight(1_000 * micros + nanos) if kind == "date" else 1_000 * micros + nanos
+
+
+def _parse_date(text: str, settings: InputSettings) -> int:
+    """Parse a date, and ignore its time of day."""
+    day = parse_time(text, ClientType.DATE, settings.zone, settings.date_order)
+    if not isinstance(day, date):
+        raise _invalid(text, "date")
+    return (day - EPOCH_DATE).days * DAY_NS
 
 
 def _midnight(local_ns: int) -> int:
@@ -222,12 +250,3 @@ def _to_float(number: float | Decimal, kind: str) -> float:
     if (not rounded or math.isinf(rounded)) and rounded != number:
         raise number_out_of_range(kind)
     return rounded
-
-
-def _in_precision(time_ns: int, text: str, precision: str) -> int:
-    time, remainder = divmod(time_ns, PER_SECOND["ns"] // PER_SECOND[precision])
-    if remainder:
-        raise too_fine(text, precision)
-    if abs(time) >= INT64_MAX:
-        raise time_out_of_range()
-    return time

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import tzinfo
+from typing import TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -27,15 +28,16 @@ from iotdb_cluster.table_sql.postgres.assignments import (
     INTEGER_BITS,
     NUMBER_TYPES,
     TEXT_TYPES,
-    TIME_TYPES,
     UNKNOWN,
     InputSettings,
-    StoredValue,
     check_assignable,
+    stored_time,
     stored_value,
 )
 from iotdb_cluster.table_sql.postgres.text_input import BLANKS, instant_of, wall_clock_of
 from iotdb_cluster.tables.arrays import ARROW_TYPES, dates_of_days, from_arrow, integer_array
+
+T = TypeVar("T")
 
 FIRST_DAY, LAST_DAY = -719_160, 2_932_894  # since 1970: the years 1 to 9999, less what a time zone may add
 FIRST_DATE, LAST_DATE = -354_285, 2_932_896  # since 1970: the years of a DATE column
@@ -63,6 +65,8 @@ def assigned_column(array: pa.Array, source: str, kind: ClientType, settings: In
 
     Text is parsed like a quoted literal, because the result of a query does not distinguish the two.
     """
+    if kind is ClientType.TIMESTAMP:
+        return assigned_times(array, source, settings)[0]
     target = COLUMN_TYPES[kind].name
     if pa.types.is_dictionary(array.type):
         array = array.dictionary_decode()
@@ -71,13 +75,32 @@ def assigned_column(array: pa.Array, source: str, kind: ClientType, settings: In
     check_assignable(source, target)
     if array.null_count == len(array):
         return Column.nulls(kind.stored_type, len(array))
-    if target in TIME_TYPES:
-        return _times(array, kind, settings)
+    if kind is ClientType.DATE:
+        return _dates(array, settings)
     if source == "numeric" and target != "text":
         return (_parsed if target in FLOAT_TYPES else _whole_numerics)(array, kind, settings)
     if source != target and target in NUMBER_TYPES:
         return _numbers(array, kind)
     return from_arrow(array, kind)
+
+
+def assigned_times(array: pa.Array, source: str, settings: InputSettings) -> tuple[Column, Int64Array]:
+    """Return the `assigned_column` of the type TIMESTAMP, and the nanoseconds that were cut off each value."""
+    stored_type = ClientType.TIMESTAMP.stored_type
+    if pa.types.is_dictionary(array.type):
+        array = array.dictionary_decode()
+    is_text = source in (UNKNOWN, *TEXT_TYPES)
+    if not is_text:
+        check_assignable(source, "timestamptz")
+    if array.null_count == len(array):
+        return Column.nulls(stored_type, len(array)), np.zeros(len(array), np.int64)
+    if not is_text:
+        return _timestamps(array, settings)
+    with suppress(ValueError):  # an unusual notation, or an invalid value
+        return _timestamps(_cast(array, _TIME_NOTATIONS), settings)
+    pairs, numbers, valid = _convert_distinct(array, lambda text: stored_time(text, UNKNOWN, "", settings))
+    times, remainders = np.array(pairs, np.int64).T
+    return Column(stored_type, times[numbers], valid), remainders[numbers]
 
 
 def _parsed(texts: pa.Array, kind: ClientType, settings: InputSettings) -> Column:
@@ -90,16 +113,22 @@ def _parsed(texts: pa.Array, kind: ClientType, settings: InputSettings) -> Colum
 
 
 def _by_distinct_value(texts: pa.Array, source: str, kind: ClientType, settings: InputSettings) -> Column:
+    values, numbers, valid = _convert_distinct(texts, lambda text: stored_value(text, source, "", kind, settings))
+    return Column(kind.stored_type, Column.of(kind.stored_type, values).values[numbers], valid)
+
+
+def _convert_distinct(texts: pa.Array, convert: Callable[[str], T]) -> tuple[list[T], Array, BoolArray | None]:
+    """Return the converted distinct texts, each row's index among them, and the rows that are not null."""
     encoded = texts.dictionary_encode()
     codes = from_arrow(encoded.indices, ClientType.INT32)
     numbers = np.where(codes.mask(), np.asarray(codes.values), 0)
-    values: list[StoredValue] = []
+    values: list[T] = []
     for text in interruptible(_strings(encoded.dictionary).tolist()):
         try:
-            values.append(stored_value(text.decode(), source, "", kind, settings))
+            values.append(convert(text.decode()))
         except CallerError as error:
             raise InvalidRow(int(((numbers == len(values)) & codes.mask()).argmax()), error) from None
-    return Column(kind.stored_type, Column.of(kind.stored_type, values).values[numbers], codes.valid)
+    return values, numbers, codes.valid
 
 
 def _whole_numerics(texts: pa.Array, kind: ClientType, settings: InputSettings) -> Column:
@@ -143,10 +172,8 @@ def _parse_numbers(texts: pa.Array, kind: ClientType, settings: InputSettings) -
     return column
 
 
-def _parse_times(texts: pa.Array, kind: ClientType, settings: InputSettings) -> Column:
-    if kind is ClientType.DATE:
-        return _times(_cast(texts, [pa.date32(), pa.timestamp("us")]), kind, settings)
-    return _times(_cast(texts, _TIME_NOTATIONS), kind, settings)
+def _parse_dates(texts: pa.Array, _: ClientType, settings: InputSettings) -> Column:
+    return _dates(_cast(texts, [pa.date32(), pa.timestamp("us")]), settings)
 
 
 def _parse_hex(texts: pa.Array, kind: ClientType, _: InputSettings) -> Column:
@@ -164,7 +191,7 @@ def _parse_hex(texts: pa.Array, kind: ClientType, _: InputSettings) -> Column:
 
 _PARSERS: dict[ClientType, Callable[[pa.Array, ClientType, InputSettings], Column]] = {
     **dict.fromkeys((ClientType.INT32, ClientType.INT64, ClientType.FLOAT, ClientType.DOUBLE), _parse_numbers),
-    **dict.fromkeys((ClientType.TIMESTAMP, ClientType.DATE), _parse_times),
+    ClientType.DATE: _parse_dates,
     ClientType.BLOB: _parse_hex,
 }
 
@@ -191,8 +218,8 @@ def _numbers(array: pa.Array, kind: ClientType) -> Column:
     return Column(kind.stored_type, converted, valid)
 
 
-def _times(array: pa.Array, kind: ClientType, settings: InputSettings) -> Column:
-    """Convert dates, or timestamps with or without a zone."""
+def _seconds(array: pa.Array, zone: tzinfo, *, as_local: bool) -> tuple[Int64Array, Int64Array, BoolArray | None]:
+    """Return dates or timestamps as seconds and nanoseconds, and the rows that are not null."""
     is_instant = pa.types.is_timestamp(array.type) and array.type.tz is not None
     if pa.types.is_date(array.type):
         days, valid = _values(array.view(pa.int32()), ClientType.INT64)
@@ -203,29 +230,32 @@ def _times(array: pa.Array, kind: ClientType, settings: InputSettings) -> Column
         per_second = PER_SECOND[array.type.unit]
         seconds = ticks // per_second
         nanos = (ticks - seconds * per_second) * (PER_SECOND["ns"] // per_second)
-    if is_instant == (kind is ClientType.DATE):
+    if is_instant == as_local:
         # Python cannot apply a zone on the first and last days of its calendar, so they get the offset of a nearby day.
         nearby = np.clip(seconds, FIRST_DAY * DAY_S, LAST_DAY * DAY_S)
-        seconds = seconds + (_in_zone(nearby, wall_clock_of if is_instant else instant_of, settings.zone) - nearby)
+        seconds = seconds + (_in_zone(nearby, wall_clock_of if is_instant else instant_of, zone) - nearby)
         seconds = seconds if valid is None else np.where(valid, seconds, 0)
-    if kind is ClientType.DATE:
-        days = seconds // DAY_S
-        refuse_rows((days < FIRST_DATE) | (days > LAST_DATE), lambda _: assignments.date_out_of_range())
-        refuse_rows((seconds != days * DAY_S) | (nanos != 0), lambda _: assignments.has_time_of_day())
-        return Column(kind.stored_type, dates_of_days(days), valid)
+    return seconds, nanos, valid
+
+
+def _dates(array: pa.Array, settings: InputSettings) -> Column:
+    seconds, nanos, valid = _seconds(array, settings.zone, as_local=True)
+    days = seconds // DAY_S
+    refuse_rows((days < FIRST_DATE) | (days > LAST_DATE), lambda _: assignments.date_out_of_range())
+    refuse_rows((seconds != days * DAY_S) | (nanos != 0), lambda _: assignments.has_time_of_day())
+    return Column(ClientType.DATE.stored_type, dates_of_days(days), valid)
+
+
+def _timestamps(array: pa.Array, settings: InputSettings) -> tuple[Column, Int64Array]:
+    seconds, nanos, valid = _seconds(array, settings.zone, as_local=False)
     per_second = PER_SECOND[settings.precision]
     earliest = max((FIRST_DAY - 3) * DAY_S, -(INT64_MAX // per_second))
     latest = min((LAST_DAY + 4) * DAY_S, INT64_MAX // per_second - 1)
     refuse_rows((seconds < earliest) | (seconds > latest), lambda _: assignments.time_out_of_range())
     unit_ns = PER_SECOND["ns"] // per_second
     fractions = nanos // unit_ns
-
-    def too_fine(row: int) -> CallerError:
-        text = f"{np.datetime64(int(seconds[row]), 's')}.{nanos[row]:09}".rstrip("0")
-        return assignments.too_fine(f"{text}Z", settings.precision)
-
-    refuse_rows(fractions * unit_ns != nanos, too_fine)
-    return Column(kind.stored_type, seconds * per_second + fractions, valid)
+    remainders = nanos - fractions * unit_ns
+    return Column(ClientType.TIMESTAMP.stored_type, seconds * per_second + fractions, valid), remainders
 
 
 def _in_zone(seconds: Int64Array, convert: Callable[[int, tzinfo], int], zone: tzinfo) -> Int64Array:

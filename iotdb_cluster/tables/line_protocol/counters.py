@@ -6,15 +6,13 @@ import logging
 from collections.abc import Iterator
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.findings import PROBLEM_MS, REPORTED_MS, Finding
 from iotdb_cluster.dialects.write_outcomes import exceeds_limit
 from iotdb_cluster.tables.errors import TableStatus, fine_timestamp, time_collision
 
 logger = logging.getLogger(__name__)
 
 LOG_INTERVAL_MS = 60_000  # for each reason
-PROBLEM_MS = 3_600_000  # a rejection is reported as a problem for this long, ...
-REPORTED_MS = 24 * PROBLEM_MS  # ... and as advice for this long
 EXAMPLE_CHARS_MAX = 300
 
 REMEDIES = {

@@ -20,20 +20,43 @@ NULL_BYTES = 9  # a value or an offset, and its mask
 
 @dataclass(frozen=True, slots=True)
 class TableBatch:
-    """Rows for one version of a table. `values` has the columns other than the time."""
+    """Rows for one version of a table. `values` has the columns other than the time.
+
+    `remainders` are the nanoseconds that were cut off `times`, unless all are 0.
+    """
 
     table: Table
     times: Int64Array
     values: dict[TableColumn, Column]
+    remainders: Int64Array | None = None
 
     def __len__(self) -> int:
         return len(self.times)
 
     @property
+    def data_bytes(self) -> int:
+        """The memory of the times and values."""
+        time_bytes = self.times.nbytes * (1 if self.remainders is None else 2)
+        return time_bytes + sum([column.nbytes + len(self) for column in self.values.values()])
+
+    @property
+    def overhead_bytes(self) -> int:
+        """The estimated memory that does not depend on the number of rows."""
+        return COLUMN_BYTES * (1 + len(self.values))
+
+    @property
     def size(self) -> int:
-        """The estimated memory in bytes."""
-        columns = self.values.values()
-        return self.times.nbytes + COLUMN_BYTES + sum([COLUMN_BYTES + column.nbytes + len(self) for column in columns])
+        return self.data_bytes + self.overhead_bytes
+
+    def head(self, count: int) -> TableBatch:
+        """Return a copy of the first rows."""
+        rows = np.arange(count)
+        values = {column: cells[rows] for column, cells in self.values.items()}
+        remainders = self.remainders[rows] if self.remainders is not None and self.remainders[rows].any() else None
+        return TableBatch(self.table, self.times[rows], values, remainders)
+
+    def all_remainders(self) -> Int64Array:
+        return np.zeros(len(self), np.int64) if self.remainders is None else self.remainders
 
     def rows_for(self, current: Table) -> TableRows:
         """Return the rows with the names and types of a later version of the table. Raises CallerError."""
@@ -59,14 +82,14 @@ def group_batches(batches: Iterable[TableBatch], bytes_max: int) -> list[list[Ta
         size = rows = cells = 0
         for index, batch in enumerate(members):
             columns.update(batch.values)
-            size += batch.size
+            size += batch.data_bytes
             rows += len(batch)
             cells += len(batch) * len(batch.values)
             joined_size = size + NULL_BYTES * (rows * len(columns) - cells)
             if not index or batch.table is not members[index - 1].table or joined_size > bytes_max:
                 groups.append([])
                 columns = set(batch.values)
-                size = batch.size
+                size = batch.data_bytes
                 rows = len(batch)
                 cells = len(batch) * len(batch.values)
             groups[-1].append(batch)
@@ -83,4 +106,6 @@ def join_batches(batches: Sequence[TableBatch]) -> TableBatch:
         )
         for column in dict.fromkeys(column for batch in batches for column in batch.values)
     }
-    return TableBatch(batches[0].table, np.concatenate([batch.times for batch in batches]), values)
+    is_truncated = any(batch.remainders is not None for batch in batches)
+    remainders = np.concatenate([batch.all_remainders() for batch in batches]) if is_truncated else None
+    return TableBatch(batches[0].table, np.concatenate([batch.times for batch in batches]), values, remainders)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from datetime import date
 from typing import Any
 
@@ -13,7 +14,10 @@ from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.blocks import Devices, client_shape
 from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import COMPUTED_BYTES_MAX, MIB
+from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.sql.times import ParseContext, integer_of
 from iotdb_cluster.tables.ambiguous_dates import COMPACT_DATE, MISWRITTEN_DATE, ambiguous_date, is_arithmetic
@@ -29,6 +33,7 @@ _TIME_FACTOR = 0x5851_F42D_4C95_7F2D  # odd, so that different times of one devi
 
 _FLOAT = re.compile(rf"[+-]?(?:{NUMBER}|NaN|Infinity|nan|inf)")
 _DAY = re.compile(r"([0-9]{4})[-/.]([0-9]{1,2})[-/.]([0-9]{1,2})")
+_FINE_FRACTION = re.compile(r":[0-9]{2}\.([0-9]{4,9})")
 _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
 _FLOAT_LIMITS = {ClientType.FLOAT: 2.0**128 - 2.0**103, ClientType.DOUBLE: float("inf")}  # these round to infinity
 DATE_YEARS = range(1000, 10_000)
@@ -180,6 +185,22 @@ def _check_computed_times(columns: Sequence[TableColumn], rows: Sequence[Sequenc
             raise ambiguous_date(match[0])
 
 
+def check_computed_size(size: int) -> None:
+    """Refuse a VALUES list whose expressions have returned this many bytes, if that exceeds the limit."""
+    if size > COMPUTED_BYTES_MAX:
+        raise limit_exceeded(
+            f"the expressions in VALUES return more than {COMPUTED_BYTES_MAX // MIB} MiB: send fewer rows"
+        )
+
+
+def _remainders(times: Sequence[Cell], precision: str) -> Int64Array | None:
+    """Return the nanoseconds that the precision cuts off each literal, or None if all are exact."""
+    unit_ns = PER_SECOND["ns"] // PER_SECOND[precision]
+    fractions = (_FINE_FRACTION.search(text) for _, text in times)
+    remainders = [int(fraction[1].ljust(9, "0")) % unit_ns if fraction else 0 for fraction in fractions]
+    return np.array(remainders, np.int64) if any(remainders) else None
+
+
 def literal_rows(
     table: Table,
     columns: Sequence[TableColumn],
@@ -199,8 +220,10 @@ def literal_rows(
         raise semantic_error(f"an INSERT of several rows must have the column '{table.time.name}'")
     if evaluated:
         _check_computed_times(columns, rows)
+        check_computed_size(sum(len(evaluated[cell][1]) for row in rows for cell in row if cell in evaluated))
         rows = [[evaluated.get(cell, cell) for cell in row] for row in rows]
     times: list[Any] = [context.now]
+    remainders = None
     converted: dict[TableColumn, list[Any]] = {}
     incomplete, dropped, error = set[int](), set[int](), None
     for column, cells in zip(columns, zip(*rows, strict=True), strict=True):
@@ -209,6 +232,7 @@ def literal_rows(
             if None in (times := values):
                 row_number = times.index(None)
                 raise semantic_error(f"row {row_number + 1}: '{abbreviate(cells[row_number][1])}' is not a timestamp")
+            remainders = _remainders(cells, context.precision)
             continue
         converted[column] = values
         (dropped if column.category is Category.TAG else incomplete).update(invalid)
@@ -219,4 +243,5 @@ def literal_rows(
     dropped |= {row for row in incomplete if all(values[row] is None for values in fields)}
     kept = np.delete(np.arange(len(rows)), sorted(dropped))
     stored = [Column.of(column.type.stored_type, values)[kept] for column, values in converted.items()]
-    return rows_of(table, list(converted), np.array(times, np.int64)[kept], stored), error
+    writable = rows_of(table, list(converted), np.array(times, np.int64)[kept], stored)
+    return writable if remainders is None else replace(writable, remainders=remainders[kept]), error

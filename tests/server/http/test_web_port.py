@@ -122,6 +122,13 @@ def test_health_responds_and_metrics_report_down_while_node_loop_is_blocked(monk
     assert down
 
 
+def test_a_node_that_does_not_serve_yet_is_live() -> None:
+    port = 18_080 + processes.free_offset()
+    node = Node()
+    node.serving = False
+    assert json.loads(serve(port, node, lambda: get(port, "/live"), lambda: None)) == {"live": True}
+
+
 def test_remote_passwords_require_tls_unless_plaintext_is_enabled(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

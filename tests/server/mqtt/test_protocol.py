@@ -346,23 +346,52 @@ def test_mqtt_5_reports_rejections(target: Target, link: Callable[..., Link]) ->
     assert responses == [ack(0x40, 7), b"\x40\x03\x00\x07\x99", b"\x40\x03\x00\x07\x87"]
 
 
+@pytest.mark.parametrize("level", [4, 5])
+@pytest.mark.parametrize("qos", [0, 1, 2])
+def test_a_message_that_cannot_be_read_is_rejected_and_blocks_nothing(
+    target: Target, link: Callable[..., Link], level: int, qos: int
+) -> None:
+    device = f"root.m.{unique('d')}"
+    sender = link(connect(level))
+    none = b"\0" * (level == 5)
+    hidden = publish(9, message(device, 999), properties=none)  # a skipped payload must not be read as packets
+    bad = [
+        *(publish(7, hidden * (size // len(hidden)), qos, "camera", none) for size in (1_050_000, 5_000_000)),
+        publish(7, bytes(1_200_000), qos, "t" * 65_535, none),
+        *(publish(7, message(device, 999), qos, topic, none) for topic in ("", "a/#", "+", "a\0")),
+        publish(7, b"1", qos, "?", none).replace(b"?", b"\xfc"),
+        *(publish(7, b"1", qos, f"p{len(each)}", each) for each in (b"\3\x23\0\1", b"\2\x7f\0") if level == 5),
+    ]
+    counter = 'iotdb_mqtt_rejections_total{reason="payload"}'
+    before = target.metric(counter)
+    for time, data in enumerate(bad):
+        first, second = (publish(1, message(device, 2 * time + step), properties=none) for step in (0, 1))
+        assert sender.exchange(first + data[:time]) == ack(0x40, 1)
+        sender.socket.sendall(data[time:] + second)
+        if qos:
+            assert sender.receive() == packet(0x30 + 16 * qos, b"\0\7" + b"\x99" * (level == 5))
+        assert sender.receive() == ack(0x40, 1)
+        if (qos, level) == (2, 4):
+            assert sender.exchange(ack(0x62, 7)) == ack(0x70, 7)
+    assert count(target, device) == 2 * len(bad)
+    assert target.metric(counter) == before + len(bad)
+
+
 @pytest.mark.parametrize(
     "invalid",
     [
         connect(),
         publish(0, b"{}"),
-        publish(2, b"{}", topic="a/#"),
-        publish(2, b"{}", topic=""),
         packet(0x36, string("t") + b"\0\2"),
         packet(0x38, string("t")),
-        packet(0x30, b"\0\2\xff\xff"),
+        packet(0x32, b"\0\2t"),
         ack(0x60, 1),
         ack(0x40, 1),
         packet(0x82, b"\0\1"),
         packet(0xC0, b"x"),
         packet(0xF0),
         b"\x30\xff\xff\xff\xff\x01",
-        b"\x30\xff\xff\xff\x7f",
+        b"\x82\xff\xff\xff\x7f",
     ],
     ids=lambda _: "",
 )

@@ -18,7 +18,7 @@ from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.cli.main import main
 from tests.coordinator.write.table_interfaces import run
 from tests.support.mosquitto import broker_with_bridge
-from tests.support.mqtt_packets import CLOSED, Link, ack, connect, message, publish
+from tests.support.mqtt_packets import Link, ack, connect, message, publish
 from tests.support.write_interfaces import ROOT, Target, rows_of, unique, until
 
 pytestmark = pytest.mark.slow
@@ -148,7 +148,7 @@ def test_doctor_and_show_report_what_was_dropped(target: Target) -> None:
         assert (rejections(), findings("lab/a")) == ([], [False])
         for payload in b"1.5", b"{high":
             link.exchange(publish(1, payload, topic="lab/a"))
-        assert link.exchange(b"\x30\xff\xff\xff\x7f") == CLOSED
+        assert link.exchange(publish(1, bytes(2_000_000), topic="camera")) == ack(0x40, 1)
     assert rejections() == [("lab", 3, "{high")]
     (rule,) = [rule for rule in records(target, "SHOW MQTT RULES") if rule["name"] == "lab"]
     assert (rule["stored"], rule["rejected"]) == (1, 1)

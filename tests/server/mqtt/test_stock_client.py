@@ -140,7 +140,8 @@ def test_mqtt_enforces_password_privileges_and_message_size(
         meter.publish({"device": "root.mq.other", **point})
         meter.publish({"device": "root.mq.own", **point})
         meter.client.publish("long", "x" * (MESSAGE_BYTES_MAX + 100), qos=0)
-        assert meter.gone.wait(WAIT_S)
+        meter.publish({"device": "root.mq.own", **point})
+        assert not meter.gone.is_set()
     devices = [row[0] for row in rows_of(admin, "SHOW DEVICES")]
     assert b"root.mq.own" in devices
     assert b"root.mq.other" not in devices

@@ -1,5 +1,6 @@
 """Rows wait for COMMIT, and a transaction that cannot be undone says how many rows remain."""
 
+import random
 import re
 from collections.abc import Iterator
 from contextlib import closing
@@ -86,6 +87,47 @@ def test_savepoints_discard_only_later_rows(postgres: PostgresNode, connection: 
             connection.execute(f"{insert(table, 999)}; INSERT INTO {table} VALUES (now(), 'x')")
     kept = [number for number in range(200) if number % 3]
     assert numbers(postgres, table) == [*kept, *(number + 500 for number in kept if number % 2)]
+
+
+@pytest.mark.parametrize("release", ["RELEASE a", ""])
+def test_savepoints_do_not_count_against_the_limit_of_a_transaction(
+    postgres: PostgresNode, connection: psycopg.Connection, release: str
+) -> None:
+    wide = unique("wide")
+    postgres.execute(f"CREATE TABLE {wide} ({', '.join(f'c{number} DOUBLE' for number in range(60))})")
+    connection.execute("BEGIN")
+    for _ in range(400):
+        connection.execute(f"SAVEPOINT a; INSERT INTO {wide} VALUES ('2025-01-01'{', 1' * 60}); {release}")
+    connection.execute("ROLLBACK")
+    assert count(postgres, wide) == 0
+
+
+def test_rollback_cuts_batches_that_were_joined_across_savepoints(
+    postgres: PostgresNode, connection: psycopg.Connection
+) -> None:
+    tables = unique("wide"), unique("wide")
+    columns = ", ".join(f"c{number} STRING" for number in range(60))
+    postgres.execute(*(f"CREATE TABLE {name} (n INT32, {columns})" for name in tables))
+    rng = random.Random(0)
+    rows: list[tuple[str, int]] = []
+    connection.execute("BEGIN")
+    for number in range(300):
+        name = rng.choice(tables)
+        connection.execute(f"SAVEPOINT s{len(rows)}; {insert(name, number)[:-1]}{', 1' * 60})")
+        rows.append((name, number))
+        if rng.random() < 0.1:
+            del rows[-rng.randint(1, 12) :]
+            connection.execute(f"ROLLBACK TO s{len(rows)}; RELEASE s{len(rows)}")
+    connection.execute("COMMIT")
+    assert sorted((name, number) for name in tables for number in numbers(postgres, name)) == sorted(rows)
+
+
+def test_collision_in_a_large_copy_costs_no_other_row(
+    postgres: PostgresNode, connection: psycopg.Connection, table: str
+) -> None:
+    with pytest.raises(errors.DatetimeFieldOverflow, match=f"^1 of the rows .* {LARGE_ROWS + 1} rows were already"):
+        copy(connection, table, b"2025-01-01T00:00:00.0001\t1\n2025-01-01T00:00:00.0002\t2\n" + large_data())
+    assert count(postgres, table) == LARGE_ROWS + 1
 
 
 def test_later_statements_overwrite_earlier_ones_with_a_warning(

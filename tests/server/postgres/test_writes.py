@@ -9,6 +9,7 @@ import uuid
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -253,6 +254,8 @@ STATEMENTS = """
     INSERT INTO {t} (time, n) VALUES ({time}::timestamptz, 2), ({time}, 1) ORDER BY 2 LIMIT 1
     INSERT INTO {t} (time, n, s, d) VALUES ({time}::timestamptz + interval '1 ms', (SELECT 3), upper('a') || 1, pi())
     INSERT INTO {t} (time, s, raw) VALUES ({time}, E'a\\tb', $$\\x01$$)
+    INSERT INTO {t} (time, born, seen) VALUES ({time}, '2025-01-02 10:00'::date, date '2025-01-02 23:30-08')
+    INSERT INTO {t} (time, born) VALUES (CAST('2020-01-02 10:00:00.1234567' AS date), '2025-01-02 24:00'::date)
     INSERT INTO {t} (time, n) VALUES ({time}, 2147483648)
     INSERT INTO {t} (time, f) VALUES ({time}, 1e39)
     INSERT INTO {t} (time, n) VALUES ({time}, true)
@@ -296,6 +299,83 @@ def run_statements(statements: str, url: str, table: str) -> dict[str, str]:
 
 def test_statements_have_the_results_of_postgres(servers: Servers) -> None:
     assert servers.compare(lambda url, table: run_statements(STATEMENTS, url, table)) > 40_000
+
+
+def test_casts_of_parameters_have_the_results_of_postgres(servers: Servers) -> None:
+    casts = [
+        *(("n", "int", value) for value in (2.5, 3.5, -0.5, Decimal("2.5"), Decimal("-2.5"), True, 3e9, float("inf"))),
+        *(
+            ("born", "date", value)
+            for value in (START - timedelta(hours=1), datetime(1969, 1, 1, 9), "2025-01-01 9:00")
+        ),
+        *(("s", "text", value) for value in (1.5, START, None)),
+        ("ok", "bool", 70_000),
+    ]
+
+    def write(url: str, table: str) -> dict[int, str | None]:
+        failures = {}
+        with session(url) as connection:
+            for number, (column, cast, value) in enumerate(casts):
+                statement = f"INSERT INTO {table} (time, {column}) VALUES (%s, %s::{cast})"
+                try:
+                    connection.execute(statement, [START + timedelta(number), value])
+                except psycopg.Error as error:
+                    failures[number] = error.sqlstate
+        return failures
+
+    assert servers.compare(write) == len(casts) - 2
+
+
+def test_selected_parameters_get_the_types_of_their_columns(servers: Servers) -> None:
+    queries = [
+        "SELECT $1, $2, $3",
+        '(SELECT ALL ($1) AS time, $2 unit, $3 "D" WHERE true LIMIT 1)',
+        "WITH u AS (SELECT $2::text) SELECT $1, u.*, $3 FROM u",
+        "SELECT $1, coalesce($2, 'a'), $3 * 2::float8",
+    ]
+
+    async def write(url: str, table: str) -> list[str]:
+        connection = await asyncpg.connect(url)
+        types = []
+        try:
+            for number, query in enumerate(queries):
+                statement = await connection.prepare(f"INSERT INTO {table} (time, unit, d) {query}")
+                await statement.fetch(START, f"u{number}", 0.1)
+                types += [kind.name for kind in statement.get_parameters()]
+        finally:
+            await connection.close()
+        return types
+
+    assert servers.compare(lambda url, table: asyncio.run(write(url, table))) == len(queries)
+
+
+@pytest.mark.parametrize(("driver", "count"), [(psycopg, 32_768), (psycopg2, 1_000)])
+def test_arrays_are_inserted_through_unnest(servers: Servers, driver: Any, count: int) -> None:
+    times = [START + timedelta(seconds=number) for number in range(count)]
+    arrays = times, [f'u,"{number % 7}' for number in range(count)], [number / 8 for number in range(count)]
+    source = "unnest(%s::timestamptz[], %s::text[], %s::float8[]) u(a, b, c)"
+
+    def write(url: str, table: str) -> None:
+        with closing(driver.connect(url)) as connection:
+            statement = f"INSERT INTO {table} (time, unit, d) SELECT a, upper(b) || %s, c FROM {source}"
+            connection.cursor().execute(statement, ["x", *arrays])
+            connection.commit()
+
+    assert servers.compare(write) == count
+
+
+def test_long_arrays_keep_the_values_of_all_types(servers: Servers) -> None:
+    arrays = list(map(list, zip(*random_rows(400), strict=True)))
+    arrays[NAMES.index("s")][:7] = "null", "[a", "]", "{'}", "(\\'", " ", '\\"'
+    source = ", ".join(f"%s::{kind}[]" for kind in TYPES)
+    numerics = [Decimal("-1.50"), None, Decimal("1e30"), Decimal("NaN")] * 100
+
+    def write(url: str, table: str) -> list[tuple[str]]:
+        with session(url) as connection:
+            connection.execute(f"INSERT INTO {table} SELECT * FROM unnest({source})", arrays)
+            return connection.execute("SELECT unnest(%s::numeric[])::text", [numerics]).fetchall()
+
+    assert servers.compare(write) == 400
 
 
 def test_upserts_that_are_accepted_equal_those_of_postgres(servers: Servers) -> None:
@@ -365,8 +445,7 @@ UPSERT = "INSERT INTO {t} (time, unit, n, d) VALUES (now(), 'a', 1, NULL) ON CON
 @pytest.mark.parametrize(
     ("state", "statements"),
     [
-        ("22008", ["VALUES ('2025-01-01 00:00:00.0001')", "SELECT timestamptz '2025-01-01 00:00:00.0001'"]),
-        ("22008", ["VALUES ('2025-01-01 00:00:00.0010000001')", "VALUES ('2300-01-01')"]),
+        ("22008", ["VALUES ('2300-01-01')"]),
         (
             "22008",
             [
@@ -432,6 +511,7 @@ def test_nanoseconds_are_kept_on_a_cluster_that_has_them(tmp_path: Path) -> None
         connection.execute("INSERT INTO a VALUES ('1970-01-01 00:00:01.000000001Z', 1)")
         assert outcome(connection, "COPY a FROM STDIN CSV", b"1970-01-01 00:00:01.000000002,2\n") == "COPY 1"
         assert outcome(connection, "INSERT INTO b SELECT * FROM a") == "INSERT 0 2"
+        connection.execute("INSERT INTO b SELECT %s, 2", ["1970-01-01 00:00:01.000000002"])
         assert outcome(connection, "COPY a FROM STDIN CSV", b"2270-01-01,2\n") == "22008"
         with closing(connect(node.cluster.ports[0], tables=True)) as reader:
             assert rows_of(reader, "SELECT * FROM plant.b ORDER BY time") == [(10**9 + 1, 1), (10**9 + 2, 2)]

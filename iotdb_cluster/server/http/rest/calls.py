@@ -90,7 +90,7 @@ async def update(clients: CallService, session: Session, sql: str) -> Completion
         try:
             done = await handler.execute(session, sql, "update", fetch_rows=1, timeout_ms=0, query_id=query_id)
         except CallerError as error:
-            clients.rejected_writes.add_statement(sql, session, error)
+            clients.rejected_writes.add_statements([sql], session, error)
             raise
     return done if isinstance(done, Completion) else None
 
