@@ -24,7 +24,8 @@ TARGETS := $(shell sed -nE 's/^([a-z][a-z-]*):.*/\1/p' Makefile)
 EVERYDAY := test ci test-full release lint check format docs bench soak env help
 RELEASE_CHECKS := mutants fresh-seeds sim-links sim-zones powercut bitflips storage-model raft-oracle \
 	conformance agree agree-grants agree-postgres agree-rules agree-statements agree-types fuzz fuzz-sql fuzz-postgres upgrade \
-	test-clients failover soak-membership soak-steady soak-fleet soak-mixed soak-mqtt soak-gray soak-links
+	test-clients test-newest-clients \
+	failover soak-membership soak-steady soak-fleet soak-mixed soak-mqtt soak-gray soak-links
 .PHONY: $(TARGETS)
 names = $(sort $(patsubst $(1)-%,%,$(filter $(1)-%,$(TARGETS))))
 
@@ -94,6 +95,9 @@ package: env     ## build the package, install it into a separate environment, a
 
 test-clients: env ## the stock Java, Go and Python clients against a cluster (those whose toolchain is installed)
 	$(PY) -m tests.clients.run
+
+test-newest-clients: env ## the Java, Go and Python programs with the newest IoTDB clients in Maven Central, the Go proxy and PyPI
+	$(PY) -m tests.clients.run registry-java registry-go registry-python
 
 lint: env        ## formatting, lint and types
 	$(PY) -m ruff format --check .

@@ -1,12 +1,13 @@
 """Runs the stock clients, both 0.12 and the newest, against a cluster of real processes.
 
-    python -m tests.clients.run [java] [go] [python] [newest-java] [java-tables] [newest-go] [newest-python] [documents]
-                                [pgjdbc] [pgx] [node-postgres] [pgjdbc-writes] [node-postgres-writes]
-                                [superset] [pgadmin]
+    python -m tests.clients.run [TARGET...]
 
 Starts three nodes on free ports, builds this directory's programs outside the repository, and runs each against all
 nodes. Java needs a JDK and Maven, Go its module proxy, and the newest Python client `make env`. Prints one JSON object
 per target, with "skipped" if a tool is missing, which is a failure if CI=true. Exits with 0 only if no target failed.
+
+The "newest" targets use pinned versions. The "registry" targets run the same programs with the highest versions that
+Maven Central, the Go module proxy and PyPI have, and print them. They run only if they are named.
 
 The PostgreSQL clients read the sample database from a separate node; node-postgres needs npm. Those that write are
 compared with PostgreSQL 15. Superset and pgAdmin take minutes to install, and run only if they are named.
@@ -15,13 +16,14 @@ compared with PostgreSQL 15. Superset and pgAdmin take minutes to install, and r
 import argparse
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -43,6 +45,12 @@ RUN_S_MAX = 300
 LINES_SHOWN = 40
 HOST = "127.0.0.1"
 JAVA_PARTS = ["session", "leaders", "pool", "jdbc", "big", "failover"]
+JAVA_PROGRAMS = ("Newest", "Tables", "Failover", "Prepared")
+# These find the nodes with SHOW DATANODES, and bind parameters themselves.
+EARLIER_JAVA = ("-Dsession.version=2.0.7", "-Djdbc.version=2.0.5")
+REGISTRY_JAVA = ("--update-snapshots", "-Dsession.version=[2.0.12,)", "-Djdbc.version=[2.0.12,)")
+GO_MODULE = "github.com/apache/iotdb-client-go/v2"
+ONLY_IF_NAMED = ("superset", "pgadmin", "registry-java", "registry-go", "registry-python")
 ADD_OPENS = "--add-opens=java.base/java.nio=ALL-UNNAMED"  # the clients' Thrift needs it since Java 17
 
 
@@ -56,24 +64,25 @@ def require_tools(*tools: str) -> None:
             raise MissingToolError(f"no {tool} here")
 
 
-def build(command: list[str], directory: Path) -> None:
-    """Run a build command, and raise RuntimeError with its output if it fails."""
+def build(command: list[str], directory: Path) -> str:
+    """Run a build command and return its output. Raises RuntimeError if it fails."""
     process = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=BUILD_S_MAX, check=False)
     if process.returncode != 0:
         raise RuntimeError(f"{command[0]} failed: {(process.stdout + process.stderr).strip()[-2_000:]}")
+    return process.stdout.strip()
 
 
-def java_command(sources: str, name: str, scratch: Path) -> list[str]:
+def java_command(sources: str, name: str, scratch: Path, options: Sequence[str] = ()) -> list[str]:
     require_tools("java", "javac", "mvn")
     classes = scratch / "java"
     path = scratch / "classpath"
     goals = ["compile", "dependency:build-classpath", f"-Dmdep.outputFile={path}", f"-Dinto={classes}"]
-    build(["mvn", "-q", "-B", *goals], HERE / sources)
+    build(["mvn", "-q", "-B", *options, *goals], HERE / sources)
     classpath = f"{classes / 'classes'}{os.pathsep}{path.read_text().strip()}"
     return ["java", ADD_OPENS, "-cp", classpath, name]
 
 
-def go_command(sources: str, scratch: Path) -> list[str]:
+def go_command(sources: str | Path, scratch: Path) -> list[str]:
     require_tools("go")
     build(["go", "build", "-o", str(scratch / "clients"), "."], HERE / sources)
     return [str(scratch / "clients")]
@@ -99,7 +108,28 @@ def run_java(sources: str, name: str, parts: list[str], cluster: Processes, scra
     return run([*java_command(sources, name, scratch), HOST, ports(cluster), *parts], cluster)
 
 
-def run_go(sources: str, cluster: Processes, scratch: Path) -> dict[str, Any]:
+def run_java_programs(
+    names: Sequence[str], options: Sequence[str], cluster: Processes, scratch: Path
+) -> dict[str, Any]:
+    """Build the programs of the 2.0 clients with these Maven options, and run them."""
+    *java, _ = java_command("newest_java", "", scratch, options)
+    outcomes = {name: run([*java, name, HOST, ports(cluster)], cluster) for name in names}
+    return {
+        "ok": all(outcome["ok"] for outcome in outcomes.values()),
+        "versions": re.findall(r"(iotdb-(?:session|jdbc)-[^/]+)\.jar", java[-1]),
+        "said": {name: outcome["said"] for name, outcome in outcomes.items()},
+    }
+
+
+def run_registry_go(cluster: Processes, scratch: Path) -> dict[str, Any]:
+    require_tools("go")
+    sources = scratch / "sources"
+    shutil.copytree(HERE / "newest_go", sources)
+    build(["go", "get", f"{GO_MODULE}/client@latest"], sources)
+    return {**run_go(sources, cluster, scratch), "versions": [build(["go", "list", "-m", GO_MODULE], sources)]}
+
+
+def run_go(sources: str | Path, cluster: Processes, scratch: Path) -> dict[str, Any]:
     return run([*go_command(sources, scratch), HOST, ports(cluster)], cluster)
 
 
@@ -140,7 +170,17 @@ def run_python(cluster: Processes, scratch: Path) -> dict[str, Any]:
 
 def run_newest_python(cluster: Processes, scratch: Path) -> dict[str, Any]:
     del scratch
-    python = newest_python()
+    return run_python_programs(newest_python(), cluster)
+
+
+def run_registry_python(cluster: Processes, scratch: Path) -> dict[str, Any]:
+    python = str(scratch / "venv" / "bin" / "python")
+    build([sys.executable, "-m", "venv", "venv"], scratch)
+    installed = build([python, "-m", "pip", "install", "--no-compile", "apache-iotdb"], scratch).splitlines()[-1]
+    return {**run_python_programs(python, cluster), "versions": re.findall(r"apache.iotdb-\S+", installed)}
+
+
+def run_python_programs(python: str, cluster: Processes) -> dict[str, Any]:
     tree = run([python, "-m", "tests.clients.newest_python", HOST, ports(cluster)], cluster)
     return (
         run([python, "-m", "tests.clients.newest_python_tables", HOST, ports(cluster)], cluster) if tree["ok"] else tree
@@ -215,8 +255,8 @@ TARGETS: dict[str, Callable[[Processes, Path], dict[str, Any]]] = {
     "java": partial(run_java, "java", "Clients", JAVA_PARTS),
     "go": partial(run_go, "go"),
     "python": run_python,
-    "newest-java": partial(run_java, "newest_java", "Newest", []),
-    "java-tables": partial(run_java, "newest_java", "Tables", []),
+    "newest-java": partial(run_java_programs, JAVA_PROGRAMS, ()),
+    "earlier-java": partial(run_java_programs, ("Newest", "Tables", "Failover"), EARLIER_JAVA),
     "newest-go": partial(run_go, "newest_go"),
     "newest-python": run_newest_python,
     "documents": run_documents,
@@ -227,15 +267,21 @@ TARGETS: dict[str, Callable[[Processes, Path], dict[str, Any]]] = {
     "node-postgres-writes": partial(run_postgres_writer, partial(node_command, "writes.mjs")),
     "superset": partial(run_postgres_client, partial(application_command, "superset", "superset_chart.py")),
     "pgadmin": partial(run_postgres_client, partial(application_command, "pgadmin", "pgadmin_browse.py")),
+    "registry-java": partial(run_java_programs, JAVA_PROGRAMS, REGISTRY_JAVA),
+    "registry-go": run_registry_go,
+    "registry-python": run_registry_python,
 }
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="stock clients against a cluster of real processes")
     parser.add_argument(
-        "targets", nargs="*", metavar="TARGET", help=f"of {', '.join(TARGETS)}; default: all but the last two"
+        "targets",
+        nargs="*",
+        metavar="TARGET",
+        help=f"of {', '.join(TARGETS)}; default: all but {', '.join(ONLY_IF_NAMED)}",
     )
-    targets = parser.parse_args().targets or [target for target in TARGETS if target not in ("superset", "pgadmin")]
+    targets = parser.parse_args().targets or [target for target in TARGETS if target not in ONLY_IF_NAMED]
     unknown = [target for target in targets if target not in TARGETS]
     if unknown:
         parser.error(f"no such target: {', '.join(unknown)}")

@@ -7,6 +7,7 @@ from typing import Any
 
 BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT = range(6)  # physical column types
 BITS, NARROW, WIDE, STRINGS, REPEATED = range(5)  # encodings
+DICTIONARY = 5  # an encoding that only Apache IoTDB sends
 NUMBERS = {INT32: ">i", INT64: ">q", FLOAT: ">f", DOUBLE: ">d"}
 
 
@@ -28,6 +29,10 @@ class TsBlockReader:
         return [bool(packed[i // 8] >> (7 - i % 8) & 1) for i in range(count)]
 
     def column(self, kind: int, encoding: int, rows: int) -> list[Any]:
+        if encoding == DICTIONARY:
+            inner, size = struct.unpack(">bi", self.take(5))
+            entries = self.column(kind, inner, size)
+            return [entries[index] for (index,) in struct.iter_unpack(">i", self.take(4 * self.number()))][:rows]
         if encoding == REPEATED:
             return self.column(kind, self.number(">B"), 1) * rows
         nulls = self.bits(rows) if self.number(">B") else [False] * rows

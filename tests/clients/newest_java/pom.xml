@@ -1,26 +1,33 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The newest Java clients (session and JDBC), and one class that exercises them. -->
+<!-- The newest Java clients (session and JDBC), and the classes that exercise them. run.py overrides the versions. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>tests</groupId>
   <artifactId>newest-clients</artifactId>
   <version>1</version>
   <properties>
-    <maven.compiler.source>11</maven.compiler.source>
-    <maven.compiler.target>11</maven.compiler.target>
+    <maven.compiler.source>17</maven.compiler.source>
+    <maven.compiler.target>17</maven.compiler.target>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <into>target</into>
+    <session.version>2.0.12</session.version>
+    <jdbc.version>2.0.12</jdbc.version>
   </properties>
   <dependencies>
     <dependency>
       <groupId>org.apache.iotdb</groupId>
       <artifactId>iotdb-session</artifactId>
-      <version>2.0.7</version>
+      <version>${session.version}</version>
     </dependency>
     <dependency>
       <groupId>org.apache.iotdb</groupId>
       <artifactId>iotdb-jdbc</artifactId>
-      <version>2.0.5</version>
+      <version>${jdbc.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>org.mybatis</groupId>
+      <artifactId>mybatis</artifactId>
+      <version>3.5.19</version>
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>

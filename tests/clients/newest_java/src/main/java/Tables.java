@@ -15,13 +15,13 @@ import org.apache.tsfile.write.record.Tablet;
 public final class Tables {
   private static final int ROWS = 12_000;
 
-  private static void same(String expected, Object seen) {
+  static void same(String expected, Object seen) {
     if (!expected.equals(String.valueOf(seen))) {
       throw new AssertionError("expected " + expected + ", seen " + seen);
     }
   }
 
-  private static List<String> column(ResultSet rows, String name) throws Exception {
+  static List<String> column(ResultSet rows, String name) throws Exception {
     List<String> values = new ArrayList<>();
     while (rows.next()) {
       values.add(rows.getString(name));
