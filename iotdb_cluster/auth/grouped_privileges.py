@@ -185,12 +185,14 @@ def parse_privileges(words: Sequence[str], paths: Sequence[str], grant: bool = T
     return tuple(privileges)
 
 
+HAS_ROLE = 806
+LACKS_ROLE = 807
 # By message, the 1.0+ status codes of errors that share the code 411 in 0.12.
 _CODES = (
     ("No such user", 804),
     ("No such role", 808),
-    ("already has role", 806),
-    ("does not have role", 807),
+    ("already has role", HAS_ROLE),
+    ("does not have role", LACKS_ROLE),
     ("size must be", 303),
     ("cannot contain", 303),
     ("does not have", 811),

@@ -315,11 +315,17 @@ class AuthState:
             patterns.grant(privileges, path, option)
 
     def revoke_grouped(
-        self, name: str, is_role: bool, privileges: Sequence[GroupedPrivilege], paths: Sequence[str]
+        self,
+        name: str,
+        is_role: bool,
+        privileges: Sequence[GroupedPrivilege],
+        paths: Sequence[str],
+        *,
+        if_granted: bool = False,
     ) -> None:
         """Revoke grouped privileges and their 0.12 members on everything that the patterns cover, atomically.
 
-        A privilege that is not granted is an error, except in REVOKE ALL.
+        A privilege that is not granted is an error, except in REVOKE ALL or with `if_granted`.
         """
         grants, patterns = self._grants_of(name, is_role)
         grantee, revokes_all = f"{'Role' if is_role else 'User'} {name}", len(privileges) == len(GroupedPrivilege)
@@ -328,7 +334,7 @@ class AuthState:
         for path in paths:
             for privilege in privileges:
                 revoked = new_patterns.revoke(privilege, path) | _revoke_members(remaining, privilege, path)
-                if not revoked and not revokes_all:
+                if not (revoked or revokes_all or if_granted):
                     raise _auth_error(f"{grantee} does not have {privilege} on {path}")
         grants.clear()
         grants.update((grant_path, granted) for grant_path, granted in remaining.items() if granted)

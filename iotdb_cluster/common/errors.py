@@ -90,6 +90,7 @@ class CallerError(Exception):
 
     code: Status
     offset: int | None = None  # where in the text of a statement the error is, if that is known
+    prepared_text = ""  # the statement that failed, if the request only referred to it
 
     def __init__(
         self, code: Status, message: str, parts: Sequence[CallerError | None] = (), *, detailed_code: int = 0

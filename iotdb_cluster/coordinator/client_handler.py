@@ -34,7 +34,7 @@ from iotdb_cluster.coordinator.write.names import parse_blocks
 from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.coordinator.write.writer import BlockWriter
-from iotdb_cluster.dialects import DIALECTS_BY_NAME
+from iotdb_cluster.dialects import DIALECTS_BY_NAME, Dialect
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.accounts import UserAccount
 from iotdb_cluster.rpc.handler import (
@@ -253,9 +253,9 @@ class CoordinatorHandler:
         notice = lossless_notice(spec.props.items() for spec in specs if spec.props)
         if session.dialect.aligned_series:
             if not multi:
-                await self._create_together(specs, definitions, deadline)
+                await self._create_together(specs, definitions, session.dialect, deadline)
                 return notice
-            definitions = await self._changes.check_alignment(definitions, deadline)
+            definitions = await self._changes.match_alignment(definitions, session.dialect, deadline)
         outcomes = await self._changes.create_series(definitions, deadline)
         failed = [outcome for outcome in outcomes if outcome is not None]
         if failed and not multi:
@@ -265,7 +265,11 @@ class CoordinatorHandler:
         return notice
 
     async def _create_together(
-        self, requests: Sequence[SeriesRequest], specs: Sequence[SeriesSpec | CallerError], deadline: Deadline
+        self,
+        requests: Sequence[SeriesRequest],
+        specs: Sequence[SeriesSpec | CallerError],
+        dialect: Dialect,
+        deadline: Deadline,
     ) -> None:
         """Create all of the series or none of them."""
 
@@ -278,7 +282,7 @@ class CoordinatorHandler:
             return valid
 
         names = [(request.path, request.alias or None) for request in requests]
-        await self._changes.create_together(names, declared, deadline)
+        await self._changes.create_together(names, declared, dialect, deadline)
 
     async def delete_timeseries(self, session: Session, paths: Sequence[str]) -> None:
         parsed = tuple(parse_series_path(path, session.dialect) for path in paths)

@@ -89,7 +89,9 @@ class TableStatements:
         if max(codes, default=0) > max(Category):
             raise semantic_error(f"unknown column category {max(codes)}")
         table = GrantScope(session.database, tablet.device.lower())
-        rows = TableRows(table, tablet.shape, tuple(map(Category, codes)), tablet.times, tablet.columns)
+        rows = TableRows(
+            table, tablet.shape, tuple(map(Category, codes)), tablet.times, tablet.columns, formats_text=True
+        )
         failures = await self._executors.writer.write(session, rows, AutoCreate.TABLE, self._node.write_deadline())
         if (error := most_severe(failure.error for failure in failures)) is not None:
             raise error
@@ -199,7 +201,11 @@ class TableStatements:
         if prepared.needs_literals:
             text = await self._executors.queries.with_literals(prepared.text, parameters)
             return await self.execute(replace(call, text=text), kind)
-        return await self.execute(replace(call, text=prepared.text, parameters=parameters), kind)
+        try:
+            return await self.execute(replace(call, text=prepared.text, parameters=parameters), kind)
+        except CallerError as error:
+            error.prepared_text = prepared.text
+            raise
 
     async def _execute_with_catalog(
         self, call: StatementCall, statement: st.TableStatement, context: ParseContext

@@ -80,7 +80,6 @@ class TreeStatements:
             st.SetStorageGroup: self._create_database,
             st.DeleteStorageGroups: self._delete_databases,
             st.CreateTimeseries: self._create_timeseries,
-            st.CreateSeries: self._create_together,
             st.AlterDatabase: self._alter_database,
             st.DeleteTimeseries: self._delete_timeseries,
             st.AlterTimeseries: self._alter_timeseries,
@@ -203,6 +202,9 @@ class TreeStatements:
             return None
         if isinstance(statement, st.SetTtl | st.UnsetTtl):
             return await self._audit.run_statement(session, statement, self._change_ttl(session, statement))
+        if isinstance(statement, st.CreateSeries):
+            creation = self._create_together(statement, session.dialect, deadline)
+            return await self._audit.run_statement(session, statement, creation)
         running = self._handlers[type(statement)](statement, deadline)
         return await self._audit.run_statement(session, statement, running) or self._delete_warning(session, statement)
 
@@ -262,10 +264,12 @@ class TreeStatements:
             raise error
         return lossless_notice([statement.properties])
 
-    async def _create_together(self, statement: st.CreateSeries, deadline: Deadline) -> Completion | None:
+    async def _create_together(
+        self, statement: st.CreateSeries, dialect: Dialect, deadline: Deadline
+    ) -> Completion | None:
         series = statement.series
         names = [(definition.path, definition.alias) for definition in series]
-        await self._changes.create_together(names, lambda: list(map(_spec, series)), deadline)
+        await self._changes.create_together(names, lambda: list(map(_spec, series)), dialect, deadline)
         return lossless_notice(created.properties for created in series)
 
     async def _alter_database(self, statement: st.AlterDatabase, deadline: Deadline) -> None:

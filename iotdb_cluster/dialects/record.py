@@ -56,7 +56,7 @@ class Dialect:
 
     # Writes
     aligned_series: bool  # the client supports aligned devices, so writes and new series are checked for alignment
-    exact_alignment: bool  # a write must state the device's alignment even if all its series exist
+    exact_alignment: bool  # writes and new series must state their device's alignment, instead of adopting it
     typed_literals: bool  # text values may be null, binary or dates, and are converted column by column
     strict_writes: bool  # implausible timestamps and series below series are rejected
     extends_templates: bool  # a write adds missing measurements to the device's template

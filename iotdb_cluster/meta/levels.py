@@ -38,6 +38,7 @@ class Features(NamedTuple):
     link_messages_2: bool  # links and sites can use version 2 of their messages
     link_completeness: bool  # both ends of a link record that the center may have lost rows
     column_bindings: bool  # a center records the columns of each site, and counts their renames
+    repeatable_revokes: bool  # revoking a grouped privilege that is not granted succeeds
     cluster_id: bool  # the meta group stores a random identity of the cluster
     whole_database_reads: bool  # an aggregation can read all devices of a database without naming them
     fragment_tallies: bool  # a grouped fragment can have a second query, over classes of similar rows
@@ -60,6 +61,7 @@ FEATURE_LEVELS: Final = {
     "link_messages_2": 9,
     "link_completeness": 9,
     "column_bindings": 9,
+    "repeatable_revokes": 9,
     "cluster_id": 9,
     "whole_database_reads": 9,
     "fragment_tallies": 9,

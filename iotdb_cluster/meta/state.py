@@ -611,7 +611,8 @@ class MetaState:
             case commands.GrantGrouped(name, is_role, option=option):
                 auth.grant_grouped(name, is_role, command.privileges, command.paths, option)
             case commands.RevokeGrouped(name, is_role):
-                auth.revoke_grouped(name, is_role, command.privileges, command.paths)
+                if_granted = self.features.repeatable_revokes
+                auth.revoke_grouped(name, is_role, command.privileges, command.paths, if_granted=if_granted)
             case commands.ChangeTablePrivileges(
                 privileges=privileges, is_role=is_role, grant=grant, option=option, scope=scope
             ):

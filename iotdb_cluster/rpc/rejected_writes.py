@@ -79,7 +79,9 @@ class RejectedWrites:
         """Count a request with one statement or a batch, if an INSERT among them has failed."""
         parts = error.parts if len(error.parts) == len(statements) else [error] * len(statements)
         outcomes = zip(statements, parts, strict=True)
-        if cause := most_severe(part for sql, part in outcomes if part is not None and _INSERT.match(sql)):
+        if cause := most_severe(
+            part for sql, part in outcomes if part is not None and _INSERT.match(part.prepared_text or sql)
+        ):
             self.add("SQL", session, cause)
 
     def findings(self) -> Iterator[Finding]:

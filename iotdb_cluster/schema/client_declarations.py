@@ -96,6 +96,11 @@ def build_series_spec(
     )
 
 
+def with_alignment(spec: SeriesSpec, aligned: bool) -> SeriesSpec:
+    others = {key: value for key, value in spec.properties.items() if key != HIDDEN_ALIGNED}
+    return replace(spec, properties={**others, HIDDEN_ALIGNED: "true"} if aligned else others)
+
+
 def template_series(template: str, aligned: bool, columns: Iterable[Sequence[str]], device: str) -> list[SeriesSpec]:
     """Return the series that a template gives a device. Each column is (name, type, encoding, compressor)."""
     specs = []

@@ -107,8 +107,7 @@ def int64_of(text: str) -> int:
 def time_of(text: str, context: ParseContext, *, lenient: bool = False) -> int:
     """Return a date literal as a timestamp. Raises CallerError if it is invalid or out of range.
 
-    `lenient` also accepts dots in the date, several spaces and any number of decimals, and reads February 30 as the
-    last day of that month.
+    `lenient` also accepts dots in the date, several spaces and any number of decimals.
     """
     match = _DATETIME.fullmatch(text)
     if match is None:
@@ -116,8 +115,8 @@ def time_of(text: str, context: ParseContext, *, lenient: bool = False) -> int:
     year, dash, month, day, gap, hour, minute, second, fraction, zone = match.groups()
     if not lenient and (dash == "." or gap not in (None, "t", "T", " ") or len(fraction or "") % 3):
         raise _format_error(text)
-    if lenient and day in ("29", "30", "31") and 1 <= int(month) <= 12:
-        day = min(int(day), monthrange(int(year), int(month))[1])
+    if lenient and 1 <= int(month) <= 12 and int(day) > monthrange(int(year), int(month))[1]:
+        raise semantic_error(f"the date {year}-{month}-{day} does not exist")
     offset = timedelta()
     if zone not in (None, "z", "Z"):
         offset = timedelta(**dict(zip(("hours", "minutes", "seconds"), map(int, zone[1:].split(":")), strict=False)))

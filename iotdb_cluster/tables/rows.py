@@ -10,11 +10,12 @@ import numpy as np
 
 from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.blocks import Devices, Shape, Tablet, client_shape, device_numbers
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, as_type, pick
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, pick
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.schema import accepts_type
+from iotdb_cluster.schema.text_conversion import becomes_text, converted_column
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
 from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER, attribute_key, devices_of_tags, measurement_name
@@ -37,6 +38,7 @@ class TableRows:
     times: Int64Array
     columns: list[Column]
     remainders: Int64Array | None = None
+    formats_text: bool = False  # TEXT and STRING fields take the text of values of any type
 
     def devices_in(self, table: Table) -> Devices:
         """Return the devices of rows whose columns have exactly the names of the table's. Raises CallerError."""
@@ -46,7 +48,9 @@ class TableRows:
     def take(self, rows: Int64Array) -> TableRows:
         columns = [column[rows] for column in self.columns]
         remainders = None if self.remainders is None else self.remainders[rows]
-        return TableRows(self.table, self.shape, self.categories, self.times[rows], columns, remainders)
+        return TableRows(
+            self.table, self.shape, self.categories, self.times[rows], columns, remainders, self.formats_text
+        )
 
 
 def stored_shape(fields: Sequence[TableColumn]) -> Shape:
@@ -92,12 +96,13 @@ class WritePlan(NamedTuple):
     fields: list[int]
     stored: Shape  # the fields' series, then the row marker
     error: CallerError | None  # about fields that are left out because of their type
+    formatted_count: int  # of the fields whose values become text
 
     def tablet(self, rows: TableRows) -> Tablet:
         count, written = len(rows.times), rows.shape.client_types
         tags = [None if position is None else rows.columns[position] for position in self.tags]
         columns = [
-            as_type(rows.columns[position], written[position], kind)
+            converted_column(rows.columns[position], written[position], kind)
             for position, kind in zip(self.fields, self.stored.client_types, strict=False)
         ]
         columns.append(Column(DataType.BOOLEAN, np.ones(count, np.bool_)))
@@ -116,7 +121,7 @@ class WritePlan(NamedTuple):
         return values
 
 
-def write_plan(table: Table, shape: Shape, categories: tuple[Category, ...]) -> WritePlan:
+def write_plan(table: Table, shape: Shape, categories: tuple[Category, ...], formats_text: bool) -> WritePlan:
     """Match the columns of some rows with a table. Raises CallerError if none of the rows can be written."""
     declared = declared_columns(shape, categories)
     positions = {column.name: position for position, column in enumerate(declared)}
@@ -129,7 +134,9 @@ def write_plan(table: Table, shape: Shape, categories: tuple[Category, ...]) -> 
             raise table_error(TableStatus.CATEGORY_MISMATCH, text)
         if existing is None or existing.category is not Category.FIELD:
             continue
-        if accepts_type(existing.type, column.type, CURRENT_DIALECT):
+        if accepts_type(existing.type, column.type, CURRENT_DIALECT) or (
+            formats_text and becomes_text(column.type, existing.type)
+        ):
             fields.append(existing)
         else:
             mismatches.append(f"column '{column.name}' has the type {existing.type.name}, not {column.type.name}")
@@ -144,4 +151,5 @@ def write_plan(table: Table, shape: Shape, categories: tuple[Category, ...]) -> 
         [positions[field.name] for field in fields],
         stored_shape(fields),
         error,
+        sum(becomes_text(declared[positions[field.name]].type, field.type) for field in fields),
     )

@@ -257,3 +257,20 @@ def test_executions_share_one_plan(monkeypatch: pytest.MonkeyPatch) -> None:
         assert sql(query + "'b_', 3") == [(20,)]
         with pytest.raises(CallerError, match="use EXECUTE IMMEDIATE"):  # like REST, this session keeps nothing
             sql("PREPARE p FROM SELECT 1")
+
+
+def test_rejected_insert_is_reported_by_doctor() -> None:
+    with Trial(1, nodes=1, replication=1) as trial:
+        sql = SqlSession(trial)
+        for text in SETUP:
+            sql(text)
+        text = "EXECUTE IMMEDIATE 'INSERT INTO t(time, i) VALUES (9, ?)' USING 'many'"
+        with pytest.raises(CallerError) as refusal:
+            sql(text)
+        sql.service.rejected_writes.add_statements([text], sql.session, refusal.value)
+        assert len(list(sql.service.rejected_writes.findings())) == 1
+
+
+def test_show_functions_lists_what_jdbc_asks_for() -> None:
+    with Trial(1, nodes=1, replication=1) as trial:
+        assert ("LN", "built-in scalar function") in [row[:2] for row in SqlSession(trial)("SHOW FUNCTIONS")]

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Any, NamedTuple
 
-from iotdb_cluster.auth.grouped_privileges import SHORTHANDS
 from iotdb_cluster.cli.client.connection import RequestRefused, ServerConnection
 from iotdb_cluster.cli.migrate.batches import MigrationEndpoints
 from iotdb_cluster.cli.migrate.servers import MigrationSession, backquoted, first_cell
@@ -15,6 +14,7 @@ from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.tsfile.paths import split_nodes
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.dialects import Dialect, with_numbered_privileges
+from iotdb_cluster.tables.parsing.rules import GLOBAL_PRIVILEGES
 
 USER, ROLE = "USER", "ROLE"
 _SYNTAX_ERROR = 700
@@ -55,8 +55,8 @@ def _list_grants(server: MigrationSession, kind: str, name: str, tables: bool = 
             scope = row.get("path") or row.get("scope") or "root.**"
             can_grant = str(row["grantoption"]).lower() == "true"
             # The target lists SYSTEM and SECURITY by their members, and the grants of both servers are compared.
-            members = SHORTHANDS.get(row["privileges"], [row["privileges"]])
-            grants |= {_Grant(str(member), scope, can_grant, False) for member in members}
+            members = GLOBAL_PRIVILEGES.get(row["privileges"], [row["privileges"]])
+            grants |= {_Grant(member, scope, can_grant, False) for member in members}
         else:
             path, _, privileges = row["privilege"].rpartition(" :")
             grants |= {

@@ -5,19 +5,21 @@ A change is acknowledged once all reachable nodes have applied it, so that none 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import Any
 
 from iotdb_cluster.auth import SALT_BYTES, hash_password
-from iotdb_cluster.auth.grouped_privileges import detailed_code, parse_privileges
+from iotdb_cluster.auth.grouped_privileges import HAS_ROLE, LACKS_ROLE, detailed_code, parse_privileges
 from iotdb_cluster.auth.passwords import account_id, check_password
 from iotdb_cluster.auth.privileges import privilege_of
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import commands
+from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.ast import statements as st
+from iotdb_cluster.sql.names import display_path
 
 
 class AccountStatements:
@@ -25,7 +27,7 @@ class AccountStatements:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self.handlers: dict[type[st.Statement], Callable[[Any, Deadline], Awaitable[None]]] = {
+        self.handlers: dict[type[st.Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
             st.CreateUser: self._create_user,
             st.DropUser: self._drop_user,
             st.AlterUser: self._alter_user,
@@ -87,17 +89,40 @@ class AccountStatements:
             command = (commands.GrantUserPrivileges if statement.grant else commands.RevokeUserPrivileges)(*fields)
         await self._propose(command, deadline)
 
-    async def _change_grouped_privileges(self, change: st.ChangePrivileges, deadline: Deadline) -> None:
+    async def _change_grouped_privileges(self, change: st.ChangePrivileges, deadline: Deadline) -> Completion | None:
         privileges = parse_privileges(change.privileges, change.paths, change.grant)
         holder = (change.name, change.is_role, privileges, change.paths)
         command = commands.GrantGrouped(*holder, change.option) if change.grant else commands.RevokeGrouped(*holder)
         await self._propose(command, deadline)
+        return None if change.grant else self._remaining_grant(change, privileges)
+
+    def _remaining_grant(self, revoke: st.ChangePrivileges, privileges: Collection[str]) -> Completion | None:
+        """Return a warning if a wider grant or a role still gives a privilege that was revoked."""
+        for role, pattern, privilege, _ in self._node.meta.state.auth.grouped_rows(revoke.name, revoke.is_role):
+            if privilege in privileges and any(
+                path == pattern or (pattern.endswith(".**") and path.startswith(pattern[:-2])) for path in revoke.paths
+            ):
+                source = f" through the role {role}" if role and not revoke.is_role else ""
+                return Completion(f"{revoke.name} still has {privilege} on {display_path(pattern)}{source}.")
+        return None
 
     async def _grant_role(self, statement: st.GrantRoleToUser, deadline: Deadline) -> None:
-        await self._propose(commands.GrantRoleToUser(statement.role, statement.user), deadline)
+        await self._change_role(
+            commands.GrantRoleToUser(statement.role, statement.user), statement.repeatable, deadline
+        )
 
     async def _revoke_role(self, statement: st.RevokeRoleFromUser, deadline: Deadline) -> None:
-        await self._propose(commands.RevokeRoleFromUser(statement.role, statement.user), deadline)
+        await self._change_role(
+            commands.RevokeRoleFromUser(statement.role, statement.user), statement.repeatable, deadline
+        )
+
+    async def _change_role(self, command: commands.Command, repeatable: bool, deadline: Deadline) -> None:
+        try:
+            await self._propose(command, deadline)
+        except CallerError as error:
+            if not repeatable or error.detailed_code not in (HAS_ROLE, LACKS_ROLE):
+                raise
+            await self._node.meta.settle(deadline)
 
     async def _watermark(self, statement: st.GrantWatermark | st.RevokeWatermark, deadline: Deadline) -> None:
         """Check that the users exist, and do nothing else: results never carry a watermark."""

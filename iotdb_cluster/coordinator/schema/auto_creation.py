@@ -235,11 +235,11 @@ class AutoCreation:
             for equivalent in [members] if legal else [[device] for device in members]:
                 illegal = {} if legal else _name_errors(equivalent[0], missing)
                 new = {name: kind for name, kind in missing.items() if name not in illegal} if illegal else missing
-                denied = self._refusals(database, equivalent, columns, new, lookup, options)
+                denied = self._refusals(database, equivalent, new, lookup, options)
                 refused |= denied
                 if illegal and not denied:
                     errors[equivalent[0]] = illegal
-                aligned = lookup.aligned.get(first, False) if options.is_lenient else options.aligned
+                aligned = lookup.aligned.get(first, options.aligned and not options.is_lenient)
                 facts = {name: _default_facts(kind, options.dialect, aligned) for name, kind in new.items()}
                 if facts and len(denied) < len(equivalent):
                     creations.append((facts, [device for device in equivalent if device not in denied]))
@@ -252,18 +252,14 @@ class AutoCreation:
         self,
         database: DatabaseRef,
         members: Sequence[str],
-        columns: RequestedColumns,
         new: RequestedColumns,
         lookup: SchemaLookup,
         options: WriteOptions,
     ) -> Refusals:
         """Return the errors that reject the whole write to devices with the same columns and schema, by device."""
-        existing, aligned = lookup.types.get(members[0], {}), lookup.aligned.get(members[0])
-        complete = columns.keys() <= existing.keys()
-        if alignment_error(members[0], aligned, options, complete) is not None:
-            return {
-                device: error for device in members if (error := alignment_error(device, aligned, options, complete))
-            }
+        aligned = lookup.aligned.get(members[0])
+        if alignment_error(members[0], aligned, options) is not None:
+            return {device: error for device in members if (error := alignment_error(device, aligned, options))}
         refusals: Refusals = {}
         if self._node.settings.auto_create_schema:
             refusals = self._denials(options.user, "CREATE_TIMESERIES", database, members, list(new))

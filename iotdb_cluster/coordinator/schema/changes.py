@@ -20,6 +20,7 @@ from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog, database_ref
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.schema.series_creation import create_declared
 from iotdb_cluster.data.entries import AlterSeries, DeleteIntent, IntentKind
+from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.meta import commands, mark_ttl_active
 from iotdb_cluster.query.metadata.schema_reads import (
     CoveringPatterns,
@@ -46,6 +47,7 @@ from iotdb_cluster.schema import (
     split_device,
     split_path,
 )
+from iotdb_cluster.schema.client_declarations import with_alignment
 from iotdb_cluster.schema.globs import ANY, ANY_DEPTH, is_glob_node
 
 T = TypeVar("T")
@@ -185,6 +187,7 @@ class SchemaChanges:
         self,
         names: Sequence[tuple[str, str | None]],
         build_specs: Callable[[], Sequence[SeriesSpec]],
+        dialect: Dialect,
         deadline: Deadline,
     ) -> None:
         """Create series of one device with 0.13+ semantics: all or none, and none above or below another series.
@@ -215,10 +218,11 @@ class SchemaChanges:
             if pattern in conflicts:
                 text = f"Path [{below.get(pattern, conflicts[pattern])}] already exist"
                 raise CallerError(Status.PATH_ALREADY_EXIST, text, detailed_code=CONFLICTING_SERIES)
-        for spec in await self.check_alignment(specs, deadline):
+        checked = await self.match_alignment(specs, dialect, deadline)
+        for spec in checked:
             if isinstance(spec, CallerError):
                 raise spec
-        for outcome in await self.create_series(specs, deadline):
+        for outcome in await self.create_series(checked, deadline):
             if outcome is not None:
                 raise outcome
 
@@ -233,17 +237,19 @@ class SchemaChanges:
                 detailed_code=TEMPLATE_SET,
             )
 
-    async def check_alignment(
-        self, specs: Sequence[SeriesSpec | CallerError], deadline: Deadline
+    async def match_alignment(
+        self, specs: Sequence[SeriesSpec | CallerError], dialect: Dialect, deadline: Deadline
     ) -> list[SeriesSpec | CallerError]:
-        """Return the specs, with error 319 in place of each whose alignment differs from that of its device."""
+        """Give each spec the alignment of its device, or replace it by error 319 if the dialect must state that."""
         aligned: dict[str, bool] = {}
         checked: list[SeriesSpec | CallerError] = []
         async for step in paced_batches(specs, ITEMS_PER_STEP):
             devices = dict.fromkeys(parent_path(spec.path) for spec in step if isinstance(spec, SeriesSpec))
             for database, members in (await self._by_database(devices, deadline)).items():
                 aligned |= (await self._catalog.look_up(database, dict.fromkeys(members, ()), deadline)).aligned
-            checked += [spec if isinstance(spec, CallerError) else _check_alignment(spec, aligned) for spec in step]
+            checked += [
+                spec if isinstance(spec, CallerError) else _match_alignment(spec, aligned, dialect) for spec in step
+            ]
         return checked
 
     async def _by_database(self, devices: Iterable[str], deadline: Deadline) -> dict[DatabaseRef, list[str]]:
@@ -509,10 +515,12 @@ class SchemaChanges:
             ) from None
 
 
-def _check_alignment(spec: SeriesSpec, aligned: Mapping[str, bool]) -> SeriesSpec | CallerError:
+def _match_alignment(spec: SeriesSpec, aligned: Mapping[str, bool], dialect: Dialect) -> SeriesSpec | CallerError:
     device = parent_path(spec.path)
     if aligned.get(device, spec.aligned) is spec.aligned:
         return spec
+    if not dialect.exact_alignment:
+        return with_alignment(spec, aligned[device])
     word, call = ("not ", "createTimeseries") if spec.aligned else ("", "createAlignedTimeseries")
     text = f"time series under this device is {word}aligned, please use {call} or change device. (Path: {device})"
     return CallerError(Status.ALIGNED_TIMESERIES_ERROR, text)

@@ -12,10 +12,11 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.data.correction_entries import RowChange
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
 from iotdb_cluster.schema import accepts_type
+from iotdb_cluster.schema.text_conversion import becomes_text
 
 T = TypeVar("T")
 _CLIENT_TYPES: dict[int | None, ClientType] = {int(kind): kind for kind in ClientType}
-ALIGNMENT_MISMATCH, WRITE_FAILED = 609, 507  # codes for 1.0+ clients; 507 is the generic one
+WRITE_FAILED = 507  # the generic code for 1.0+ clients
 
 
 class RetrySeparately(CallerError):
@@ -54,11 +55,20 @@ class WriteOptions(NamedTuple):
     shared: bool = False  # the rows are from several calls, so they fail with `RetrySeparately` instead of waiting
     change: RowChange | None = None  # the rows are this step of a correction
     ignores_ttl: bool = False  # rows that a TTL hides are stored too
+    formats_text: bool = False  # the client chose the types, so TEXT and STRING series take the text of any value
 
     @property
     def is_lenient(self) -> bool:
         """True if the checks added after 0.12 are skipped: alignment, series below series, huge timestamps."""
         return self.lenient or not self.dialect.aligned_series
+
+    def accepts(self, series: ClientType, written: ClientType) -> bool:
+        """Return whether values of the type `written` can be stored in a series of the type `series`."""
+        return (
+            accepts_type(series, written, self.dialect)
+            or (self.widens and accepts_type(series, written, CURRENT_DIALECT))
+            or (self.formats_text and becomes_text(written, series))
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,10 +84,13 @@ class ResolvedColumns:
     aligned: bool | None = None  # whether the device's series are aligned; None if unknown
     legacy_only: bool = False  # some series have types that clients before 1.0 write in their stored form
     series: frozenset[tuple[str, int]] = frozenset()  # names and types of all series of the device that were looked up
+    formats_text: bool = False  # some of the casts are from another type to text
 
     def is_valid_for(self, options: WriteOptions) -> bool:
         """Return whether a write with these options may use this cached result, perhaps from another client."""
         if options.user is not None and is_table_path(self.database.path):
+            return False
+        if self.formats_text and not options.formats_text:
             return False
         if options.dialect.extended_types:
             return True
@@ -162,9 +175,7 @@ class SchemaLookup:
                 # the series that they create, record only how that type is stored.
                 kept.append(index)
                 casts[index] = kind
-            elif accepts_type(existing, kind, dialect) or (
-                options.widens and accepts_type(existing, kind, CURRENT_DIALECT)
-            ):
+            elif options.accepts(existing, kind):
                 kept.append(index)
                 casts[index] = existing
             else:
@@ -183,17 +194,26 @@ class SchemaLookup:
         ]
         targets = [kind if is_raw else casts[index] for index, kind, is_raw in zip(kept, written, raw, strict=True)]
         cast = None if targets == written else tuple(targets)
+        formats = any(map(becomes_text, written, targets))
         if not failed and not missing:
             chosen = None if names is None and cast is None else tuple(kept)
             of_old_clients = targets != [casts[index] for index in kept]
             return ResolvedColumns(
-                database, self.epoch, chosen, None, names, cast, self.aligned.get(device), of_old_clients
+                database,
+                self.epoch,
+                chosen,
+                None,
+                names,
+                cast,
+                self.aligned.get(device),
+                of_old_clients,
+                formats_text=formats,
             )
         if failed:
             error = _type_mismatch(device, failed, dialect)
         else:
             error = reason or CallerError(Status.TIMESERIES_NOT_EXIST, f"Path [{' '.join(missing)}] does not exist")
-        return ResolvedColumns(database, self.epoch, tuple(kept), error, names, cast)
+        return ResolvedColumns(database, self.epoch, tuple(kept), error, names, cast, formats_text=formats)
 
 
 def _type_mismatch(device: str, failed: list[tuple[str, ClientType, ClientType]], dialect: Dialect) -> CallerError:
@@ -213,22 +233,17 @@ def _type_mismatch(device: str, failed: list[tuple[str, ClientType, ClientType]]
     )
 
 
-def alignment_error(device: str, aligned: bool | None, options: WriteOptions, complete: bool) -> CallerError | None:
+def alignment_error(device: str, aligned: bool | None, options: WriteOptions) -> CallerError | None:
     """Return the error for a write whose alignment conflicts with the device's, or None if it is allowed.
 
-    `aligned` is None if the device has no series. `complete` is true if all series of the write exist.
+    `aligned` is None if the device has no series.
     """
-    if aligned is None or aligned is options.aligned or options.is_lenient:
+    if aligned is None or aligned is options.aligned or options.is_lenient or not options.dialect.exact_alignment:
         return None
     negation = "" if aligned else "not "
-    if options.dialect.exact_alignment:
-        expected = str(aligned).lower()
-        text = f"Timeseries under path [{device}] is {negation}aligned , please set InsertPlan.isAligned() = {expected}"
-        return CallerError(Status.METADATA_ERROR, text)
-    if complete:
-        return None
-    text = f"Timeseries under this device is {negation}aligned, please use createTimeseries or change device. "
-    return CallerError(Status.METADATA_ERROR, f"{text}(Path: {device})", detailed_code=ALIGNMENT_MISMATCH)
+    expected = str(aligned).lower()
+    text = f"Timeseries under path [{device}] is {negation}aligned , please set InsertPlan.isAligned() = {expected}"
+    return CallerError(Status.METADATA_ERROR, text)
 
 
 def merge_by_device(

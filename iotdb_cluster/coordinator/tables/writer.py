@@ -27,6 +27,7 @@ from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.dialects.write_outcomes import is_transient
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.offload import run_by_cost
+from iotdb_cluster.schema.text_conversion import INLINE_FORMATTED_CELLS_MAX
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.errors import TableStatus, unknown_column, unknown_database, unknown_table
@@ -63,7 +64,7 @@ class TableWriter:
         self._attributes = attributes
         self.widenings = AnnouncedWidenings(services.node)
         # A plan keeps its table alive, so the table's identity is a safe key.
-        self._plans = Cache[tuple[int, Shape, tuple[Category, ...]], WritePlan](
+        self._plans = Cache[tuple[int, Shape, tuple[Category, ...], bool], WritePlan](
             "table_writes", entries_max=PLANS_MAX, bytes_max=PLANS_BYTES_MAX
         )
 
@@ -116,14 +117,14 @@ class TableWriter:
             current = current_definition(self._node, plan.table)
             if current is plan.table or (successor := with_recreated_columns(plan.table, current, names)) is None:
                 return failures
-            plan = write_plan(successor, rows.shape, rows.categories)
+            plan = write_plan(successor, rows.shape, rows.categories, rows.formats_text)
         raise _keeps_changing_error(rows.table)
 
     def _plan(self, table: Table, rows: TableRows) -> WritePlan:
-        key = id(table), rows.shape, rows.categories
+        key = id(table), rows.shape, rows.categories, rows.formats_text
         plan = self._plans.get(key)
         if plan is None:
-            plan = write_plan(table, rows.shape, rows.categories)
+            plan = write_plan(table, rows.shape, rows.categories, rows.formats_text)
             self._plans.put(key, plan, _PLAN_COLUMN_BYTES * len(rows.shape))
         return plan
 
@@ -132,7 +133,7 @@ class TableWriter:
         table = self._node.meta.state.tables.get(*rows.table)
         if table is None or not table.is_base_table:
             return None
-        plan = self._plans.get((id(table), rows.shape, rows.categories))
+        plan = self._plans.get((id(table), rows.shape, rows.categories, rows.formats_text))
         return None if plan is None or plan.missing or plan.error else plan
 
     async def _prepare(
@@ -185,6 +186,7 @@ class TableWriter:
         self, plan: WritePlan, rows: TableRows, granted: GrantedDevices, deadline: Deadline
     ) -> list[WriteFailure]:
         workers, cost = self._node.world.workers, len(rows.times) / INLINE_ROWS_MAX
+        cost += len(rows.times) * plan.formatted_count / INLINE_FORMATTED_CELLS_MAX
         tablet = await run_by_cost(workers, cost, plan.tablet, rows)
         if granted is not ALL_DEVICES:
             check_cost = len(tablet.devices.names) / INLINE_ROWS_MAX

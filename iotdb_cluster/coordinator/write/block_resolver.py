@@ -11,7 +11,7 @@ import numpy as np
 
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Block, Shape, client_shape, device_numbers, times_of
-from iotdb_cluster.common.columns import Int64Array, as_type, factorize, pick
+from iotdb_cluster.common.columns import Int64Array, factorize, pick
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.schema.auto_creation import BATCH_WEIGHT_MAX, AutoCreation
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
@@ -20,6 +20,7 @@ from iotdb_cluster.coordinator.write.series_cache import DeviceProfile, SeriesCa
 from iotdb_cluster.data.splitting import RowSelection, take_columns, take_rows
 from iotdb_cluster.rpc.ingest.row_order import group_rows
 from iotdb_cluster.runtime.turns import TurnBudget
+from iotdb_cluster.schema.text_conversion import converted_column
 
 # The rows of a block for one database: the converted block, their indexes in the original, and their resolution.
 RoutedRows: TypeAlias = tuple[Block, RowSelection, ResolvedColumns]
@@ -34,6 +35,10 @@ class BlockResolution:
     results: list[ResolvedColumns | CallerError]
     labels: Int64Array
     by_device: bool = True  # whether all rows of a device have the same result
+
+    @property
+    def formats_text(self) -> bool:
+        return any(isinstance(result, ResolvedColumns) and result.formats_text for result in self.results)
 
     def errors(self) -> list[tuple[RowSelection, CallerError]]:
         """Return the rows that fail, in some or all of their columns, and why."""
@@ -228,6 +233,13 @@ def _renumber_columns(
     return result if kept is result.kept else replace(result, kept=kept, casts=casts)
 
 
+def routes_of(block: Block, result: ResolvedColumns | BlockResolution) -> list[RoutedRows]:
+    """Split and convert a block. Raises CallerError if a value cannot be converted to text."""
+    if isinstance(result, ResolvedColumns):
+        return [(convert_block(block, result), None, result)]
+    return result.routes(block)
+
+
 def convert_block(block: Block, resolved: ResolvedColumns) -> Block:
     """Return the block with the columns that the schema accepts, under the names and types of their series."""
     if resolved.kept is None:
@@ -235,7 +247,7 @@ def convert_block(block: Block, resolved: ResolvedColumns) -> Block:
     tablet = take_columns(block, resolved.kept)
     if resolved.casts is not None:
         conversions = zip(tablet.columns, tablet.shape.client_types, resolved.casts, strict=True)
-        tablet.columns = [as_type(*conversion) for conversion in conversions]
+        tablet.columns = [converted_column(*conversion) for conversion in conversions]
     # The declared types stay, because a refused part is resolved again.
     tablet.shape = client_shape(
         resolved.names or tablet.shape.measurements, resolved.casts or tablet.shape.client_types

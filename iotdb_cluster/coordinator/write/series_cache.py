@@ -24,6 +24,7 @@ from iotdb_cluster.coordinator.schema.resolved_series import (
     ResolvedColumns,
     SchemaLookup,
 )
+from iotdb_cluster.schema.text_conversion import becomes_text
 
 DEVICES_MAX = 1_000_000  # the oldest are evicted
 NAME_CHARS_MAX = 64 << 20  # total length of all cached device names
@@ -46,7 +47,7 @@ class ShapeFit(NamedTuple):
 class DeviceProfile:
     """The cached schema of a device: the (name, type) columns that it accepts in writes.
 
-    `conversions` has the target series of the columns that use an alias or need their type widened.
+    `conversions` has the target series of the columns that use an alias or need their type converted.
     """
 
     database: DatabaseRef
@@ -77,7 +78,14 @@ class DeviceProfile:
         aliased, cast = names != shape.measurements, types != shape.client_types
         kept = tuple(range(len(names))) if aliased or cast else None
         resolved = ResolvedColumns(
-            self.database, self.epoch, kept, None, names if aliased else None, types if cast else None, self.aligned
+            self.database,
+            self.epoch,
+            kept,
+            None,
+            names if aliased else None,
+            types if cast else None,
+            self.aligned,
+            formats_text=cast and any(map(becomes_text, shape.client_types, types)),
         )
         return ShapeFit(resolved, unknown)
 

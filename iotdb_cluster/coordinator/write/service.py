@@ -76,7 +76,7 @@ class WriteService:
         self, session: Session, batch: Batch, aligned: bool, deadline: Deadline
     ) -> list[WriteFailure]:
         """Write typed blocks from `parse_blocks`. A missing WRITE_DATA privilege refuses the whole request."""
-        options = _options(session, aligned)
+        options = _options(session, aligned, typed=True)
         for piece in batch:
             if len(block := piece.block) and (latest := span_of(block)[1]) > self._latest_plausible:
                 if options.dialect.strict_writes:
@@ -260,8 +260,11 @@ class WriteService:
             )
 
 
-def _options(session: Session, aligned: bool) -> WriteOptions:
-    return WriteOptions(session.dialect, aligned, session.user, widens=not session.sent_version)
+def _options(session: Session, aligned: bool, *, typed: bool = False) -> WriteOptions:
+    formats_text = typed and session.dialect.extended_types
+    return WriteOptions(
+        session.dialect, aligned, session.user, widens=not session.sent_version, formats_text=formats_text
+    )
 
 
 def _text_quoting(session: Session, device: str) -> NameQuoting:

@@ -25,7 +25,7 @@ from iotdb_cluster.coordinator.write.block_resolver import (
     BlockResolution,
     BlockResolver,
     RoutedRows,
-    convert_block,
+    routes_of,
 )
 from iotdb_cluster.coordinator.write.compared_entries import ComparedEntries
 from iotdb_cluster.coordinator.write.hot_devices import HotDeviceCounter
@@ -61,6 +61,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.turns import next_turn
+from iotdb_cluster.schema.text_conversion import INLINE_FORMATTED_CELLS_MAX
 
 CUT_INLINE_ROWS, CUT_INLINE_BLOCKS = 50_000, 5_000  # calls with more are split into entries on a worker thread
 ROWS_PER_TURN = 10_000  # rows of several devices that are planned before other tasks get a turn
@@ -271,12 +272,20 @@ class BlockWriter:
         failures: list[WriteFailure] = []
         by_database: dict[int, list[tuple[DatabaseRef, BlockPiece, int, int, int]]] = {}
         for piece, result in zip(batch, results, strict=True):
-            if isinstance(result, ResolvedColumns):
-                routes: list[RoutedRows] = [(convert_block(piece.block, result), None, result)]
-            else:
+            try:
+                routes = (
+                    await self._text_routes(piece.block, result)
+                    if result.formats_text
+                    else routes_of(piece.block, result)
+                )
+            except CallerError as error:
+                failures += failures_of(
+                    [piece], RetrySeparately(error.code, error.message) if options.shared else error
+                )
+                continue
+            if isinstance(result, BlockResolution):
                 if total > ROWS_PER_TURN:
                     await next_turn()
-                routes = result.routes(piece.block)
                 failures += [
                     WriteFailure(piece.origin, piece.rows_in_call(rows), error) for rows, error in result.errors()
                 ]
@@ -297,6 +306,12 @@ class BlockWriter:
             cut = partial(cut_parts, databases[0], min(epochs), list(pieces), span, interval, failures)
             parts += await run_by_cost(self._node.world.workers, cost, cut)
         return parts, failures
+
+    async def _text_routes(self, block: Block, result: ResolvedColumns | BlockResolution) -> list[RoutedRows]:
+        """Split a block of which some values become text, which takes much longer than other conversions."""
+        await next_turn()  # a call may have many small blocks
+        cost = len(block) * len(block.shape) / INLINE_FORMATTED_CELLS_MAX
+        return await run_by_cost(self._node.world.workers, cost, routes_of, block, result)
 
     def _evict(self, part: WritePart) -> None:
         """Evict the cached series and shard of a part that was refused because they are outdated.

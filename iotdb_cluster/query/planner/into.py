@@ -10,7 +10,7 @@ import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.common.blocks import Tablet, client_shape
-from iotdb_cluster.common.columns import Column, RowBatch, as_type
+from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.common.value_types import ClientType, DataType
@@ -26,6 +26,7 @@ from iotdb_cluster.query.planner.select_list import compiler_for
 from iotdb_cluster.query.planner.series import compile_columns, match_all, series_finder
 from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps, Write
 from iotdb_cluster.schema import accepts_type, join_path, split_device, split_path
+from iotdb_cluster.schema.text_conversion import becomes_text, converted_column
 from iotdb_cluster.sql.ast.expressions import Path
 from iotdb_cluster.sql.ast.queries import IntoTarget, Query
 from iotdb_cluster.sql.names import display_node, display_path, node_of, unquote
@@ -171,6 +172,7 @@ def _check_routes(routes: Sequence[_Route], stored: bool) -> Steps[None]:
         for series in existing[:1]:
             kind = ClientType[series.declared_type]
             tolerated = stored and (route.target_type, kind) == (ClientType.INT64, ClientType.FLOAT)
+            tolerated |= becomes_text(route.source_type, kind)
             if not tolerated and not accepts_type(kind, route.target_type, CURRENT_DIALECT):
                 raise invalid_query(
                     f"The data type of target path ({display_path(series.path)}[{kind.name}]) is not compatible "
@@ -194,7 +196,8 @@ class _Sink:
             devices.setdefault((split_device(route.path)[0], route.aligned), []).append(route)
         for (device, aligned), device_routes in devices.items():
             columns = [
-                as_type(rows.columns[route.position], route.source_type, route.target_type) for route in device_routes
+                converted_column(rows.columns[route.position], route.source_type, route.target_type)
+                for route in device_routes
             ]
             present = np.logical_or.reduce([column.mask() for column in columns])
             if not present.any():

@@ -359,12 +359,14 @@ class GrantRoleToUser(Statement, frozen=True):
     OPERATION: ClassVar = "GRANT_USER_ROLE"
     role: str
     user: str
+    repeatable: bool = False  # it succeeds if the user already has the role
 
 
 class RevokeRoleFromUser(Statement, frozen=True):
     OPERATION: ClassVar = "REVOKE_USER_ROLE"
     role: str
     user: str
+    repeatable: bool = False  # it succeeds if the user lacks the role
 
 
 class GrantWatermark(Statement, frozen=True):

@@ -117,11 +117,11 @@ class AccountRules:
 
     def grant_role(self, role: Token, user: Token) -> st.GrantRoleToUser:
         self._check_holder(unquote(user))
-        return st.GrantRoleToUser(unquote(role), unquote(user))
+        return st.GrantRoleToUser(unquote(role), unquote(user), not SOURCE.get().grammar.legacy_keywords)
 
     def revoke_role(self, role: Token, user: Token) -> st.RevokeRoleFromUser:
         self._check_holder(unquote(user))
-        return st.RevokeRoleFromUser(unquote(role), unquote(user))
+        return st.RevokeRoleFromUser(unquote(role), unquote(user), not SOURCE.get().grammar.legacy_keywords)
 
     def list_users(self, role: Token | None = None) -> st.ListUsers | st.ListUsersOfRole:
         return st.ListUsers() if role is None else st.ListUsersOfRole(unquote(role))

@@ -16,7 +16,6 @@ from iotdb_cluster.table_sql.expressions.temporal.zones import Conversion, fixed
 from iotdb_cluster.table_sql.expressions.tree import Sql, SqlText, as_sql
 from iotdb_cluster.table_sql.expressions.values import bind
 from iotdb_cluster.tables.ambiguous_dates import with_full_offset
-from iotdb_cluster.tables.errors import semantic_error
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _NO_SECONDS = re.compile(r"(?<=[Tt ][0-9]{2}:[0-9]{2})(?!:)")
@@ -64,11 +63,7 @@ class Calendar:
     def parse(self, text: str) -> int:
         """Return the timestamp of a date with an optional time and offset. Raises CallerError."""
         text = _NO_SECONDS.sub(":00", re.sub("[Zz]$", "+00:00", with_full_offset(text)), count=1)
-        timestamp = time_of(text, ParseContext(self.zone, precision=self.precision), lenient=True)
-        year, month, day = map(int, re.findall("[0-9]+", text)[:3])
-        if day > monthrange(year, month)[1]:
-            raise semantic_error(f"the date {text} does not exist")
-        return timestamp
+        return time_of(text, ParseContext(self.zone, precision=self.precision), lenient=True)
 
     def add_months(self, timestamp: int, months: int) -> int | None:
         """Return the same local time some months later, or None outside the years 1 to 9999."""

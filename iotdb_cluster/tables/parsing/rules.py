@@ -8,7 +8,7 @@ from lark.lexer import Token
 from msgspec import structs
 
 from iotdb_cluster.auth import GroupedPrivilege
-from iotdb_cluster.auth.grouped_privileges import PATH_SCOPED
+from iotdb_cluster.auth.grouped_privileges import PATH_SCOPED, SHORTHANDS
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition
 from iotdb_cluster.auth.tag_grants import ROW_PRIVILEGES
@@ -28,11 +28,10 @@ _Clauses: TypeAlias = tuple[str, GrantScope, dict[str, str]]
 
 _MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _GLOBAL = tuple(privilege.value for privilege in GroupedPrivilege if privilege not in PATH_SCOPED)
-_SECURITY = ("MANAGE_USER", "MANAGE_ROLE")
-_GLOBAL_WORDS = {
+# The global privileges that each keyword of a GRANT stands for.
+GLOBAL_PRIVILEGES = {
     **{name: (name,) for name in _GLOBAL},
-    "SECURITY": _SECURITY,
-    "SYSTEM": tuple(name for name in _GLOBAL if name not in _SECURITY),
+    **{word: tuple(map(str, SHORTHANDS[word])) for word in ("SECURITY", "SYSTEM")},
     "ALL": _GLOBAL,
 }
 
@@ -129,6 +128,16 @@ class SessionRules:
 
     def show_current(self, _: Token, subject: Token) -> st.ShowCurrent:
         return st.ShowCurrent(subject.upper())
+
+    def show_functions(self) -> st.TableSelect:
+        titles = {
+            "function_name": "FunctionName",
+            "function_type": "FunctionType",
+            "class_name(udf)": "ClassName(UDF)",
+            "state": "State",
+        }
+        columns = ", ".join(f'CAST("{name}" AS TEXT) AS "{title}"' for name, title in titles.items())
+        return st.TableSelect(f"SELECT {columns} FROM {INFORMATION_SCHEMA}.functions")
 
     def show_queries(self, clauses: Token) -> st.TableSelect:
         return st.TableSelect(f"SELECT * FROM {INFORMATION_SCHEMA}.queries {clauses}")
@@ -277,15 +286,15 @@ def _grant(
     privileges: list[TablePrivilege] = []
     global_names: list[str] = []
     for word in map(str.upper, words):
-        if word not in _GLOBAL_WORDS and word not in TablePrivilege.__members__:
+        if word not in GLOBAL_PRIVILEGES and word not in TablePrivilege.__members__:
             raise syntax_error(
-                f"unknown privilege {abbreviate(word)}: use {', '.join((*TablePrivilege, *_GLOBAL_WORDS))}"
+                f"unknown privilege {abbreviate(word)}: use {', '.join((*TablePrivilege, *GLOBAL_PRIVILEGES))}"
             )
-        if word != "ALL" and (scope is None) is (word not in _GLOBAL_WORDS):
+        if word != "ALL" and (scope is None) is (word not in GLOBAL_PRIVILEGES):
             needs = "needs ON ANY, ON DATABASE or ON TABLE" if scope is None else "is global: omit ON"
             raise semantic_error(f"the privilege {word} {needs}")
         privileges += [privilege for privilege in TablePrivilege if word in (privilege, "ALL")]
-        global_names += _GLOBAL_WORDS[word] if scope is None else ()
+        global_names += GLOBAL_PRIVILEGES[word] if scope is None else ()
     (is_role, name), names = holder, tuple(dict.fromkeys(global_names))
     return st.Grant(grant, is_role, name, tuple(dict.fromkeys(privileges)), scope or GrantScope(), names, option)
 

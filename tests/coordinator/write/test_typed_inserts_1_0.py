@@ -1,4 +1,4 @@
-"""Typed inserts of 1.0+ clients on three nodes. Values and status codes match Apache IoTDB 2.0.1."""
+"""Typed inserts of 1.0+ clients on three nodes. Values and status codes match Apache IoTDB 2.0.12."""
 
 from __future__ import annotations
 
@@ -94,7 +94,10 @@ def test_series_accepts_only_compatible_value_types(clients: list[Client], call:
         for written in VALUES:
             code = getattr(clients[index % 3], call)(device, [f"{kind.lower()}x"], [written]).code
             taken = written == kind or written in COMPATIBLE_TYPES.get(kind, "").split()
-            assert code == (200 if taken else 507), (kind, written)
+            as_text = (
+                303 if written == "BLOB" else 200
+            )  # this BLOB is not UTF-8, which only Apache IoTDB stores as text
+            assert code == (200 if taken else as_text if kind in ("TEXT", "STRING") else 507), (kind, written)
 
 
 def test_inserted_values_are_converted_to_the_series_type(clients: list[Client], execute: Any) -> None:
@@ -145,14 +148,14 @@ def test_blob_reads_back_as_blob_for_modern_clients_and_as_text_for_older_ones(
     legacy.close()
 
 
-def test_new_series_must_match_the_alignment_of_their_device(clients: list[Client], execute: Any) -> None:
+def test_new_series_adopt_the_alignment_of_their_device(clients: list[Client], execute: Any) -> None:
     first, second, _ = clients
     assert first.record("root.align.a", ["x"], ["DOUBLE"], aligned=True).code == 200
     assert second.tablet("root.align.p", ["x"], ["DOUBLE"]).code == 200
     assert second.tablet("root.align.a", ["x"], ["DOUBLE"], 2).code == 200, "what exists can be written either way"
     for client in clients:
-        assert client.record("root.align.a", ["y"], ["DOUBLE"]).code == 609
-        assert client.tablet("root.align.p", ["y"], ["DOUBLE"], aligned=True).code == 609
+        assert client.record("root.align.a", ["y"], ["DOUBLE"]).code == 200
+        assert client.tablet("root.align.p", ["y"], ["DOUBLE"], aligned=True).code == 200
     assert execute("SHOW DEVICES root.align.*")[1:] == [
         '"root.align.a" | "true" | null | "INF"',
         '"root.align.p" | "false" | null | "INF"',
@@ -166,16 +169,25 @@ def test_new_series_must_match_the_alignment_of_their_device(clients: list[Clien
     assert create("root.align.c", ["a", "z"], [1, 8], [4, 9]) == 503
     assert create("root.align.e", ["a", "z"], [1, 5], [4, 9]) == 507
     assert create("root.align.f", ["a", "a"], [1, 1], [4, 4]) == 701
-    assert create("root.align.p", ["a"], [1], [4]) == 609
-    assert first.run("CREATE TIMESERIES root.align.c.plain INT32") == [609]
+    assert create("root.align.p", ["a"], [1], [4]) == 200
+    assert first.run("CREATE TIMESERIES root.align.c.plain INT32") == [200]
     shown = execute("SHOW TIMESERIES root.align.c.*")[1:]
     assert [line.split(" | ")[3:6] for line in shown] == [
         ['"INT32"', '"TS_2DIFF"', '"ZSTD"'],
         ['"TIMESTAMP"', '"ZIGZAG"', '"ZSTD"'],
+        ['"INT32"', '"TS_2DIFF"', '"LZ4"'],
+    ]
+    assert first.run("DELETE TIMESERIES root.align.a.x, root.align.c.a, root.align.c.b") == [200]
+    assert [line.split(" | ")[1] for line in execute("SHOW DEVICES root.align.*")[1:]] == [
+        '"true"',
+        '"true"',
+        '"false"',
     ]
 
 
-def test_0_12_clients_see_newer_data_types_as_legacy_types(clients: list[Client], cluster: Processes) -> None:
+def test_0_12_clients_see_newer_data_types_as_legacy_types(
+    clients: list[Client], cluster: Processes, execute: Any
+) -> None:
     assert clients[0].record("root.old.a", ["x", "y"], ["TIMESTAMP", "STRING"], aligned=True).code == 200
     legacy = Client("127.0.0.1", cluster.ports[1]).log_in("")
     shown = legacy.call("fetchMetadata", idl().TSFetchMetadataReq(legacy.session, "METADATA_IN_JSON"))
@@ -185,7 +197,9 @@ def test_0_12_clients_see_newer_data_types_as_legacy_types(clients: list[Client]
     assert legacy.call("executeQueryStatement", request).dataTypeList == ["INT64", "TEXT"]
     assert legacy.record("root.old.a", ["x", "z"], ["INT64", "INT32"]).code == 200
     legacy.close()
-    assert clients[1].record("root.old.a", ["w"], ["INT32"]).code == 609, "what they add is aligned, too"
+    assert clients[1].record("root.old.a", ["w"], ["INT32"]).code == 200
+    assert clients[1].run("DELETE TIMESERIES root.old.a.x, root.old.a.y, root.old.a.w") == [200]
+    assert '"true"' in execute("SHOW DEVICES root.old.a")[1], "what they add is aligned, too"
 
 
 def test_0_13_inserts_must_match_the_alignment_of_the_device(clients: list[Client], cluster: Processes) -> None:
