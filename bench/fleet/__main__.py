@@ -56,7 +56,7 @@ def installed_servers() -> dict[str, Starter]:
     if jar := os.environ.get("QUESTDB_JAR"):
         servers["QuestDB"] = partial(questdb, jar)
     if home := os.environ.get("IOTDB_HOME"):
-        servers[APACHE] = partial(apache_iotdb, home)
+        servers[APACHE] = partial(apache_iotdb, f"{os.path.abspath(home)}/lib/*")
     return servers
 
 

@@ -74,33 +74,38 @@ def questdb(jar: str, kept: Path | None = None) -> Iterator[Server]:
 
 
 @contextmanager
-def apache_iotdb(home: str) -> Iterator[Server]:
-    """Run a ConfigNode and a DataNode from the jars in `home`/lib, with default settings and ports.
+def apache_iotdb(classpath: str, memory: Sequence[str] = ("-Xmx3g",), settings: Sequence[str] = ()) -> Iterator[Server]:
+    """Run a ConfigNode and a DataNode on the default ports. `memory` has the JVM options of the DataNode.
 
     They listen on all interfaces whatever their configuration says, so call this in a private network namespace.
     """
-    if [name for _, name in socket.if_nameindex() if name != "lo" and _is_up(name)]:
+    if has_external_interface():
         raise RequestFailed("Apache IoTDB is only started in a network namespace without external interfaces")
     with tempfile.TemporaryDirectory(prefix="apache-iotdb-") as directory, ExitStack() as stack:
         conf = Path(directory, "conf")
         conf.mkdir()
         seeds = "".join(f"{node}_seed_config_node=127.0.0.1:10710\n" for node in ("cn", "dn"))
-        (conf / "iotdb-system.properties").write_text(seeds)
+        (conf / "iotdb-system.properties").write_text(seeds + "\n".join(settings))
         (conf / "logback.xml").write_text('<configuration><root level="off"/></configuration>')
-        java = ["java", "-cp", f"{Path(home).resolve()}/lib/*", f"-Dlogback.configurationFile={conf}/logback.xml"]
+        java = ["java", "-cp", classpath, f"-Dlogback.configurationFile={conf}/logback.xml"]
         packages = ("util.concurrent", "lang", "util", "nio", "io", "net")
         java += [f"--add-opens=java.base/java.{package}=ALL-UNNAMED" for package in packages]
         for part in ("CONFIGNODE", "IOTDB", "TSFILE"):
             java += [f"-D{part}_HOME={directory}", f"-D{part}_CONF={conf}"]
         pids = [
-            stack.enter_context(running_process([*java, heap, f"org.apache.iotdb.{main}", "-s"], {}, directory, port))
+            stack.enter_context(running_process([*java, *heap, f"org.apache.iotdb.{main}", "-s"], {}, directory, port))
             for main, heap, port in (
-                ("confignode.service.ConfigNode", "-Xmx512m", 10_710),
-                ("db.service.DataNode", "-Xmx3g", 6_667),
+                ("confignode.service.ConfigNode", ["-Xmx512m"], 10_710),
+                ("db.service.DataNode", memory, 6_667),
             )
         ]
         data = [Path(directory, "data", "datanode", name) for name in ("data", "system/schema")]
         yield Server([6_667], pids, data)
+
+
+def has_external_interface() -> bool:
+    """Return whether any network interface other than loopback is up."""
+    return any(name != "lo" and _is_up(name) for _, name in socket.if_nameindex())
 
 
 def _is_up(interface: str) -> bool:

@@ -1,0 +1,1 @@
+"""The calls of the stock Java client, compared with Apache IoTDB."""
