@@ -247,12 +247,12 @@ class RowBlock(_Block):
         lengths = np.array([records[name] for name in self.shape.text_fields], np.int64)
         return TextColumn(offsets_of(lengths.T.ravel()), self.strings)
 
-    def to_tablet(self) -> Tablet:
-        """Convert the rows to a `Tablet`. Its numeric columns are strided, big-endian views."""
+    def to_tablet(self, strings: TextColumn | None = None) -> Tablet:
+        """Return a `Tablet`, with numbers as strided, big-endian views. `strings` replaces `all_strings`."""
         shape, records = self.shape, np.frombuffer(self.packed, self.shape.row_dtype)
         columns = [Column(data_type, records[f"c{i}"]) for i, data_type in enumerate(shape.types)]
         if shape.has_text:
-            strings = self.all_strings()
+            strings = self.all_strings() if strings is None else strings
             for first, column in enumerate([column for column in columns if column.type is DataType.TEXT]):
                 column.values = strings[first :: len(shape.text_fields)]
         if self.nullable:

@@ -118,7 +118,7 @@ def _substitute(query: Statement, pattern: re.Pattern[str], replace: _Replace) -
         items = tuple([_substitute_item(item, replace) for item in items])
         from_ = tuple([_substitute_path(path, replace) for path in from_])
     if where is not None:
-        where = _substitute_condition(where, replace)
+        where = _substitute_condition(where, replace, pattern is not _TIMESTAMP)
     if isinstance(grouping, GroupByTime):
         start = int(_substitute_number(str(grouping.start), replace))
         end = int(_substitute_number(str(grouping.end), replace))
@@ -145,9 +145,12 @@ def _substitute_number(text: str, replace: _Replace) -> str:
     return replace(text) if len(text) >= _TIMESTAMP_DIGITS_MIN and text.isdecimal() else text
 
 
-def _substitute_condition(node: Expression, replace: _Replace) -> Expression:
+def _substitute_condition(node: Expression, replace: _Replace, in_names: bool) -> Expression:
     if isinstance(node, Binary):
-        return Binary(node.op, _substitute_condition(node.left, replace), _substitute_condition(node.right, replace))
+        left = _substitute_condition(node.left, replace, in_names)
+        return Binary(node.op, left, _substitute_condition(node.right, replace, in_names))
+    if in_names and isinstance(node, Path):
+        return Path(_substitute_path(node.text, replace))
     if isinstance(node, Constant) and node.kind is ConstantKind.NUMBER:
         return Constant(ConstantKind.NUMBER, _substitute_number(node.text, replace))
     if isinstance(node, TimeOperand | Path):

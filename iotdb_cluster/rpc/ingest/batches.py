@@ -20,13 +20,14 @@ from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.rpc.codec.wire import Buffer
 from iotdb_cluster.rpc.ingest.layouts import RowGrouping, RowLayout, RowLayoutCache
 from iotdb_cluster.rpc.ingest.lists import Extents, unaligned
+from iotdb_cluster.rpc.ingest.record_formats import has_valid_strings
 from iotdb_cluster.rpc.ingest.row_order import device_keys
 from iotdb_cluster.rpc.ingest.values import InsertCall, RecordReader, add_tablet, loggable
 
 BATCH_ITEMS_MIN = 8  # fewer irregular items are faster to read one by one
 BATCH_ITEMS_MAX = 16_384  # these two bound the temporary arrays, and the time for which one call holds the GIL
 BATCH_BYTES_MAX = 2 * MIB
-SMALL_TABLET_ROWS_MAX = 128  # larger tablets stay views on the frame
+SMALL_TABLET_ROWS_MAX = 128  # larger tablets get a block of their own
 _PADDING = 16  # zero bytes after the values, so that reads near the end stay within the buffer
 _INVALID = 1 << 40  # a width that leads beyond any frame
 _WIDTHS = np.full(256, _INVALID, np.int64)  # by type code: size of a value, or of a string's length prefix
@@ -160,22 +161,14 @@ def read_records(
 
 
 def _uniform_block(frame: Buffer, records: RecordLists, reader: RecordReader) -> Block | None:
-    """Return one block of packed rows if all records have the same measurements and types, and no strings."""
+    """Return one block of packed rows if all records have the same measurements and types, and no nulls."""
     devices, names, values, times = records
     if names[0] != names[-1] or names.count(names[0]) != len(names):
         return None
     start, stop = values.of(0)
     row_format = reader.format_of(names[0], frame[start:stop])
-    if row_format is None or np.count_nonzero(values.stops - values.starts != row_format.length):
-        return None
-    table = np.empty(len(times), [("time", ">i8"), ("cells", f"V{row_format.length}")])
-    table["time"], table["cells"] = times, unaligned(frame, f"V{row_format.length}")[values.starts]
-    rows = table.view(np.uint8).reshape(len(times), -1)
-    if rows.take(row_format.shape.type_offsets, axis=1).tobytes() != row_format.codes * len(times):
-        return None
-    for offset in row_format.booleans:
-        rows[:, 8 + offset] = rows[:, 8 + offset] == 1
-    return loggable(RowBlock(devices_of(devices), row_format.shape, table.tobytes()))
+    block = None if row_format is None else row_format.pack_all(devices_of(devices), frame, values, times)
+    return loggable(block) if block is not None and has_valid_strings(block) else None
 
 
 def _walk_records(section: _Section, counts: Int64Array) -> tuple[Int64Array, BoolArray]:

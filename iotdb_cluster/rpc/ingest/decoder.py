@@ -34,8 +34,8 @@ from iotdb_cluster.rpc.ingest.batches import RecordLists, TabletLists, read_reco
 from iotdb_cluster.rpc.ingest.caches import PrefixCache, Reader
 from iotdb_cluster.rpc.ingest.layouts import RowLayoutCache
 from iotdb_cluster.rpc.ingest.lists import ListReader
-from iotdb_cluster.rpc.ingest.packed_tablets import unpack_tablet, unpacking_cost
-from iotdb_cluster.rpc.ingest.values import InsertCall, RecordReader, add_tablet
+from iotdb_cluster.rpc.ingest.packed_tablets import unpack_rows, unpack_tablet, unpacking_cost
+from iotdb_cluster.rpc.ingest.values import InsertCall, RecordReader, add_tablet, tablet_shape
 from iotdb_cluster.runtime.offload import fits_inline
 
 _SECTION_BYTES_MAX = MIB // 16
@@ -177,12 +177,17 @@ class InsertDecoder:
             return insert
 
         def unpack() -> None:
+            encoded = frame, codes, values, times, size, encodings or b"", compressor or 0
             try:
-                plain = unpack_tablet(frame, codes, values, times, size, encodings or b"", compressor or 0)
+                rows = None if to_table else unpack_rows(device, tablet_shape(names, codes), *encoded)
+                if rows is None:
+                    plain = unpack_tablet(*encoded)
+                    add_tablet(insert, 0, plain[0], device, names, codes, *plain[1:], size, True)
+                else:
+                    insert.blocks.append(rows)
+                    insert.block_items.append(0)
             except CallerError as error:
                 insert.errors[0] = error
-                return
-            add_tablet(insert, 0, plain[0], device, names, codes, *plain[1:], size, True)
 
         if fits_inline(unpacking_cost(frame, codes, values, times, size)):
             unpack()

@@ -1,4 +1,4 @@
-"""Converts the column-encoded, compressed tablets of 2.0+ Java clients to plain tablets.
+"""Converts the column-encoded, compressed tablets of 2.0+ Java clients to plain tablets or packed rows.
 
 The times and the values are each one compressed block, followed by its uncompressed length as an i32. The values are
 the columns one after another, then the null bitmaps of a plain tablet.
@@ -13,6 +13,7 @@ from itertools import chain
 
 import lz4.block
 
+from iotdb_cluster.common.blocks import RowBlock, Shape
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import (
@@ -28,7 +29,8 @@ from iotdb_cluster.common.limits import (
 from iotdb_cluster.common.value_types import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.rpc.codec.wire import Buffer, Extent
 from iotdb_cluster.rpc.decompression import inflate, unzstd
-from iotdb_cluster.rpc.ingest.tsfile_columns import decode_columns, is_compiled
+from iotdb_cluster.rpc.ingest.tablet_rows import blank_row, finished_rows, is_worth_packing
+from iotdb_cluster.rpc.ingest.tsfile_columns import DecodedTablet, decode_columns, is_compiled
 from iotdb_cluster.runtime.cancellation import InlineAwareLock
 from iotdb_cluster.runtime.offload import UNBOUNDED_COST
 
@@ -119,6 +121,39 @@ def unpack_tablet(
     frame: Buffer, codes: tuple[int, ...], values: Extent, times: Extent, rows: int, encodings: bytes, compressor: int
 ) -> tuple[bytes, Extent, Extent]:
     """Unpack a tablet and return (buffer, extent of values, extent of times). Raises CallerError if it is invalid."""
+    plain = _decode(b"", frame, codes, values, times, rows, encodings, compressor).cells
+    return plain, (8 * rows, len(plain)), (0, 8 * rows)
+
+
+def unpack_rows(
+    device: str,
+    shape: Shape,
+    frame: Buffer,
+    codes: tuple[int, ...],
+    values: Extent,
+    times: Extent,
+    rows: int,
+    encodings: bytes,
+    compressor: int,
+) -> RowBlock | None:
+    """Unpack a tablet into packed rows, or return None if it should be read by column. Raises CallerError."""
+    if not is_worth_packing(shape, rows, _declared_size(frame, values, compressor)):
+        return None
+    cells, strings, bitmaps = _decode(blank_row(shape), frame, codes, values, times, rows, encodings, compressor)
+    return finished_rows(RowBlock(device, shape, cells, strings), bitmaps)
+
+
+def _decode(
+    row: bytes,
+    frame: Buffer,
+    codes: tuple[int, ...],
+    values: Extent,
+    times: Extent,
+    rows: int,
+    encodings: bytes,
+    compressor: int,
+) -> DecodedTablet:
+    """Decompress and decode a tablet: into packed rows with the type bytes of `row` or, if that is empty, columns."""
     if not 0 < rows <= TABLET_ROWS_MAX or len(codes) > TABLET_COLUMNS_MAX:
         raise _invalid_tablet(f"invalid compressed tablet size: {rows} rows and {len(codes)} columns")
     columns, width = _layout(codes, encodings)
@@ -133,5 +168,4 @@ def unpack_tablet(
     with _large_tablet_lock if expanded > LARGE_TABLET_BYTES else nullcontext():
         packed = _decompress(frame, values, compressor)
         size = (rows + 1) * width + len(packed)  # the last term covers strings and bitmaps
-        plain = decode_columns(rows, columns, _decompress(frame, times, compressor), packed, size)
-    return plain, (8 * rows, len(plain)), (0, 8 * rows)
+        return decode_columns(rows, columns, _decompress(frame, times, compressor), packed, size, row)

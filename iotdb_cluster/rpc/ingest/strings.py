@@ -33,11 +33,11 @@ def read_strings(buffer: Buffer, offset: int, stop: int, count: int) -> tuple[Te
             return TextColumn(np.arange(count + 1) * width, cells["text"].tobytes()), end
     bounds = _guess_bounds(buffer, offset, stop, count) if count >= GUESSED_STRINGS_MIN else None
     if bounds is None:
-        bounds = _follow_lengths(buffer, offset, stop, count)
+        bounds = follow_lengths(buffer, offset, stop, count)
     return TextColumn.gather(buffer, bounds[:-1] + 4, bounds[1:] - bounds[:-1] - 4), bounds.item(-1)
 
 
-def _follow_lengths(buffer: Buffer, offset: int, stop: int, count: int) -> Int64Array:
+def follow_lengths(buffer: Buffer, offset: int, stop: int, count: int) -> Int64Array:
     """Return the offset of each string's length, and the offset after the last string."""
     bounds = [offset]
     try:
@@ -57,7 +57,7 @@ def _guess_bounds(buffer: Buffer, offset: int, stop: int, count: int) -> Int64Ar
     Return None unless each string that is found this way ends where the next begins.
     """
     try:
-        sizes = np.diff(_follow_lengths(buffer, offset, stop, SAMPLE_STRINGS))
+        sizes = np.diff(follow_lengths(buffer, offset, stop, SAMPLE_STRINGS))
     except StringsTruncated:  # the caller finds out where
         return None
     if sizes.min() == 4 or sizes.max() > 4 + _SHORT_BYTES_MAX:

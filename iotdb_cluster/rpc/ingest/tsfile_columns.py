@@ -10,7 +10,7 @@ import atexit
 import struct
 from functools import cache
 from importlib import resources
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -19,6 +19,9 @@ from iotdb_cluster.common.limits import COLUMN_DECODER_BYTES_MAX
 
 _ARGUMENTS = struct.Struct("<5i")  # rows, columns, start and end of the input, start of the output
 _RESULTS = struct.Struct("<4i")  # after the arguments: failure reason, column, end of first column, end of output
+_ROW_ARGUMENTS = struct.Struct("<3i")  # start of the packed rows, size of one, start of four free bytes per column
+_ROW_RESULTS = struct.Struct("<2i")  # after those: end of the rows' strings, start of the bitmaps
+_ROW_ARGUMENTS_OFFSET = _ARGUMENTS.size + _RESULTS.size
 _COLUMNS_OFFSET = 64
 _PADDING = 32  # numbers are read and written eight bytes at a time
 _PAGE_BYTES = 1 << 16
@@ -30,6 +33,14 @@ _REASONS = (
     "a variable-length integer is not terminated",
     "a GORILLA window is wider than its data type",
 )
+
+
+class DecodedTablet(NamedTuple):
+    """A decoded tablet. Packed rows have separate strings and null bitmaps, whereas columns have all in `cells`."""
+
+    cells: bytes
+    strings: bytes = b""
+    bitmaps: bytes = b""
 
 
 def _unavailable_error(error: Exception) -> CallerError:
@@ -83,12 +94,19 @@ class ColumnDecoder:
                 raise _unavailable_error(error) from None
             self._refresh_view()
 
-    def decode(self, rows: int, columns: bytes, times: bytes, values: bytes, size: int) -> bytes:
+    def decode(
+        self, rows: int, columns: bytes, times: bytes, values: bytes, size: int, blank_row: bytes
+    ) -> DecodedTablet:
         start = _COLUMNS_OFFSET + len(columns)
         values_start = start + len(times)
         end = values_start + len(values)
-        self._reserve(end + size + 2 * _PADDING)
+        free = end + size + 2 * _PADDING
+        rows_start = free + 2 * len(columns) if blank_row else 0
+        rows_end = rows_start + rows * len(blank_row)
+        self._reserve(rows_end + len(values) + _PADDING if blank_row else free)
         memory = self._bytes
+        memory[rows_start:rows_end] = blank_row * rows
+        _ROW_ARGUMENTS.pack_into(memory, _ROW_ARGUMENTS_OFFSET, rows_start, len(blank_row), free)
         memory[_COLUMNS_OFFSET:start] = columns
         memory[start:values_start] = times
         memory[values_start:end] = values
@@ -102,7 +120,12 @@ class ColumnDecoder:
         _, _, first_end, stop = _RESULTS.unpack_from(memory, _ARGUMENTS.size)
         if first_end != values_start:
             raise corrupt_tablet(f"the times take {first_end - start} bytes of {len(times)}")
-        return bytes(memory[end + _PADDING : stop])
+        if not blank_row:
+            return DecodedTablet(bytes(memory[end + _PADDING : stop]))
+        strings_end, bitmaps = _ROW_RESULTS.unpack_from(memory, _ROW_ARGUMENTS_OFFSET + _ROW_ARGUMENTS.size)
+        return DecodedTablet(
+            bytes(memory[rows_start:rows_end]), bytes(memory[rows_end:strings_end]), bytes(memory[bitmaps:stop])
+        )
 
 
 idle_decoders: list[ColumnDecoder] = []  # kept for the next tablets
@@ -119,19 +142,23 @@ def corrupt_tablet(message: str) -> CallerError:
     return CallerError(Status.ILLEGAL_PARAMETER, f"the encoded values of a tablet are corrupt: {message}")
 
 
-def decode_columns(rows: int, columns: bytes, times: bytes, values: bytes, size: int) -> bytes:
+def decode_columns(
+    rows: int, columns: bytes, times: bytes, values: bytes, size: int, blank_row: bytes
+) -> DecodedTablet:
     """Decode a tablet's columns and return their cells, followed by the trailing bitmaps. Raises CallerError.
 
     `columns` has two bytes for the times and for each value column: the cell width (0 for strings) and the encoding.
     `size` is an upper bound on the output. Numbers are little-endian. A string column has `rows + 1` i64 offsets into
     the result, followed by its bytes. This may run on any thread, and releases the GIL.
+
+    Unless `blank_row` is empty, the result is packed rows instead, with the type bytes of that row.
     """
     try:
         instance = idle_decoders.pop()
     except IndexError:
         instance = ColumnDecoder()
     try:
-        return instance.decode(rows, columns, times, values, size)
+        return instance.decode(rows, columns, times, values, size, blank_row)
     finally:
         if instance.size <= COLUMN_DECODER_BYTES_MAX:  # drop an instance that a large tablet has grown
             idle_decoders.append(instance)

@@ -5,7 +5,7 @@
 ;;
 ;; Input numbers are big-endian, high bit first. Output numbers are little-endian, in the width of their type. A
 ;; string column is output as `rows + 1` i64 offsets, followed by its bytes. The null bitmaps after the last column
-;; are copied unchanged.
+;; are copied unchanged. On request, this output is then also copied to packed rows; see `RowBlock`.
 ;;
 ;; No count in the input makes a loop longer than the tablet has rows. A read beyond the input's end is detected
 ;; when the column ends. `$fail` ends the call; so does an address outside the memory.
@@ -16,6 +16,10 @@
   ;;    0 rows    4 columns    8 where the input begins    12 where it ends    16 where the output begins
   ;; and reads
   ;;   20 the reason of a failure    24 the column    28 where the first column ended    32 where the output ends
+  ;; For packed rows, Python also writes
+  ;;   36 where they begin (0: none are wanted)    40 the size of one    44 where four bytes per column are free
+  ;; and reads
+  ;;   48 where their strings end, which follow them    52 where the bitmaps begin in the output
   ;; From offset 64 on, each column has two bytes: its cell width (0 for strings) and its encoding.
   (global $rows (mut i32) (i32.const 0))
   (global $end (mut i32) (i32.const 0))    ;; the end of the input
@@ -46,11 +50,80 @@
       (local.set $column (i32.add (local.get $column) (i32.const 1)))
       (br_if $columns (i32.lt_u (local.get $column) (i32.load (i32.const 4)))))
     (memory.copy (global.get $out) (global.get $in) (i32.sub (global.get $end) (global.get $in)))
-    (i32.store (i32.const 32) (i32.add (global.get $out) (i32.sub (global.get $end) (global.get $in)))))
+    (i32.store (i32.const 32) (i32.add (global.get $out) (i32.sub (global.get $end) (global.get $in))))
+    (i32.store (i32.const 52) (global.get $out))
+    (if (i32.load (i32.const 36)) (then (call $pack_strings (call $pack_cells)))))
 
   (func $fail (param $reason i32)
     (i32.store (i32.const 20) (local.get $reason))
     (unreachable))
+
+  ;; --- packed rows ---------------------------------------------------------------------------------------------------
+
+  ;; Copies the decoded numbers and the lengths of strings to the rows, which already have their type bytes. Lists the
+  ;; address of each string column's offsets in the free bytes, and returns the end of that list.
+  (func $pack_cells (result i32)
+    (local $column i32) (local $width i32) (local $from i32) (local $first i32) (local $to i32) (local $stop i32)
+    (local $row_bytes i32) (local $list i32) (local $step i32) (local $cell i32)
+    (local.set $from (i32.load (i32.const 16)))
+    (local.set $first (i32.load (i32.const 36)))
+    (local.set $row_bytes (i32.load (i32.const 40)))
+    (local.set $list (i32.load (i32.const 44)))
+    (local.set $stop (i32.add (local.get $first) (i32.mul (local.get $row_bytes) (global.get $rows))))
+    (loop $columns
+      (local.set $width (i32.load8_u offset=64 (i32.shl (local.get $column) (i32.const 1))))
+      (local.set $step (select (local.get $width) (i32.const 8) (local.get $width)))
+      (local.set $to (local.get $first))
+      (i32.store (local.get $list) (local.get $from))
+      (loop $cells
+        (if (i32.eq (local.get $width) (i32.const 8))
+          (then (v128.store64_lane 0 (local.get $to)
+            (i8x16.swizzle (v128.load64_zero (local.get $from)) (v128.const i8x16 7 6 5 4 3 2 1 0 0 0 0 0 0 0 0 0))))
+          (else (if (i32.eq (local.get $width) (i32.const 1))
+            (then (i32.store8 (local.get $to) (i32.eq (i32.load8_u (local.get $from)) (i32.const 1))))
+            (else
+              (local.set $cell (i32.load (local.get $from)))
+              (if (i32.eqz (local.get $width))
+                (then (local.set $cell (i32.sub (i32.load offset=8 (local.get $from)) (local.get $cell)))))
+              (i32.store (local.get $to)  ;; with its bytes reversed
+                (i32.or
+                  (i32.rotr (i32.and (local.get $cell) (i32.const 0x00FF00FF)) (i32.const 8))
+                  (i32.rotl (i32.and (local.get $cell) (i32.const 0xFF00FF00)) (i32.const 8))))))))
+        (local.set $from (i32.add (local.get $from) (local.get $step)))
+        (local.set $to (i32.add (local.get $to) (local.get $row_bytes)))
+        (br_if $cells (i32.lt_u (local.get $to) (local.get $stop))))
+      (if (i32.eqz (local.get $width)) (then  ;; the last offset is that of the next column
+        (local.set $from (i32.add (i32.load (i32.const 16)) (i32.load (local.get $from))))
+        (local.set $list (i32.add (local.get $list) (i32.const 4)))
+        (local.set $width (i32.const 4))))
+      (local.set $first (i32.add (local.get $first) (i32.add (local.get $width) (i32.const 1))))
+      (local.set $column (i32.add (local.get $column) (i32.const 1)))
+      (br_if $columns (i32.lt_u (local.get $column) (i32.load (i32.const 4)))))
+    (local.get $list))
+
+  ;; Copies the strings of the listed columns behind the packed rows, row after row.
+  (func $pack_strings (param $list_end i32)
+    (local $row i32) (local $list i32) (local $head i32) (local $from i32) (local $to i32) (local $stop i32)
+    (local.set $to (i32.add (i32.load (i32.const 36)) (i32.mul (i32.load (i32.const 40)) (global.get $rows))))
+    (loop $rows
+      (local.set $list (i32.load (i32.const 44)))
+      (loop $columns
+        (if (i32.lt_u (local.get $list) (local.get $list_end)) (then
+          (local.set $head (i32.add (i32.load (local.get $list)) (i32.shl (local.get $row) (i32.const 3))))
+          (local.set $from (i32.add (i32.load (i32.const 16)) (i32.load (local.get $head))))
+          (local.set $stop
+            (i32.add (local.get $to) (i32.sub (i32.load offset=8 (local.get $head)) (i32.load (local.get $head)))))
+          (loop $bytes  ;; eight at a time; the next string overwrites any excess
+            (i64.store (local.get $to) (i64.load (local.get $from)))
+            (local.set $from (i32.add (local.get $from) (i32.const 8)))
+            (local.set $to (i32.add (local.get $to) (i32.const 8)))
+            (br_if $bytes (i32.lt_u (local.get $to) (local.get $stop))))
+          (local.set $to (local.get $stop))
+          (local.set $list (i32.add (local.get $list) (i32.const 4)))
+          (br $columns))))
+      (local.set $row (i32.add (local.get $row) (i32.const 1)))
+      (br_if $rows (i32.lt_u (local.get $row) (global.get $rows))))
+    (i32.store (i32.const 48) (local.get $to)))
 
   ;; --- numbers -------------------------------------------------------------------------------------------------------
 

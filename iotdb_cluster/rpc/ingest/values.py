@@ -1,4 +1,4 @@
-"""Decodes the values of one tablet or record: a tablet becomes views on the frame, a typed record stays encoded.
+"""Decodes the values of one tablet or record: a long tablet becomes views on the frame, the others packed rows.
 
 Invalid buffers raise `CallerError`, whatever the bytes are, and never another exception.
 """
@@ -8,7 +8,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from operator import itemgetter
 from typing import Any
 
 import numpy as np
@@ -16,12 +15,14 @@ import numpy as np
 from iotdb_cluster.common.blocks import NULL, Block, RowBlock, Shape, Tablet, client_shape
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.columns import BoolArray, Column, TextColumn, Values, encode_blobs
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.common.limits import RPC_PLANS_MAX, TABLET_COLUMNS_MAX, TABLET_ROWS_MAX
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.rpc.codec.wire import Buffer, Extent
 from iotdb_cluster.rpc.handler import InsertKind, TextRow
+from iotdb_cluster.rpc.ingest.record_formats import RecordFormat, has_valid_strings
 from iotdb_cluster.rpc.ingest.strings import StringsTruncated, read_strings
+from iotdb_cluster.rpc.ingest.tablet_rows import pack_tablet
 
 NO_MEASUREMENTS = "Measurements are null"
 UNTYPED = 255  # the type byte -1 of a record's value: text whose type is inferred
@@ -30,8 +31,8 @@ _STRING_CODES = frozenset(int(kind) for kind in ClientType if kind.stored_type i
 _WIDTH = {int(kind): kind.stored_type.width for kind in ClientType if kind not in _STRING_CODES}
 _WIRE = {int(kind): kind.stored_type.wire_dtype for kind in ClientType if kind not in _STRING_CODES}
 _LITTLE = {code: dtype.newbyteorder("<") for code, dtype in _WIRE.items()}
+_STORED_CODES = np.array([_CODES[code].stored_type if code in _CODES else code for code in range(256)], np.uint8)
 _U32 = struct.Struct(">I").unpack_from
-_TIME = struct.Struct(">q").pack
 _FORMATS_PER_LIST_MAX = 8
 _BOOLEAN, _BLOB = int(ClientType.BOOLEAN), int(ClientType.BLOB)
 
@@ -88,8 +89,10 @@ def read_tablet(
     times: Extent,
     size: int,
     unpacked: bool = False,
-) -> Tablet | None:
-    """Decode a tablet into views on the frame. Return None if it has no rows.
+    *,
+    may_pack: bool = False,
+) -> Block | None:
+    """Decode a tablet into views on the frame or, with `may_pack`, into packed rows. Return None if it has no rows.
 
     If `unpacked`, the buffers come from `tsfile_columns`: numbers are little-endian, and strings follow their offsets.
     """
@@ -102,6 +105,9 @@ def read_tablet(
             f"the timestamps of a tablet of {size} rows have {times[1] - times[0]} bytes, expected {8 * size}"
         )
     shape = tablet_shape(measurements, codes)
+    timestamps = np.frombuffer(frame, "<i8" if unpacked else ">i8", size, times[0])
+    if may_pack and not unpacked and (rows := pack_tablet(frame, device, shape, values, timestamps)) is not None:
+        return rows
     offset, stop = values
     columns: list[Column] = []
     for kind, code in zip(shape.types, codes, strict=True):
@@ -127,13 +133,13 @@ def read_tablet(
         columns.append(Column(kind, cells))
     if offset != stop:
         _read_nulls(frame, offset, stop, size, columns)
-    return Tablet(device, shape, np.frombuffer(frame, "<i8" if unpacked else ">i8", size, times[0]), columns)
+    return Tablet(device, shape, timestamps, columns)
 
 
 def add_tablet(insert: InsertCall, item: int, frame: Buffer, *parts: Any) -> None:
     """Add the result of `read_tablet(frame, *parts)` to `insert`, as a block or an error."""
     try:
-        tablet = read_tablet(frame, *parts)
+        tablet = read_tablet(frame, *parts, may_pack=insert.categories is None)  # a table needs its tags by column
     except CallerError as error:
         insert.errors[item] = error
         return
@@ -185,25 +191,7 @@ def _read_nulls(frame: Buffer, offset: int, stop: int, size: int, columns: list[
 # --- records ----------------------------------------------------------------------------------------------------------
 
 
-@dataclass(slots=True, frozen=True)
-class RecordFormat:
-    """The byte layout of a record with only fixed-width values. A record matches if `pick(cells) == types`."""
-
-    length: int
-    pick: Callable[[Buffer], Any]
-    types: Any
-    codes: bytes
-    booleans: tuple[int, ...]
-    shape: Shape
-
-
-@cached("record_plans", RPC_PLANS_MAX)
-def record_format(shape: Shape) -> RecordFormat:
-    """Return the byte layout of records with this shape, which must not have strings."""
-    heads, codes = (shape.type_offsets - 8).tolist(), bytes(shape.client_types)
-    booleans = tuple(head + 1 for head, kind in zip(heads, shape.types, strict=True) if kind is DataType.BOOLEAN)
-    expected = itemgetter(*range(len(codes)))(codes)
-    return RecordFormat(shape.row_bytes - 8, itemgetter(*heads), expected, codes, booleans, shape)
+_record_format = cached("record_plans", RPC_PLANS_MAX)(RecordFormat)
 
 
 class RecordReader:
@@ -213,23 +201,23 @@ class RecordReader:
         self.formats: dict[tuple[str, ...], list[RecordFormat]] = {}
 
     def format_of(self, names: tuple[str, ...], cells: Buffer) -> RecordFormat | None:
-        """Return the format of a valid record that has only fixed-width values, otherwise None."""
+        """Return the format of a record, or None if it is malformed or has a null or an untyped value."""
         for row_format in self.formats.get(names, ()):
-            if row_format.length == len(cells) and row_format.pick(cells) == row_format.types:
+            if row_format.pack("", cells, 0) is not None:
                 return row_format
-        if not 0 < len(names) <= TABLET_COLUMNS_MAX:
+        try:
+            codes, _ = _locate_values(names, cells)
+        except CallerError:  # `add` reports it
             return None
-        codes: list[int] = []
-        offset = 0
-        while len(codes) < len(names) and offset < len(cells) and cells[offset] in _WIDTH:
-            codes.append(cells[offset])
-            offset += 1 + _WIDTH[cells[offset]]
-        if len(codes) < len(names) or offset != len(cells):
-            return None
+        return None if NULL in codes or UNTYPED in codes else self._remember(names, codes)
+
+    def _remember(self, names: tuple[str, ...], codes: list[int]) -> RecordFormat:
+        """Return the format of these types, and try it first for the next records with these measurements."""
         if len(self.formats) >= RPC_PLANS_MAX:
             self.formats.clear()
-        row_format = record_format(tablet_shape(names, tuple(codes)))
-        self.formats[names] = [row_format, *self.formats.get(names, ())[: _FORMATS_PER_LIST_MAX - 1]]
+        row_format = _record_format(tablet_shape(names, tuple(codes)))
+        others = [other for other in self.formats.get(names, ()) if other is not row_format]
+        self.formats[names] = [row_format, *others[: _FORMATS_PER_LIST_MAX - 1]]
         return row_format
 
     def add(self, insert: InsertCall, item: int, device: str, names: tuple[str, ...], cells: Buffer, time: int) -> None:
@@ -247,15 +235,9 @@ class RecordReader:
             insert.block_items.append(item)
 
     def _read(self, device: str, names: tuple[str, ...], cells: Buffer, time: int) -> Block | TextRow | None:
-        row_format = self.format_of(names, cells)
-        if row_format is not None:
-            if row_format.booleans:
-                cells = _normalize_booleans(cells, row_format.booleans)
-            return loggable(RowBlock(device, row_format.shape, _TIME(time) + cells))
-        if not names:
-            raise CallerError(Status.QUERY_PROCESS_ERROR, NO_MEASUREMENTS)
-        if len(names) > TABLET_COLUMNS_MAX:
-            raise _invalid_values(f"a record of {len(names)} measurements exceeds the limit of {TABLET_COLUMNS_MAX}")
+        for row_format in self.formats.get(names, ()):
+            if (row := row_format.pack(device, cells, time)) is not None and has_valid_strings(row):
+                return loggable(row)
         codes, extents = _locate_values(names, cells)
         if NULL in codes:
             non_null = [index for index, code in enumerate(codes) if code != NULL]
@@ -263,22 +245,23 @@ class RecordReader:
             return self._read(device, tuple([names[index] for index in non_null]), cells, time) if non_null else None
         if UNTYPED in codes:
             return _text_row(device, names, codes, extents, cells, time)
-        packed, strings = [_TIME(time)], []
-        for code, (head, start, stop) in zip(codes, extents, strict=True):
-            if code in _STRING_CODES:
-                if code != _BLOB:
-                    _decode_utf8(cells, start, stop)
-                packed.append(bytes(cells[head:start]))
-                strings.append(cells[start:stop])
-            else:
-                packed.append(bytes([code, cells[start] == 1] if code == _BOOLEAN else cells[head:stop]))
-        return loggable(RowBlock(device, tablet_shape(names, tuple(codes)), b"".join(packed), b"".join(strings)))
+        for code, (_, start, stop) in zip(codes, extents, strict=True):
+            if code in _STRING_CODES and code != _BLOB:
+                _decode_utf8(cells, start, stop)
+        if (row := self._remember(names, codes).pack(device, cells, time)) is None:
+            raise InvariantViolation("a record does not have the format of its own types")
+        return loggable(row)
 
 
 def loggable(rows: RowBlock) -> Block:
-    """Return the rows as a block. Logs have only the 0.12 types in packed form, so others become a tablet."""
+    """Convert packed rows with a client's type bytes to a block for the log, which has only the stored types."""
     if not rows.shape.declared:
         return rows
+    if ClientType.BLOB not in rows.shape.declared:
+        packed = bytearray(rows.packed)
+        table = np.frombuffer(packed, np.uint8).reshape(len(rows), -1)
+        table[:, rows.shape.type_offsets] = _STORED_CODES.take(rows.type_codes())
+        return RowBlock(rows.devices, rows.shape, packed, rows.strings, rows.nullable, rows.named)
     tablet = rows.to_tablet()
     for column, kind in zip(tablet.columns, rows.shape.declared, strict=True):
         if kind is ClientType.BLOB and isinstance(column.values, TextColumn):
@@ -288,6 +271,10 @@ def loggable(rows: RowBlock) -> Block:
 
 def _locate_values(names: tuple[str, ...], cells: Buffer) -> tuple[list[int], list[tuple[int, int, int]]]:
     """Return a record's type codes and, for each value, the offsets of its type byte, its start and its end."""
+    if not names:
+        raise CallerError(Status.QUERY_PROCESS_ERROR, NO_MEASUREMENTS)
+    if len(names) > TABLET_COLUMNS_MAX:
+        raise _invalid_values(f"a record of {len(names)} measurements exceeds the limit of {TABLET_COLUMNS_MAX}")
     codes: list[int] = []
     extents: list[tuple[int, int, int]] = []
     offset, end = 0, len(cells)
@@ -340,13 +327,3 @@ def _text_row(
             strings.append(str(np.frombuffer(cells, _WIRE[code], 1, start)[0]))
     types = tuple([None if code == UNTYPED else _CODES[code].stored_type for code in codes])
     return TextRow(device, names, strings, time, types if any(kind is not None for kind in types) else None)
-
-
-def _normalize_booleans(cells: Buffer, offsets: tuple[int, ...]) -> Buffer:
-    """Return the cells with every boolean byte other than 1 set to 0."""
-    if all(cells[offset] <= 1 for offset in offsets):
-        return cells
-    normalized = bytearray(cells)
-    for offset in offsets:
-        normalized[offset] = normalized[offset] == 1
-    return bytes(normalized)

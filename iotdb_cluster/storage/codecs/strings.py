@@ -44,6 +44,7 @@ BYTE_CODES_SHARE_MAX = 1 / 3  # ... if they shrink to this share, or about as mu
 REPEATS_MIN = 16  # with so many cells for each string of such a dictionary, no other codec is tried
 WORD_HASHED_BYTES_MAX = 128  # strings up to this length are hashed eight bytes at a time
 HASH_FACTOR = np.uint64(0x9E3779B97F4A7C15)
+BUCKET_BITS = tunable(13, tests=(1,))  # hashes that differ in this many leading bits are numbered without a sort
 _BYTE_CODECS = Codec.LZ4, Codec.ZSTD
 
 StringPage: TypeAlias = tuple[int, int, bytes, int]  # the codec, its version, the bytes and the number of strings
@@ -55,7 +56,7 @@ def encode_strings(strings: TextColumn, level: int, *, byte_codes: bool = False)
     `byte_codes` allows a form of dictionary pages that only files of version 5 may have.
     """
     best = None
-    if (coded := _with_dictionary(strings)) is not None:
+    if (coded := with_dictionary(strings)) is not None:
         size = len(coded.dictionary)
         best = _encode_dictionary(coded, level, byte_codes and size <= BYTE_CODES_MAX)
         if best is not None and (level < THOROUGH_LEVEL or size <= min(BYTE_CODES_MAX, len(strings) // REPEATS_MIN)):
@@ -72,8 +73,8 @@ def encode_strings(strings: TextColumn, level: int, *, byte_codes: bool = False)
     return plain if best is None or len(plain[1]) <= len(best[1]) else best
 
 
-def _with_dictionary(strings: TextColumn) -> DictionaryText | None:
-    """Return a page as its distinct strings and their indexes, or None if too few strings repeat."""
+def with_dictionary(strings: TextColumn) -> DictionaryText | None:
+    """Return strings as the distinct ones and their indexes, or None if too few repeat."""
     count = len(strings)
     if count < DICTIONARY_CELLS_MIN or strings.lengths.sum() > DICTIONARY_BYTES_MAX:
         return None
@@ -83,7 +84,7 @@ def _with_dictionary(strings: TextColumn) -> DictionaryText | None:
 
 def _seems_to_repeat(strings: TextColumn) -> bool:
     sample = strings[:: -(-len(strings) // DICTIONARY_SAMPLE)]
-    _, counts = np.unique(_hashes(sample), return_counts=True)
+    _, counts = np.unique(_hashes(sample, _words(sample)), return_counts=True)
     return len(counts) <= len(sample) // 2 or int(np.count_nonzero(counts > 1)) >= SAMPLE_REPEATED_MIN
 
 
@@ -94,11 +95,30 @@ def _distinct_strings(strings: TextColumn) -> DictionaryText | None:
         if (used := _distinct_strings(strings.dictionary[np.flatnonzero(is_used)])) is None:
             return None
         return DictionaryText(used.dictionary, used.codes[is_used.cumsum() - 1].take(strings.codes))
-    hashes, codes = np.unique(_hashes(strings), return_inverse=True)
-    examples = np.empty(len(hashes), np.intp)
-    examples[codes] = np.arange(len(codes))
+    words = _words(strings)
+    examples, codes = _number_hashes(_hashes(strings, words))
     coded = DictionaryText(strings[examples], codes)
-    return coded if np.array_equal(coded.lengths, strings.lengths) and coded.packed() == strings.packed() else None
+    if not all((part[examples].take(codes) == part).all() for part in (strings.lengths, *(words or ()))):
+        return None
+    return coded if words is not None or coded.packed() == strings.packed() else None
+
+
+def _number_hashes(hashes: Array) -> tuple[Array, Array]:
+    """Return the index of one of each distinct hash, in ascending order of the hashes, and each hash's rank."""
+    if 8 * len(hashes) >= 1 << BUCKET_BITS:
+        buckets = (hashes >> np.uint64(64 - BUCKET_BITS)).view(np.int64)
+        by_bucket = np.full(1 << BUCKET_BITS, -1)
+        by_bucket[buckets] = np.arange(len(hashes))
+        (used,) = (by_bucket >= 0).nonzero()
+        examples = by_bucket[used]
+        by_bucket[used] = np.arange(len(used))
+        ranks = by_bucket.take(buckets)
+        if (hashes[examples].take(ranks) == hashes).all():
+            return examples, ranks
+    distinct, ranks = np.unique(hashes, return_inverse=True)
+    examples = np.empty(len(distinct), np.intp)
+    examples[ranks] = np.arange(len(ranks))
+    return examples, ranks
 
 
 def _encode_dictionary(strings: DictionaryText, level: int, may_be_bytes: bool) -> Encoded | None:
@@ -132,12 +152,18 @@ def _decode_codes(data: bytes, offset: int, count: int) -> Array:
     return codes
 
 
-def _hashes(strings: TextColumn) -> Array:
+def _words(strings: TextColumn) -> list[Array] | None:
+    """Return the `text_words` that make up all strings, or None if any is too long for that."""
+    longest = int(strings.lengths.max())
+    return list(text_words(strings, longest)) if longest <= WORD_HASHED_BYTES_MAX else None
+
+
+def _hashes(strings: TextColumn, words: list[Array] | None) -> Array:
     """Return a 64-bit hash of each string. Only those of one call can be compared."""
     lengths = strings.lengths
     hashes = lengths.astype(np.uint64) * HASH_FACTOR
-    if (longest := int(lengths.max())) <= WORD_HASHED_BYTES_MAX:
-        for word in text_words(strings, longest):
+    if words is not None:
+        for word in words:
             hashes += word
             hashes ^= hashes >> np.uint64(32)
             hashes *= HASH_FACTOR
@@ -145,7 +171,7 @@ def _hashes(strings: TextColumn) -> Array:
     data = np.frombuffer(strings.packed(), np.uint8)
     starts = np.cumsum(lengths) - lengths
     filled = np.flatnonzero(lengths)
-    powers = np.cumprod(np.full(longest, HASH_FACTOR))
+    powers = np.cumprod(np.full(lengths.max(), HASH_FACTOR))
     byte_indexes = np.arange(len(data)) - np.repeat(starts, lengths)
     hashes[filled] += np.add.reduceat((data.astype(np.uint64) + np.uint64(1)) * powers[byte_indexes], starts[filled])
     return hashes

@@ -10,10 +10,11 @@ from itertools import chain
 import numpy as np
 
 from iotdb_cluster.common.blocks import RowBlock, Shape, Tablet
-from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.columns import Int64Array, TextColumn, coded_text
 from iotdb_cluster.common.limits import INLINE_SORTED_MAX, MIB
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
+from iotdb_cluster.storage.codecs.strings import WORD_HASHED_BYTES_MAX, with_dictionary
 from iotdb_cluster.storage.memory.runs import SortedRun, WrittenRows, is_wide_and_sparse
 from iotdb_cluster.storage.rows.device_names import GrowingNames
 
@@ -35,6 +36,18 @@ EXTRACTIONS_MAX = tunable(64, tests=(1,))  # extractions between two sorts; each
 SEARCHED_BLOCKS_MAX = tunable(64, tests=(1,))
 # The same for the columns of those tablets, each of which costs as much as in a sort.
 SEARCHED_COLUMNS_MAX = tunable(2_048, tests=(2,))
+CODED_STRINGS_MIN = tunable(16_384, tiny_pages=2)  # fewer strings are moved faster than a dictionary is built
+CODED_BYTES_MAX = 16 * MIB  # of the strings padded to the longest, as they are while a dictionary is built
+
+
+def _coded_if_repeated(strings: TextColumn) -> TextColumn:
+    """Give many short strings a dictionary if they repeat, so that sorts and the flush move only their codes."""
+    if len(strings) < CODED_STRINGS_MIN:
+        return strings
+    are_short = strings.lengths.max() <= min(WORD_HASHED_BYTES_MAX, CODED_BYTES_MAX // len(strings))
+    if not are_short or (coded := with_dictionary(strings)) is None:
+        return strings
+    return coded_text(coded.dictionary, coded.codes.astype(np.min_scalar_type(len(coded.dictionary))))
 
 
 class PackedRows:
@@ -59,9 +72,9 @@ class PackedRows:
 
     def written(self) -> WrittenRows:
         devices, sequences = np.frombuffer(self.devices, np.int64), np.frombuffer(self.sequences, np.int64)
-        return WrittenRows(
-            RowBlock("", self.shape, self.data, self.strings, self.nullable).to_tablet(), devices, sequences
-        )
+        rows = RowBlock("", self.shape, self.data, self.strings, self.nullable)
+        strings = _coded_if_repeated(rows.all_strings()) if self.shape.has_text else None
+        return WrittenRows(rows.to_tablet(strings), devices, sequences)
 
     def rows_of(self, device: int) -> WrittenRows | None:
         """Copy the rows of a device, or return None if it has none.

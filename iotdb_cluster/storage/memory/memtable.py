@@ -45,7 +45,7 @@ COLUMN_OVERHEAD_BYTES = 250
 SPARSE_COLUMN_OVERHEAD_BYTES = 300
 ROW_OVERHEAD_BYTES = 16  # its sequence number, and its device or its position in a run
 
-# A device that sends tablets of this size gets its own buffer, which rarely needs sorting.
+# A device that sends columns of this length gets its own buffer, which rarely needs sorting.
 OWN_BUFFER_ROWS_MIN = tunable(64, tiny_pages=10)
 OWN_BUFFER_SPAN_MAX = 1 / 4  # of the time partition; few tablets can follow a longer one, so a small one is shared
 OWN_BUFFERS_MAX = tunable(256, tiny_pages=3)  # per-device buffers in one memtable
@@ -156,7 +156,7 @@ class Memtable:
         device = devices if isinstance(devices, int) else None
         buffer = (
             self._device_buffer(block, device, sequence)
-            if device is not None and count >= OWN_BUFFER_ROWS_MIN
+            if device is not None and count >= OWN_BUFFER_ROWS_MIN and not isinstance(block, RowBlock)
             else None
         )
         if buffer is None:

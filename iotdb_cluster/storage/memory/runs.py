@@ -28,6 +28,8 @@ from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.time_index import TimeIndex
 
 INDEXES_MAX = 32  # of a run
+# Views on so many packed rows are copied one tablet after another, while its bytes are in the CPU's cache.
+STRIDED_ROWS_MIN = tunable(512, tiny_pages=2)
 STEP_ROWS = tunable(1_024, tiny_pages=4)  # a device with more rows in a run can be read in parts
 
 
@@ -343,16 +345,23 @@ def _concat_tablets(shape: Shape, written: Sequence[WrittenRows]) -> _RunInput:
     lengths = [len(tablet.times) for tablet in tablets]
     *firsts, count = accumulate(lengths, initial=0)
     columns = {}
+    strided: list[tuple[int, Array]] = []
     for key, index in shape.column_indexes.items():
         kind, pieces = key[1], [tablet.columns[index] for tablet in tablets]
         if kind is DataType.TEXT or SparseColumn in map(type, pieces):
             columns[key] = join_columns(count, list(zip(firsts, pieces, strict=True)))
             continue
-        values = np.concatenate([np.asarray(piece.values) for piece in pieces], dtype=kind.dtype)
+        if count >= STRIDED_ROWS_MIN * len(tablets) and not tablets[-1].times.flags.contiguous:
+            strided.append((index, values := np.empty(count, kind.dtype)))
+        else:
+            values = np.concatenate([np.asarray(piece.values) for piece in pieces], dtype=kind.dtype)
         valid = None
         if any(piece.valid is not None for piece in pieces):
             valid = np.concatenate([piece.mask() for piece in pieces])
         columns[key] = Column(kind, values, valid)
+    for tablet, first, length in zip(tablets, firsts, lengths, strict=True):
+        for index, values in strided:
+            values[first : first + length] = tablet.columns[index].values
     return _RunInput(
         _owners([item.devices for item in written], lengths),
         np.concatenate([tablet.times for tablet in tablets], dtype=np.int64),
