@@ -55,7 +55,8 @@ def calls_per_session(name: str, options: argparse.Namespace) -> int:
     if name == LOAD:
         return group_size * int(options.rows // (2 * LOAD_ROWS))
     multiple = group_size if name in ("tablet_10", "record") else 1
-    return multiple * int(math.ceil(options.scale * (QUERIES | WRITES)[name] / SESSIONS / multiple))
+    calls: float = options.scale * (QUERIES | WRITES)[name]
+    return multiple * math.ceil(calls / SESSIONS / multiple)
 
 
 def measure(label: str, server: Server, options: argparse.Namespace) -> dict[str, Cost]:

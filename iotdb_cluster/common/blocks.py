@@ -32,7 +32,7 @@ from iotdb_cluster.common.value_types import DataType as DataType
 from iotdb_cluster.common.value_types import Encoding as Encoding
 
 NULL = 254  # the type byte of a cell without a value, in clients' records and in packed rows
-FEW_ROWS = 8
+FEW_ROWS = 24
 SHAPES_MAX = 65_536
 _TIME = struct.Struct(">q")  # the timestamp at the start of a packed row
 _CELL_BYTES = np.array([1 + (data_type.width or 4) for data_type in DataType])  # in a packed row, by type
@@ -287,7 +287,7 @@ def span_of(block: Block) -> tuple[int, int]:
             (time,) = _TIME.unpack_from(packed)
             return time, time
         if size <= FEW_ROWS * width:  # numpy's calls would cost more than the rows
-            times = [_TIME.unpack_from(packed, offset)[0] for offset in range(0, size, width)]
-            return min(times), max(times)
+            times = sorted(struct.iter_unpack(f">q{width - 8}x", packed))
+            return times[0][0], times[-1][0]
     native_times = times_of(block).astype(np.int64)  # reductions over big-endian numbers are slow
     return native_times.item(native_times.argmin()), native_times.item(native_times.argmax())

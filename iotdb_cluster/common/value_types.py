@@ -35,9 +35,10 @@ class DataType(IntEnum):
 
     @property
     def is_numeric(self) -> bool:
-        return self in (DataType.INT32, DataType.INT64, DataType.FLOAT, DataType.DOUBLE)
+        return self in _NUMERIC
 
 
+_NUMERIC = frozenset((DataType.INT32, DataType.INT64, DataType.FLOAT, DataType.DOUBLE))
 _NATIVE: dict[DataType, np.dtype[Any]] = {
     DataType.BOOLEAN: np.dtype(np.bool_),
     DataType.INT32: np.dtype(np.int32),

@@ -29,8 +29,10 @@ def cut_windows(
     starts: Int64Array, ends: Int64Array, intervals: Intervals
 ) -> tuple[Int64Array, Int64Array, Int64Array]:
     """Intersect inclusive windows with the intervals. Return (starts, ends, window index) of the pieces, ascending."""
-    if intervals == ALL_TIME:
-        non_empty = np.flatnonzero(starts <= ends)
+    if len(intervals) == 1:
+        if intervals != ALL_TIME:
+            starts, ends = np.maximum(starts, intervals[0][0]), np.minimum(ends, intervals[0][1])
+        (non_empty,) = (starts <= ends).nonzero()
         return (
             (starts, ends, non_empty)
             if len(non_empty) == len(starts)

@@ -14,6 +14,7 @@ from iotdb_cluster.common.blocks import RowBlock, Tablet, device_numbers
 from iotdb_cluster.common.columns import TextColumn
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.data.splitting import as_tablet
 from iotdb_cluster.rpc.codec.idl import client as idl
 from iotdb_cluster.rpc.codec.structs import encode
 from iotdb_cluster.rpc.codec.wire import BINARY, COMPACT, Wire
@@ -142,7 +143,7 @@ def pack_tablet(tablet: Any) -> tuple[bytes, bytes]:
 
 def check_tablet(decoded: Any, tablet: Any) -> None:
     device, measurements, codes, stamps, columns, nulls = tablet
-    assert isinstance(decoded, Tablet)
+    decoded = as_tablet(decoded)
     assert (decoded.device, decoded.shape.measurements, list(decoded.shape.types)) == (
         device,
         tuple(measurements),

@@ -63,12 +63,12 @@ def test_every_insert_rpc_decodes_declared_types_and_aligned_flag(wire: Wire, al
 
 
 @wires
-def test_records_with_timestamp_values_are_decoded_as_tablet(wire: Wire) -> None:
+def test_records_with_timestamp_values_are_packed_with_the_stored_type(wire: Wire) -> None:
     cells = b"\x08" + struct.pack(">q", 5)
     insert = send(wire, "insertRecords", idl().TSInsertRecordsReq(1, ["d"] * 2, [["x"]] * 2, [cells] * 2, [1, 2]))
     (block,) = insert.blocks
-    assert isinstance(block, Tablet)
-    assert block.columns[0].values.tolist() == [5, 5]
+    assert block.type_codes().tolist() == [[ClientType.INT64]] * 2
+    assert block.to_tablet().columns[0].values.tolist() == [5, 5]
 
 
 @given(st.lists(st.binary(max_size=8)), st.integers(0, 3))

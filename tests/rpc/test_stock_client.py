@@ -62,7 +62,7 @@ async def test_stock_python_client_inserts_and_queries_in_both_protocols(served:
     assert results["rows"][0][1] == ["0", "text 0", "0"]
     assert results["rows"][1][1] == ["None", "text 1", "None"]
     calls = [call for call in served.handler.calls if call[0] == "insert"]
-    (tablet,) = calls[0][1]
+    (tablet,) = (block.to_tablet() for block in calls[0][1])
     assert tablet.device == "root.a.d"
     assert sorted(tablet.times.tolist()) == [1, 2]
     assert dict(zip(tablet.times.tolist(), tablet.columns[5].tolist(), strict=True)) == {2: b"text", 1: "ä".encode()}

@@ -40,6 +40,8 @@ FORMS = [  # % is replaced with a number
     "select top_k(s%, 'k'='%') from root.a where time > %",
     "select last s% from root.a.%",
     "select s1 from root.a1 where s% > 5 and time < %",
+    "select s% from root.a% where 5 < s% and root.a%.t% >= s%",
+    "select s1 from root.a1 where `s%` + int% > 5 or not s% = 1",
     "select s1 from root.a1 where s5 > % and time < %",
     "select s1 from root.a1 group by ([2020-01-01, %), 5m)",
     "select s1 from root.a1 where s% > 5 group by ([%, %), 5m)",

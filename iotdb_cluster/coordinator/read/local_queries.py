@@ -22,7 +22,7 @@ from iotdb_cluster.common.limits import (
     INLINE_SKIPS_FIRST,
     INLINE_SKIPS_MAX,
     INLINE_SLOW_SHAPES_MAX,
-    MATCHES_CACHED_MAX,
+    MATCHES_BYTES_MAX,
     RESULT_CACHE_BYTES,
 )
 from iotdb_cluster.coordinator.buffered_result import BufferedResult, result_header
@@ -209,7 +209,7 @@ class LocalQueries:
     def __init__(self, services: ReadServices) -> None:
         self._node = services.node
         self._services = services
-        self._matches = MatchCache("matched_series", entries_max=MATCHES_CACHED_MAX)
+        self._matches = MatchCache("matched_series", bytes_max=MATCHES_BYTES_MAX, grows=True)
         self._results = ResultCache()
         self._gate = TurnGate(self._node.world.clock.monotonic_ms, SLICE_MS)
         self._slow = _SlowShapes()

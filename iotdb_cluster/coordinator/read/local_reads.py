@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import Any, NamedTuple, TypeAlias
 
 from iotdb_cluster.common.cache import Cache
@@ -18,6 +19,9 @@ from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.read.table_listings import list_table_devices
 from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.requests import Concurrent, ListTableDevices, MatchSeries, MatchSets, Request, SeriesInfo
+
+MATCH_BYTES = 600  # estimated memory of a cached match, ...
+ITEM_BYTES = 350  # ... and of each of its patterns, schemas and series
 
 
 class _CachedMatch(NamedTuple):
@@ -101,5 +105,9 @@ class LocalReads:
             if size > INLINE_SERIES_MAX:
                 raise FastPathUnavailable
         if size <= MATCHED_SERIES_CACHED_MAX and max(oldest, default=INT64_MIN) == INT64_MIN:
-            self._matches.put(key, _CachedMatch(index, self.transport.last_schemas, result))
+            patterns = request.patterns if isinstance(request, MatchSeries) else [*chain(*request.groups)]
+            items = size + len(patterns) + len(self.transport.last_schemas)
+            self._matches.put(
+                key, _CachedMatch(index, self.transport.last_schemas, result), MATCH_BYTES + ITEM_BYTES * items
+            )
         return result

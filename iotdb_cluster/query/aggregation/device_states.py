@@ -76,6 +76,12 @@ def segments_of(rows: DeviceRows, starts: Int64Array, ends: Int64Array) -> Windo
     """
     if len(starts) == 1 or not len(rows):
         return WindowSegments(rows, rows.starts, rows.devices, np.zeros(len(rows.devices), np.int64))
+    if len(rows.devices) == 1 and len(starts) <= len(rows):
+        begins = rows.times.searchsorted(starts)
+        counts = rows.times.searchsorted(ends, "right") - begins
+        (windows,) = (counts > 0).nonzero()
+        if (bounds := offsets_of(counts[windows])).item(-1) == len(rows):
+            return WindowSegments(rows, bounds, rows.devices.repeat(len(windows)), windows)
     first, counts = _window_ranges(rows, starts, ends)
     if int(counts.sum()) * BISECTED_ROWS_MIN > len(rows):
         return _segments_by_row(rows, starts, ends)

@@ -91,7 +91,7 @@ def _list_series(query: Query, context: QueryContext, match: SeriesByPattern) ->
         names = {series: display_path(series.path) for matches in match.values() for series in matches}
         listed = ListedSeries(sorted(names.items(), key=lambda pair: pair[0].device))
     if plain is not None and sum(map(len, match.values())) <= MATCHED_SERIES_CACHED_MAX:
-        plain.put_compiled(key, inputs, listed)
+        plain.put_compiled(key, inputs, listed, sum(map(len, match.values())))
     return listed
 
 

@@ -104,8 +104,8 @@ def list_series(query: Query, context: QueryContext, matched: DeviceMatch, limit
             else:
                 by_path = attrgetter("path")
                 series[pattern] = sorted(matches, key=by_path) if limit is None else nsmallest(limit, matches, by_path)
-    if plain is not None and sum(map(len, series.values())) <= MATCHED_SERIES_CACHED_MAX:
-        plain.put_compiled(key, inputs, series)
+    if plain is not None and (count := sum(map(len, series.values()))) <= MATCHED_SERIES_CACHED_MAX:
+        plain.put_compiled(key, inputs, series, count)
     return series
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeAlias
 
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.limits import MATCHED_SERIES_CACHED_MAX, SELECT_LISTS_CACHED_MAX
+from iotdb_cluster.common.limits import MATCHED_SERIES_CACHED_MAX, SELECT_LISTS_BYTES_MAX
 from iotdb_cluster.query.functions.registry import aggregate_of
 from iotdb_cluster.query.planner.compiler import contains_aggregate
 from iotdb_cluster.sql.ast.expressions import Call, Expression, Path
@@ -15,6 +15,10 @@ from iotdb_cluster.sql.ast.queries import Query, SelectItem
 from iotdb_cluster.sql.ast.statements import GroupByTime, is_full_path
 
 END_TIME = "__endTime"
+LIST_BYTES = 1_500  # estimated memory of a cached list, ...
+ITEM_BYTES = 800  # ... and of each of its patterns and compiled columns
+
+_SelectKey: TypeAlias = tuple[tuple[SelectItem, ...], tuple[str, ...]]  # the select list and FROM
 
 
 @dataclass(slots=True)
@@ -23,20 +27,26 @@ class PlainSelect:
 
     aggregation: bool
     patterns: tuple[str, ...]
-    _compiled: dict[Hashable, tuple[list[Any], Any]] = field(default_factory=dict)
+    _key: _SelectKey
+    _compiled: dict[Hashable, tuple[list[Any], Any, int]] = field(default_factory=dict)
 
     def get_compiled(self, key: Hashable, inputs: list[Any]) -> Any:
         """Return the compilation cached under `key` if it was made from equal inputs, otherwise None."""
         entry = self._compiled.get(key)
         return entry[1] if entry is not None and entry[0] == inputs else None
 
-    def put_compiled(self, key: Hashable, inputs: list[Any], compiled: Any) -> None:
-        self._compiled[key] = inputs, compiled
+    def put_compiled(self, key: Hashable, inputs: list[Any], compiled: Any, column_count: int) -> None:
+        self._compiled[key] = inputs, compiled, column_count
+        self.cache()
+
+    def cache(self) -> None:
+        """Add the list to the cache with its present size, unless it is long."""
+        if len(self._key[0]) <= MATCHED_SERIES_CACHED_MAX:
+            items = len(self.patterns) + sum([count for _, _, count in list(self._compiled.values())])
+            _select_lists.put(self._key, self, LIST_BYTES + ITEM_BYTES * items)
 
 
-_select_lists = Cache[tuple[tuple[SelectItem, ...], tuple[str, ...]], PlainSelect](
-    "select_lists", entries_max=SELECT_LISTS_CACHED_MAX
-)
+_select_lists = Cache[_SelectKey, PlainSelect]("select_lists", bytes_max=SELECT_LISTS_BYTES_MAX, grows=True)
 # the latest lookup; it repeats, and hashing is slow
 _previous: list[tuple[Query | None, PlainSelect | None]] = [(None, None)]
 
@@ -50,8 +60,8 @@ def plain_select_of(query: Query) -> PlainSelect | None:
     plain = _select_lists.get(key)
     if plain is None:
         plain = _analyze(query)
-        if plain is not None and len(query.items) <= MATCHED_SERIES_CACHED_MAX:
-            _select_lists.put(key, plain)
+        if plain is not None:
+            plain.cache()
     if len(query.items) <= MATCHED_SERIES_CACHED_MAX:
         _previous[0] = query, plain
     return plain
@@ -65,7 +75,7 @@ def _analyze(query: Query) -> PlainSelect | None:
     if any(path is None or path == END_TIME or is_full_path(path) for path in paths):
         return None
     patterns = dict.fromkeys(f"{prefix}.{path}" for path in paths for prefix in query.from_)
-    return PlainSelect(True in kinds, tuple(patterns))
+    return PlainSelect(True in kinds, tuple(patterns), (query.items, query.from_))
 
 
 def _path_of(node: Expression) -> str | None:

@@ -419,7 +419,7 @@ def _compile_select(
     result = header, physical_columns(columns)
     _check_width(result[1], context)
     if plain is not None and len(columns) <= MATCHED_SERIES_CACHED_MAX:
-        plain.put_compiled(key, series, result)
+        plain.put_compiled(key, series, result, len(columns))
     return result
 
 

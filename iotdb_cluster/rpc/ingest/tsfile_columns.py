@@ -143,7 +143,7 @@ def corrupt_tablet(message: str) -> CallerError:
 
 
 def decode_columns(
-    rows: int, columns: bytes, times: bytes, values: bytes, size: int, blank_row: bytes
+    rows: int, columns: bytes, times: bytes, values: bytes, size: int, blank_row: bytes = b""
 ) -> DecodedTablet:
     """Decode a tablet's columns and return their cells, followed by the trailing bitmaps. Raises CallerError.
 

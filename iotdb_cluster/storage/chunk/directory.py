@@ -126,6 +126,8 @@ class DeviceDirectory:
 
     def candidate_groups(self, devices: Sequence[str]) -> list[int]:
         """Return the numbers of the groups that may have rows of any of these devices."""
+        if len(devices) == 1:
+            return self.groups_of(devices[0])
         if len(self.index.groups) == 1 and len(devices) > 1:
             return [0]
         if len(devices) <= LOOKED_UP_DEVICES_MAX:
@@ -203,6 +205,9 @@ class GroupDevices:
     def rows_of(self, device: str) -> slice:
         """Return the rows of one of the group's devices."""
         index = self._count_below(self.names.find(device))
+        if self._start_blocks is None:
+            rows = self.row_count // self.device_count
+            return slice(index * rows, (index + 1) * rows)
         return slice(*self._first_rows(index, index + 2).tolist())
 
     def _needs_all(self, indexes: Int64Array) -> bool:

@@ -131,6 +131,7 @@ class FileNames(DeviceNames):
     def __init__(self, reader: BlockReader, record: NamesRecord) -> None:
         super().__init__(())
         self.cache_key = reader.pages.cache.identity, record.digest
+        self._last_found: tuple[str, int] | None = None  # a read of one device looks it up for each group
         self._reader = reader
         self._record = record
 
@@ -144,8 +145,11 @@ class FileNames(DeviceNames):
         return self._record.length
 
     def find(self, name: str) -> int:
-        number, is_listed = self.names.search(name)
-        return number if is_listed else -1
+        found = self._last_found
+        if found is None or found[0] != name:
+            number, is_listed = self.names.search(name)
+            found = self._last_found = name, number if is_listed else -1
+        return found[1]
 
     def count_below(self, name: str) -> int:
         return self.names.search(name)[0]

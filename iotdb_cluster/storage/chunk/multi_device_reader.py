@@ -170,6 +170,11 @@ class MultiDeviceGroup(GroupDevices):
         if len(plan) == 1:
             interruption_point()
             ((page, size, part),) = plan
+            if isinstance(part, slice) and restore is None and self._cached and self._last_pages is None:
+                record = page_record(self.head.times if number == _TIMES else self.head.values[number], page)
+                if 2 * (part.stop - part.start) < record.cells == size and kind.is_numeric:
+                    self._count_pages(number)
+                    return Column(kind, self.pages.numbers(kind, record, part))
             cells = self.page_cells(kind, number, page, size)
             is_small = isinstance(part, slice) and 4 * row_count(part) < size
             if isinstance(part, slice) and is_small and not isinstance(cells, SparseColumn):
@@ -350,6 +355,18 @@ class MultiDeviceGroup(GroupDevices):
             limits = np.concatenate((offsets[late], offsets[-1:]))[offsets[late + 1].searchsorted(begins, "right")]
             ends = np.maximum(np.minimum(ends, limits), begins)
         return begins, ends
+
+    def count_rows_around(self, device: str, low: int, high: int) -> int:
+        """Return a bound on the rows that one of the group's devices has in a time range, without decoding any."""
+        rows = self.rows_of(device)
+        starts = self.head.page_starts
+        first, stop = bisect_right(starts, rows.start) - 1, bisect_right(starts, rows.stop - 1)
+        if self.head.statistics is None or stop - first <= 2:
+            return row_count(rows)
+        earliest, latest = self.head.statistics.time_bounds[:, first + 1 : stop - 1]  # of the pages that it fills
+        begin = starts[first + 1 + early] if (early := int(latest.searchsorted(low))) else rows.start
+        reached = int(earliest.searchsorted(high, "right"))
+        return max(0, int((starts[first + 1 + reached] if reached < len(earliest) else rows.stop) - begin))
 
     def time_index(self, indexes: Int64Array) -> TimeIndex | None:
         if self.head.statistics is not None and self.device_count <= len(self.head.times):

@@ -156,6 +156,16 @@ class PageReader:
                 pages.offer(key, column)
         return column
 
+    def numbers(self, kind: DataType, record: PageRecord, rows: slice) -> Array:
+        """Return a copy of some rows of a numeric page without nulls. Only a page that gets cached is decoded fully."""
+        key, pages = (self.path, record.offset), self.cache.pages
+        if (page := pages.get(key)) is None:
+            if _is_cheap(record, record.cells * kind.width) or not pages.record_use(key):
+                self.numbers_into(record, rows, values := np.empty(rows.stop - rows.start, kind.dtype))
+                return values
+            pages.offer(key, page := self._decode(kind, record, NO_BITMAP, record.cells))
+        return np.array(page.values[rows])
+
     def _decode(self, kind: DataType, record: PageRecord, bitmap: PageRecord, rows: int) -> Column:
         offset, length, crc, count, codec, version, _ = record
         data = self.read(offset, length, crc, "a page")

@@ -118,7 +118,7 @@ class ChunkFile:
         return [*self._row_groups.select(devices, low, high), *groups] if self.index.row_groups else groups
 
     def _groups_of(self, device: str, low: int, high: int) -> Sequence[MultiDeviceGroup]:
-        """Return the groups in a time range that have rows of a device, which must be in the file."""
+        """Return the groups in a time range that have rows of a device."""
         if device in self.index.row_groups:  # it is then not in the directory
             return self._row_groups.select((device,), low, high)
         return self._listed_groups((device,), low, high)
@@ -157,6 +157,10 @@ class ChunkFile:
             firsts, lasts = group.spans(np.arange(len(group.devices)))
             result += zip(names, firsts.tolist(), lasts.tolist(), np.diff(group.starts).tolist(), strict=True)
         return result
+
+    def rows_around(self, device: str, low: int, high: int) -> int:
+        """Return how many rows a device has in the pages that overlap a time range, without decoding any."""
+        return sum([group.count_rows_around(device, low, high) for group in self._groups_of(device, low, high)])
 
     def row_sources(
         self,

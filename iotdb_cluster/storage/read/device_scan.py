@@ -35,12 +35,14 @@ from iotdb_cluster.storage.read.sources import (
     scan_sources,
     zero_times,
 )
-from iotdb_cluster.storage.rows.device_set import group_starts, row_ranges
+from iotdb_cluster.storage.rows.device_set import group_starts, row_count, row_ranges
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import concat_row_sets, merge_rows, output_column
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
+from iotdb_cluster.storage.shared.parts import whole_file
 
 DIRECT_SHARDS_MAX = tunable(2, tests=(0, 1_000_000))  # one device is read from this many shards without planning a scan
+UNPLANNED_CELLS_MAX = tunable(20_000, tests=(1_000_000,), tiny_pages=6, small_groups=0, statistics=0)
 COMBINED_CELLS_MAX = tunable(1 << 16, tests=(8,))  # of its pages that are combined into a slice
 UNCACHED_ROWS_MIN = tunable(1 << 16, tests=(1,))  # that a slice reads from one group
 KEPT_PAGE_CELLS_MAX = 8 << 20  # of the pages that a single pass keeps from one slice to the next
@@ -197,7 +199,7 @@ def scan_devices(read: ShardRead) -> Iterator[DeviceRows]:
     keeps_sparse = read.keeps_sparse
     is_plain = not (skipper.filters or skipper.presence_only or keeps_sparse)
     if len(read.devices) == 1 and len(read.readers) <= DIRECT_SHARDS_MAX and is_plain:
-        yield from _rows_of_device(read)
+        yield from rows_of_device(read)
         return
     scan = MultiDeviceScan.of(read.readers, ScanSelection(read.devices), skipper, read.slice_cells)
     if skipper.filters:
@@ -210,7 +212,26 @@ def scan_devices(read: ShardRead) -> Iterator[DeviceRows]:
         yield DeviceRows.of(piece, scan.wanted, keeps_sparse=keeps_sparse)
 
 
-def _rows_of_device(read: ShardRead) -> Iterator[DeviceRows]:
+def has_few_rows(read: ShardRead) -> bool:
+    """Return whether reading all requested rows of one device costs less than planning which are needed."""
+    if len(read.devices) != 1 or len(read.readers) > DIRECT_SHARDS_MAX:
+        return False
+    (device,) = read.devices
+    rows = 0
+    for reader in read.readers:
+        with reporting_corruption((reader,)):
+            for file in reader.snapshot.files:
+                if file.info.first_time <= read.high and file.info.last_time >= read.low:
+                    rows += whole_file(file).rows_around(device, read.low, read.high)
+        for memtable in reader.snapshot.memtables:
+            if (number := memtable.names.find(device)) >= 0:
+                for run in memtable.runs(read.wanted, read.devices, reader.snapshot.sequence):
+                    if (own := run.rows_of(number)) is not None:
+                        rows += row_count(run.within(own, read.low, read.high))
+    return rows * len(read.wanted) < UNPLANNED_CELLS_MAX
+
+
+def rows_of_device(read: ShardRead) -> Iterator[DeviceRows]:
     """Yield the rows of one device page by page, which needs no plan. Small pages are combined."""
     scan = MultiDeviceScan((), 1, read.wanted, read.low, read.high, (), read.slice_cells)
     read.counters.paths.add(ReadPath.CURSOR)

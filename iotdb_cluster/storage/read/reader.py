@@ -105,7 +105,9 @@ class ShardReader:
         """Yield a device's merged rows that have at least one value. A descending scan inverts the times (~t)."""
         sources: list[PagedSource] = []
         for file in self.snapshot.files:
-            if file.info.first_time <= high and file.info.last_time >= low and file.has_device(device):
+            if file.info.first_time <= high and file.info.last_time >= low:
+                if self.snapshot.tombstones and not file.has_device(device):
+                    continue
                 hidden = self._deleted_ranges(file, device, wanted)
                 sources += file.row_sources(device, wanted, hidden, low, high, counters)
         for memtable in self.snapshot.memtables:

@@ -20,8 +20,10 @@ from iotdb_cluster.storage.read.device_scan import (
     DeviceRows,
     MultiDeviceScan,
     bounded_ranges,
+    has_few_rows,
     in_device_order,
     merge_pieces,
+    rows_of_device,
     scan_devices,
     scan_pieces,
 )
@@ -36,6 +38,7 @@ from iotdb_cluster.storage.read.sources import (
     shard_batches,
 )
 from iotdb_cluster.storage.read.summarizer import SummarizedRows, Summarizer, WindowRequest
+from iotdb_cluster.storage.rows import grouping
 
 # Copying fewer cells into a common slice costs less than handling a slice of their own.
 SMALL_PIECE_CELLS = tunable(1 << 15, tiny_pages=20)
@@ -62,6 +65,8 @@ def summarize_shards(read: ShardRead, windows: WindowRequest) -> Iterator[Summar
         bounds=(),
         with_times=windows.with_times or len(windows.starts) > 1,
     )
+    if not read.presence_only and len(read.wanted) <= grouping.NARROW_SERIES_MAX and has_few_rows(read):
+        return rows_of_device(read)
     return _ShardScan(read, Summarizer(read.wanted, windows, read.counters) if statistics_enabled() else None).run()
 
 

@@ -160,7 +160,7 @@ def in_batches(row_sets: Iterator[RowSet], rows: int) -> Iterator[RowSet]:
         # Equal slices avoid the copy that a small remainder after full batches would need.
         size = -(-count // -(-count // rows))
         for start in range(0, count, size):
-            yield combined[start : start + size]
+            yield combined if size == count else combined[start : start + size]
         pending, count = [], 0
     if count:
         yield concat_row_sets(pending)
