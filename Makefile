@@ -169,6 +169,10 @@ bench-peers: env ## the same requests to VictoriaMetrics, InfluxDB and QuestDB, 
 bench-senders: env ## small writes of many senders, compared with InfluxDB: SENDERS=200 SEED=1; ONLY="lines rest"; PREVIOUS=<checkout> for the lone sender
 	$(PY) -m bench.senders --seed $(SEED) $(if $(SENDERS),--senders $(SENDERS)) $(if $(ONLY),--only $(ONLY)) $(if $(PREVIOUS),--previous $(PREVIOUS))
 
+bench-versus: env ## the stock Java client's writes and queries, compared with Apache IoTDB: DEVICES=800 SERIES=48; SMALL=1; ONLY=here; ARGS=--help
+	$(PY) -m bench.versus --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(SERIES),--series $(SERIES)) \
+		$(if $(SMALL),--rows 800 --scale 0.05) $(if $(ONLY),--only $(ONLY)) $(ARGS)
+
 bench-fleet: env ## device fleets, compared with VictoriaMetrics: DEVICES=10000 TICKS=30 SEED=1; SMALL=1; SCALE="devices ticks nodes" or all; ONLY=here
 	$(PY) -m bench.fleet --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(TICKS),--ticks $(TICKS)) \
 		$(if $(SMALL),--small) $(if $(SCALE),--scale $(SCALE)) $(if $(ONLY),--only $(ONLY)) $(if $(FLEET),--fleets $(FLEET))
