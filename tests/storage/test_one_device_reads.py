@@ -12,7 +12,7 @@ from iotdb_cluster.common.columns import DictionaryText, TextColumn
 from iotdb_cluster.common.packed_cells import RowPacker
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.storage import ScanCounters, ShardId, ShardRead, Store, WindowRequest, summarize_shards
+from iotdb_cluster.storage import ScanCounters, ShardId, ShardRead, Store, WindowRequest, end_rows, summarize_shards
 from iotdb_cluster.storage.chunk.counters import ReadPath
 from iotdb_cluster.storage.codecs import numbers, strings
 from iotdb_cluster.storage.statistics.states import Needs
@@ -73,6 +73,16 @@ def test_only_a_short_aggregation_is_read_without_a_plan(store: Store, is_flushe
         assert (ReadPath.CURSOR in read.counters.paths) == (count <= 720)
         if count <= 720:
             assert [cell for rows in pieces for cell in rows.columns[0].tolist()] == LEVELS[first : first + count]
+
+
+@pytest.mark.parametrize(("count", "time_pages"), [(2_999, 2), (3_000, 1)])
+def test_newest_rows_are_not_searched_if_all_are_wanted(store: Store, count: int, time_pages: int) -> None:
+    store_model.flush(store)
+    with store.reader(SHARD) as reader:
+        read = ShardRead([reader], ["root.a.d1"], [LEVEL], 0, 2**62, counters=ScanCounters())
+        (rows,) = end_rows(read, count, newest=True)
+    assert rows.columns[0].tolist() == LEVELS[3_000 - count : 3_000]
+    assert read.counters.time_pages_read == time_pages
 
 
 def test_page_is_decoded_in_part_until_it_is_cached(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -169,6 +169,15 @@ def _presence_scan(scan: MultiDeviceScan, located: LocatedDevices) -> MultiDevic
     return scan._replace(wanted=keys, presence_only=set(keys), keeps_sparse=False)
 
 
+def _rows_per_device_max(scan: MultiDeviceScan) -> int:
+    """Return a bound on the rows that a scan finds for any device, without decoding pages."""
+    rows = np.zeros(scan.device_count, np.int64)
+    for source, positions, indexes in interruptible(scan.located):
+        begins, ends = source.row_bounds(indexes, scan.low, scan.high)
+        rows[positions] += ends - begins
+    return int(rows.max())
+
+
 def end_rows(read: ShardRead, count: int, *, newest: bool) -> Iterator[DeviceRows]:
     """Yield what `scan_devices` does, but only the `count` last or first rows of each device. Bounds are ignored.
 
@@ -183,7 +192,10 @@ def end_rows(read: ShardRead, count: int, *, newest: bool) -> Iterator[DeviceRow
         search = _EndSearch(len(selection), count, newest)
         for batch in reversed(batches) if newest else batches:
             scan = MultiDeviceScan.of(batch, selection, skipper, read.slice_cells)
-            search.add(scan)
+            if len(batches) == 1 and _rows_per_device_max(scan) <= count:  # a search would only read their times twice
+                search.located += scan.located
+            else:
+                search.add(scan)
             if search.has_enough:
                 break
         cutoffs = search.cutoffs()
