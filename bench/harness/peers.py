@@ -8,7 +8,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 
 from bench.harness.launcher import Server
@@ -41,8 +41,9 @@ def running_process(command: Sequence[str], variables: dict[str, str], directory
         finally:
             process.terminate()
             try:
-                process.wait(STOP_TIMEOUT_S)
-            except subprocess.TimeoutExpired:
+                with suppress(subprocess.TimeoutExpired):
+                    process.wait(STOP_TIMEOUT_S)
+            finally:  # also if the wait is interrupted
                 process.kill()
                 process.wait()
 

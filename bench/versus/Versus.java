@@ -21,6 +21,7 @@ import org.apache.tsfile.write.schema.MeasurementSchema;
  */
 public final class Versus {
   private static final String QUERIED_BRANCH = "tablet_100";
+  private static final long QUERY_TIMEOUT_MS = 600_000; // the first queries of a JVM are slow on a busy machine
 
   private final Plant plant;
   private final Session session;
@@ -34,6 +35,7 @@ public final class Versus {
     this.plant = plant;
     session = new Session.Builder().host("127.0.0.1").port(port).enableAutoFetch(false).build();
     session.open();
+    session.setQueryTimeout(QUERY_TIMEOUT_MS);
     queries = new Queries(plant, session);
     random = new Random(seed);
     firstDevice = group * plant.groupSize;
