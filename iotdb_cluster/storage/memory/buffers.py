@@ -36,6 +36,8 @@ EXTRACTIONS_MAX = tunable(64, tests=(1,))  # extractions between two sorts; each
 SEARCHED_BLOCKS_MAX = tunable(64, tests=(1,))
 # The same for the columns of those tablets, each of which costs as much as in a sort.
 SEARCHED_COLUMNS_MAX = tunable(2_048, tests=(2,))
+# The same for the strings of packed rows, whose lengths a search adds up while it blocks writes.
+SEARCHED_STRINGS_MAX = tunable(1 << 18, tests=(4,))
 CODED_STRINGS_MIN = tunable(16_384, tiny_pages=2)  # fewer strings are moved faster than a dictionary is built
 CODED_BYTES_MAX = 16 * MIB  # of the strings padded to the longest, as they are while a dictionary is built
 
@@ -152,6 +154,8 @@ class WriteBuffer:
                 return None
             tablets, packed = sorted_tablets + self.tablets, sorted_packed + self.packed
             if sum([len(item.tablet.columns) for item in tablets]) > SEARCHED_COLUMNS_MAX:
+                return None
+            if sum([len(rows.devices) * len(rows.shape.text_fields) for rows in packed]) > SEARCHED_STRINGS_MAX:
                 return None
             if any(map(is_wide_and_sparse, tablets)):  # a sort leaves the columns that are not read
                 return None
