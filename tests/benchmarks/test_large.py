@@ -58,6 +58,7 @@ def test_large_benchmark_extends_a_kept_table(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)  # it starts three nodes four times, and waits for them to be idle after each step
 def test_large_benchmark_runs_all_operations(tmp_path: Path) -> None:
     figures = run_benchmark(tmp_path, "--tables utility --devices 70 --days 14 --parts load operations")
     assert tuple(figures["tables"]["utility"]["operations"]["steps"]) == STEPS
