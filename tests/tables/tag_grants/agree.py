@@ -120,6 +120,7 @@ class Round(ExitStack):
             step()
         self._compare(Ports.thrift, "TABLE m")
         assert same_rows(self._foreign_rows(), self._foreign), "rows outside all grants have changed"
+        self._check_reports()
         self._revoke()
 
     def _foreign_rows(self) -> list[tuple]:
@@ -203,6 +204,16 @@ class Round(ExitStack):
         if not (error and writer in ALL_OR_NOTHING):
             assert writer(customer.unlimited, granted) == ""
         self.counts[f"{writer.__name__} {'rejected' if error else 'stored'}"] += 1
+
+    def _check_reports(self) -> None:
+        """Check that each refused write was counted, and that a customer sees no other user's connection."""
+        refused = sum(count for name, count in self.counts.items() if name.endswith("rejected"))
+        counted = re.findall(
+            r'^iotdb_rejected_writes_total{.*"permission".*} (\d+)', self._root.metrics(), re.MULTILINE
+        )
+        assert sum(map(int, counted)) == refused + self.counts["mqtt_rule rejected"], counted  # it sends two messages
+        users = self._customers[0].limited.thrift("SELECT DISTINCT user_name FROM information_schema.connections")
+        assert users.rows == [("north",)], users
 
     def _revoke(self) -> None:
         """Narrow and then end the access of open sessions, which have prepared and cached their statements."""

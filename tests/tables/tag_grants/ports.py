@@ -67,6 +67,9 @@ class Ports(ExitStack):
         rows = list(map(tuple, result.pop("values", ())))
         return Response(str(result), rows) if result.get("code", 200) == 200 else Response(error=str(result))
 
+    def metrics(self) -> str:
+        return self._http.call("GET", "/metrics")[1]
+
     def postgres(self, text: str, parameters: Sequence[Any] | None = None) -> Response:
         """Run a statement, which stays prepared."""
         try:

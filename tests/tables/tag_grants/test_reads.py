@@ -43,6 +43,22 @@ def test_counts_errors_and_plans_reveal_no_other_device(root: SqlSession, acme: 
     assert "Pages" not in limited
 
 
+def test_sizes_and_other_users_statements_stay_hidden(root: SqlSession, acme: SqlSession) -> None:
+    root(OWN_UNIT)
+    root("FLUSH")
+    assert root("TABLE information_schema.table_disk_usage")
+    for name in ("table_disk_usage", "statements", "queries"):
+        assert acme(f"TABLE information_schema.{name}") == []
+
+
+def test_global_privileges_do_not_lift_a_condition(trial: Trial, root: SqlSession, acme: SqlSession) -> None:
+    root(OWN_UNIT)
+    SqlSession(trial, tables=False)("GRANT SYSTEM, SECURITY ON root.** TO USER acme")
+    assert "WITH GRANT OPTION" in refusal(acme, "GRANT SELECT ON rooms TO USER acme")
+    assert (values(acme), acme("TABLE information_schema.table_disk_usage")) == ([1, 3], [])
+    root("REVOKE SYSTEM, SECURITY FROM USER acme")
+
+
 def test_shortcuts_for_long_lists_keep_to_the_grant(root: SqlSession, acme: SqlSession, bolt: SqlSession) -> None:
     root(f"GRANT SELECT {NORTH} TO ROLE staff")
     root("GRANT SELECT ON rooms WHERE unit = 'acme' TO USER acme")
