@@ -96,35 +96,37 @@ class ResultCache(Cache[Hashable, CachedResult]):
 
 
 class _SlowShapes:
-    """Tracks statements that were too slow for the fast path, by their text without numbers and strings.
+    """Tracks statements that were too slow for the fast path, by user and by text without numbers and strings.
+
+    The user matters because grants decide how many devices the same text reads.
 
     Each skips the fast path a few times: twice as often after each further failure, half as often after a success. The
     oldest entry is evicted first.
     """
 
     def __init__(self) -> None:
-        self._skips: dict[str, tuple[int, int]] = {}  # (skips remaining, total skips)
+        self._skips: dict[tuple[str, str], tuple[int, int]] = {}  # (skips remaining, total skips)
 
-    def should_skip(self, text: str) -> bool:
+    def should_skip(self, user: str, text: str) -> bool:
         """Return whether the statement skips the fast path this time."""
         if not self._skips:
             return False
-        shape = _LITERAL.sub("#", text)
+        shape = user, _LITERAL.sub("#", text)
         remaining, total = self._skips.get(shape, (0, 0))
         if remaining:
             self._skips[shape] = remaining - 1, total
         return remaining > 0
 
-    def record_success(self, text: str) -> None:
+    def record_success(self, user: str, text: str) -> None:
         if not self._skips:
             return
-        shape = _LITERAL.sub("#", text)
+        shape = user, _LITERAL.sub("#", text)
         _, before = self._skips.pop(shape, (0, 0))
         if before > INLINE_SKIPS_FIRST:
             self._skips[shape] = 0, before // 2
 
-    def record_failure(self, text: str) -> None:
-        shape = _LITERAL.sub("#", text)
+    def record_failure(self, user: str, text: str) -> None:
+        shape = user, _LITERAL.sub("#", text)
         _, before = self._skips.pop(shape, (0, 0))
         if len(self._skips) >= INLINE_SLOW_SHAPES_MAX:
             self._skips.pop(next(iter(self._skips)))
@@ -245,16 +247,16 @@ class LocalQueries:
 
     async def try_run(self, local: LocalStatement[T], indexes: ReadIndexes) -> tuple[T, DependencyRecorder] | None:
         """Run a statement's steps. Return their result and what they read, or None if they need the other path."""
-        if self._slow.should_skip(local.text):
+        if self._slow.should_skip(local.user, local.text):
             return None
         try:
             for _ in range(PLANS_MAX):
                 outcome = await self._attempt(local, indexes)
                 if outcome is not None:
-                    self._slow.record_success(local.text)
+                    self._slow.record_success(local.user, local.text)
                     return outcome
         except Abandoned:
-            self._slow.record_failure(local.text)
+            self._slow.record_failure(local.user, local.text)
         except (CallerError, SystemFault, FastPathUnavailable, RecursionError):
             pass  # the distributed path retries, or reports the error
         return None

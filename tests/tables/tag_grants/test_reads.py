@@ -2,12 +2,16 @@
 
 from unittest.mock import patch
 
+import pytest
+
 from iotdb_cluster.common.cache import clear_caches
+from iotdb_cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.table_sql.execute import plan_cache
 from iotdb_cluster.tables.scans import granted_pages
+from tests.support.fast_path import set_fast_path
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
-from tests.tables.tag_grants.rooms import DENIED, EVERY_VALUE, NORTH, refusal, values
+from tests.tables.tag_grants.rooms import DENIED, EVERY_VALUE, NORTH, create_rooms, refusal, values
 
 OWN_UNIT = "GRANT SELECT ON DATABASE plant WHERE unit = current_user TO ROLE staff"
 HOURLY = "CREATE MATERIALIZED VIEW {} AS SELECT date_bin(1h, time) AS time, {}, sum(v) AS v FROM rooms GROUP BY 1, 2"
@@ -124,6 +128,21 @@ def test_views_over_the_tree_apply_the_condition(trial: Trial, root: SqlSession,
     root(OWN_UNIT)
     assert (values(acme, "paths"), acme("SHOW DEVICES FROM paths")) == ([1], [("north", "acme")])
     assert values(acme, "paths WHERE site = 'none'") == []
+
+
+def test_a_large_customer_does_not_keep_a_small_one_off_the_fast_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    with Trial(1, nodes=1, replication=1) as single:
+        root = create_rooms(single)
+        for user in ("acme", "bolt"):
+            root(f"CREATE USER {user} 'secret'")
+            root(f"GRANT SELECT ON rooms WHERE unit = current_user TO USER {user}")
+        admissions = []
+        for user, is_small in ("acme", False), ("bolt", True), ("acme", True):
+            set_fast_path(monkeypatch, works=is_small)
+            with patch.object(QueryQueue, "acquire", autospec=True, side_effect=QueryQueue.acquire) as queued:
+                assert SqlSession(single, user=user)("SELECT v FROM rooms")
+            admissions.append(queued.called)
+        assert admissions == [True, False, True]
 
 
 def test_unlimited_users_never_look_up_conditions(root: SqlSession, bolt: SqlSession) -> None:
