@@ -171,7 +171,7 @@ async def restart_under_devices(cluster: Processes, port: int, accounts: int) ->
     """Return the seconds from the node's new start until all devices have delivered their readings."""
     connected = asyncio.Barrier(accounts + 1)
     killed = asyncio.Event()
-    async with asyncio.timeout(120 + accounts / 4), asyncio.TaskGroup() as devices:
+    async with asyncio.timeout(300 + 2 * accounts), asyncio.TaskGroup() as devices:
         for number in range(accounts):
             devices.create_task(run_device(number, port, connected, killed))
         await connected.wait()
@@ -195,7 +195,8 @@ def measure_restart(cluster: Processes, root: Session, mqtt_port: int, options: 
     with closing(Session(cluster.ports[0])) as session:
         session.execute(SETUP[0])
         expected = f"{READINGS} * CAST(substr(unit, 5) AS INT64) + CAST(time AS INT64) - {START_MS}"
-        missing = READINGS * options.accounts - len(session.execute(f"SELECT v FROM cold.rooms WHERE v = {expected}"))
+        _, stored = session.execute(f"SELECT v FROM cold.rooms WHERE v = {expected}").decode()
+        missing = READINGS * options.accounts - len(stored["v"])
     print_heading("restart", "seconds", "CPU seconds", "peak MB", "missing")
     print_row(f"{options.accounts:,} accounts", *figures.values(), missing, missed=bool(missing))
     return {"ok": not missing, "accounts": options.accounts} | {

@@ -221,8 +221,8 @@ def _needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[t
         case changes.RenameTable(new_name=name):  # grants belong to names, so a new name must not add privileges
             new = GrantScope(change.database, name)
             held = [item for item in TablePrivilege if item is not TablePrivilege.CREATE and access.permits(item, new)]
-            held += access.limited_privileges(new)
-            return [(TablePrivilege.DROP, scope), (TablePrivilege.CREATE, new), *((item, scope) for item in held)]
+            needed = *held, *access.limited_privileges(new)
+            return [(TablePrivilege.DROP, scope), (TablePrivilege.CREATE, new), *((item, scope) for item in needed)]
         case changes.RenameColumn():  # a new name could bring other devices under the user's own conditions
             return [(item, scope) for item in (TablePrivilege.ALTER, *access.limited_privileges(scope))]
     return [(TablePrivilege.ALTER, scope)]
