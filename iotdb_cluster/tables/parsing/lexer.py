@@ -69,9 +69,11 @@ class TableLexer(Lexer):
         if source.start:
             yield Token(source.start, "", 0)
         position = depth = 0
+        # All statements share the state after a table's name, and the FROM of a REVOKE does not start a query.
+        is_insert = False
         for _ in range(STATEMENT_TOKENS_MAX):
             expected = states[stack[-1]]
-            if "REST" in expected or ("QUERY" in expected and QUERY_START.match(text, position)):
+            if "REST" in expected or (is_insert and "QUERY" in expected and QUERY_START.match(text, position)):
                 yield Token("REST" if "REST" in expected else "QUERY", text[position:], position)
                 return
             if "EXPRESSION" in expected:
@@ -86,6 +88,7 @@ class TableLexer(Lexer):
             if kind == "WORD":
                 keyword = f"_{value.upper()}"
                 kind = keyword if keyword in expected and keyword not in _NOT_KEYWORDS else "NAME"
+                is_insert |= kind == "_INSERT"
             elif kind == "SYMBOL":
                 if value not in _SYMBOLS:
                     raise syntax_error(text, start, f"unexpected character {source.excerpt(value, start)!r}")
