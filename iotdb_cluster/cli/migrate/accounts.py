@@ -109,7 +109,8 @@ class AccountCopier:
                         self._state.note(f"{title}: it exists on the target and was left unchanged")
                     continue
                 if kind == USER:
-                    self._state.note(f"password of {title}: to unlock it, run ALTER USER {name} SET PASSWORD '...'")
+                    user = name if name.isidentifier() else backquoted(name)
+                    self._state.note(f"password of {title}: to unlock it, run ALTER USER {user} SET PASSWORD '...'")
                 if not dry_run:
                     self._copy(kind, name, name in existing, usable_roles)
                 equal.add(name)

@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.cli.client.connection import LoginOptions, ServerConnection
+from iotdb_cluster.cli.client.connection import LoginOptions, RequestRefused, ServerConnection
 from iotdb_cluster.cli.import_export.tablet_sender import insert_request
 from iotdb_cluster.common.blocks import Tablet, client_shape
 from iotdb_cluster.common.columns import Column, TextColumn
@@ -44,7 +44,6 @@ SCHEMA = (
     "GRANT READ_DATA ON root.site.** TO ROLE reader",
     "GRANT ROLE reader TO anna",
     "GRANT WRITE_DATA ON root.site.plant.`line 1.a`.** TO USER anna WITH GRANT OPTION",
-    "GRANT MANAGE_DATABASE ON root.** TO USER anna",
 )
 # Queries whose rows must be equal in any order, with the columns to compare.
 SCHEMA_QUERIES = {
@@ -120,6 +119,11 @@ def fill(connection: ServerConnection, points: int) -> None:
     """Write at least this many points: a tenth to a fleet, the rest to two devices."""
     for statement in SCHEMA:
         connection.execute(statement)
+    try:
+        connection.execute("GRANT MANAGE_DATABASE ON root.** TO USER anna")
+    except RequestRefused:  # 2.0.12 has only SYSTEM, which the two servers list differently, so anna does not get it
+        connection.execute("CREATE ROLE maintainers")
+        connection.execute("GRANT SYSTEM ON root.** TO ROLE maintainers")
     for name, (kind, encoding) in CODECS.items():
         connection.execute(f"CREATE TIMESERIES root.codecs.d.{name} WITH DATATYPE={kind.name}, ENCODING={encoding}")
     count = points * 9 // 10 // 19 + 1
