@@ -25,7 +25,7 @@ def decode_in_wasm(data: bytes, data_type: DataType, encoding: int, count: int) 
     """Decode `count` > 0 values in RLE, TS_2DIFF or GORILLA. They must fill `data` exactly."""
     width = data_type.width
     try:
-        cells = decode_columns(count, bytes((width, encoding)), data, b"", count * width)
+        cells = decode_columns(count, bytes((width, encoding)), data, b"", count * width).cells
     except CallerError as error:
         if error.code is not Status.ILLEGAL_PARAMETER:
             raise

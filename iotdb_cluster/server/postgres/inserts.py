@@ -14,12 +14,12 @@ from iotdb_cluster.common.limits import COMPUTED_BYTES_MAX, MIB
 from iotdb_cluster.common.postgres.inserts import TextValue
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME, TYPES_BY_OID, PostgresType
+from iotdb_cluster.rpc.session_memory import SessionMemory
 from iotdb_cluster.runtime.offload import UNBOUNDED_COST, run_by_cost
 from iotdb_cluster.server.postgres.commands import ExpressionCell, InsertCell, InsertRows, ParameterCell, RunQuery
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
 from iotdb_cluster.server.postgres.portals import Portal, RowStream
 from iotdb_cluster.server.postgres.queries import QueryEnvironment, SessionQueries
-from iotdb_cluster.server.postgres.resources import SessionMemory
 from iotdb_cluster.server.postgres.writes import SessionWrites
 
 if TYPE_CHECKING:
