@@ -102,6 +102,13 @@ def cast_array(value: SqlValue, target: Type, cast: Cast, conventions: Conventio
     if value.type in STRING_TYPES:
         if not value.is_constant:
             raise unsupported("a cast to an array of text that is not a constant")
+        if isinstance(value.known, str) and isinstance(target, ArrayType):  # it may be long, and repeat its elements
+            texts = parse_array(value.known)
+            by_text = {
+                text: cast(widen(NULL, STRING) if text is None else constant(text, STRING), target.element)
+                for text in interruptible(dict.fromkeys(texts))
+            }
+            return build_array([by_text[text] for text in texts], target.element)
         value = constant(derive(parse_array, value.known), ArrayType(STRING))
     if not isinstance(target, ArrayType) or not isinstance(value.type, ArrayType):
         raise semantic_error(f"cannot cast {type_name(value.type)} to {type_name(target)}", "42846")

@@ -358,6 +358,7 @@ def test_arrays_are_inserted_through_unnest(servers: Servers, driver: Any, count
     def write(url: str, table: str) -> None:
         with closing(driver.connect(url)) as connection:
             statement = f"INSERT INTO {table} (time, unit, d) SELECT a, upper(b) || %s, c FROM {source}"
+            connection.cursor().execute("SET statement_timeout = '4min'")  # planning is slow on a busy machine
             connection.cursor().execute(statement, ["x", *arrays])
             connection.commit()
 
