@@ -100,9 +100,9 @@ def check_inserts(session: Session) -> None:
         lambda: session.insert_record(f"{DATABASE}.new", 3, NEW_NAMES, NEW_TYPES, NEW_VALUES),
     )
     check("test", 0, lambda: session.test_insert_record(d, 1, names, types, values))
-    wrong = (d, 9, ["t"], [T.INT32], [1])
+    wrong = (d, 9, ["b"], [T.INT32], [1])
     check("wrong type", "StatementExecutionException: 507: ", lambda: session.insert_record(*wrong))
-    both = ([d] * 2, [9, 10], [["t"], ["i"]], [[T.INT32]] * 2, [[1], [2]])
+    both = ([d] * 2, [9, 10], [["b"], ["i"]], [[T.INT32]] * 2, [[1], [2]])
     check("one wrong record of two", "StatementExecutionException: 507: ", lambda: session.insert_records(*both))
 
 

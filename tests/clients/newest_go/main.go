@@ -116,7 +116,7 @@ func inserts(session *client.Session) {
 	fresh := []client.TSDataType{client.TIMESTAMP, client.DATE, client.BLOB, client.STRING}
 	same("new types", nil, session.InsertTablet(tablet(group+".new", []string{"ts", "day", "blob", "s"}, fresh,
 		[]interface{}{int64(99), day, []byte{0xab, 1}, "text"}, 3), true))
-	wrong := session.InsertRecord(d, names[5:], types[1:2], []interface{}{int32(1)}, 9)
+	wrong := session.InsertRecord(d, names[:1], types[1:2], []interface{}{int32(1)}, 9)
 	same("wrong type", "error code: 507...", wrong)
 	same("batch", nil, session.ExecuteBatchStatement([]string{"INSERT INTO " + group + ".d8(time, s) VALUES (1, 2)"}))
 }

@@ -181,7 +181,7 @@ public final class Newest {
         Arrays.asList(TSDataType.INT32, TSDataType.TEXT), Arrays.asList(1, "a")));
     works("aligned tablet", () -> session.insertAlignedTablet(tablet(SG + ".al2", 20)));
     same("wrong type", "StatementExecutionException: 507: ...", () -> {
-      session.insertRecord(SG + ".d1", 9, Arrays.asList("t"), Arrays.asList(TSDataType.INT32), 1);
+      session.insertRecord(SG + ".d1", 9, Arrays.asList("b"), Arrays.asList(TSDataType.INT32), 1);
       return "";
     });
   }

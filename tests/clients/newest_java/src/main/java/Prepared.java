@@ -18,7 +18,7 @@ import org.apache.ibatis.session.SqlSession;
 import org.apache.ibatis.session.SqlSessionFactoryBuilder;
 import org.apache.ibatis.transaction.jdbc.JdbcTransactionFactory;
 
-/** Queries that JDBC prepares on the server, directly and through a MyBatis mapper: Prepared HOST PORT,PORT,... */
+/** Queries that JDBC prepares on the server, and a MyBatis mapper: Prepared HOST PORT,PORT,... */
 public final class Prepared {
   public static final class Reading {
     public long time;
@@ -32,6 +32,8 @@ public final class Prepared {
     }
   }
 
+  // MyBatis calls execute(), in which the driver 2.0.12 discards the rows of a query that it has prepared on the server.
+  // After a leading comment, the driver binds the parameters itself.
   public interface Fans {
     @Insert("INSERT INTO fans(time, fan, rpm) VALUES (#{time}, #{fan}, #{rpm})")
     void add(@Param("time") long time, @Param("fan") String fan, @Param("rpm") Integer rpm);
@@ -39,10 +41,10 @@ public final class Prepared {
     @Update("UPDATE fans SET model = #{model} WHERE fan = #{fan}")
     void label(@Param("fan") String fan, @Param("model") String model);
 
-    @Select("SELECT time, fan, model, rpm FROM fans WHERE fan = #{fan} ORDER BY time DESC LIMIT #{rows}")
+    @Select("/**/ SELECT time, fan, model, rpm FROM fans WHERE fan = #{fan} ORDER BY time DESC LIMIT #{rows}")
     List<Reading> latest(@Param("fan") String fan, @Param("rows") int rows);
 
-    @Select("<script>SELECT count(*) FROM fans WHERE fan IN"
+    @Select("<script>/**/ SELECT count(*) FROM fans WHERE fan IN"
         + "<foreach collection='list' item='fan' open='(' separator=',' close=')'>#{fan}</foreach></script>")
     long count(List<String> fans);
 
