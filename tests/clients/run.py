@@ -125,8 +125,10 @@ def run_registry_go(cluster: Processes, scratch: Path) -> dict[str, Any]:
     require_tools("go")
     sources = scratch / "sources"
     shutil.copytree(HERE / "newest_go", sources)
-    build(["go", "get", f"{GO_MODULE}/client@latest"], sources)
-    return {**run_go(sources, cluster, scratch), "versions": [build(["go", "list", "-m", GO_MODULE], sources)]}
+    newest = build(["go", "list", "-m", "-f", "{{.Path}}@{{.Version}}", f"{GO_MODULE}@latest"], sources)
+    build(["go", "mod", "edit", f"-require={newest}"], sources)
+    build(["go", "list", "-mod=mod", "-deps", "."], sources)  # updates go.sum
+    return {**run_go(sources, cluster, scratch), "versions": [newest]}
 
 
 def run_go(sources: str | Path, cluster: Processes, scratch: Path) -> dict[str, Any]:
