@@ -15,6 +15,7 @@ FUNCTIONS = [
     and not isinstance(function, BoundFunction)
     and any(TIMESTAMP in each.accepts for each in function.parameters)
 ]
+WINDOW = {"start": "timestamptz '1970-01-01Z'", "end": "timestamptz '1970-01-01 00:00:10Z'"}  # one for all rows
 
 
 @pytest.fixture(scope="module")
@@ -25,7 +26,11 @@ def db():
 @pytest.mark.parametrize("function", FUNCTIONS, ids=lambda function: function.name)
 @pytest.mark.parametrize("time", ["time + interval '1 hour' - interval '60 min'", "time::timestamp"])
 def test_a_computed_time_gives_the_same_result_as_the_column(db, function, time):
-    arguments = ["{0}" if TIMESTAMP in each.accepts else "x" for each in function.parameters if each.default is None]
+    arguments = [
+        WINDOW.get(each.name, "{0}") if TIMESTAMP in each.accepts else "x"
+        for each in function.parameters
+        if each.default is None
+    ]
     text = f"SELECT {function.name}({', '.join(arguments)}) FROM t"
     assert db.postgres_query(text.format(time)) == db.postgres_query(text.format("time"))
 
