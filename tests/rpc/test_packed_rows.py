@@ -154,5 +154,5 @@ def test_corrupt_record_has_the_same_outcome_without_known_formats(monkeypatch: 
         records[-1] = mutated(random, records[-1])
         insert = send_records(names, records, InsertDecoder())
         with monkeypatch.context() as patch:
-            patch.setattr(batches, "_uniform_block", lambda *_: None)
+            patch.setattr(values.RecordReader, "format_of", lambda *_: None)
             assert outcome(insert) == outcome(send_records(names, records, InsertDecoder()))

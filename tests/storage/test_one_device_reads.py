@@ -88,8 +88,13 @@ def test_newest_rows_are_not_searched_if_all_are_wanted(store: Store, count: int
 def test_page_is_decoded_in_part_until_it_is_cached(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     store_model.flush(store)
     decoded = []
-    decode = numbers._decode_pco
-    monkeypatch.setattr(numbers, "_decode_pco", lambda *page: (decoded.append(len(page[-1])), decode(*page)))
+    decode = numbers.standalone.simple_decompress_into
+
+    def counting_decode(data, out):
+        decoded.append(len(out))
+        return decode(data, out)
+
+    monkeypatch.setattr(numbers.standalone, "simple_decompress_into", counting_decode)
     with store.reader(SHARD) as reader:
         for _ in range(3):
             (rows,) = reader.read_device("root.a.d1", [LEVEL], 100 * STEP_MS, 119 * STEP_MS)

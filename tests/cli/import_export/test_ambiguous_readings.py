@@ -22,7 +22,7 @@ BERLIN = ZoneInfo("Europe/Berlin")
 
 @pytest.fixture(autouse=True)
 def _fixed_today(monkeypatch):
-    monkeypatch.setattr(date_orders, "_today", lambda: (date(2026, 3, 1) - date(1970, 1, 1)).days)
+    monkeypatch.setattr(date_orders, "current_day", lambda: (date(2026, 3, 1) - date(1970, 1, 1)).days)
 
 
 def table(cells, header="time"):

@@ -35,7 +35,8 @@ class OrderChoice(NamedTuple):
     example: str = ""
 
 
-def _today() -> int:
+def current_day() -> int:
+    """Return today's date as the number of days since 1970."""
     return int(time.time()) // DAY_S
 
 
@@ -45,7 +46,7 @@ class _Reading:
     def __init__(self, order: DateOrder, dates: Mapping[str, DateUse]) -> None:
         times, valid = parse_times(pa.array(list(dates), pa.string()), TimeRule(UTC, order=order))
         if order is DateOrder.YEAR:  # otherwise a mistyped 31.02.24 would count for it
-            valid &= times // DAY_MS <= _today() + _YEAR_DAYS
+            valid &= times // DAY_MS <= current_day() + _YEAR_DAYS
         self.order = order
         self.days = times[valid] // DAY_MS
         counts, self._first_ms, self._last_ms = np.array(list(dates.values()), np.int64)[valid].T
@@ -141,7 +142,7 @@ def _casts_doubt(other: _Reading, usual: _Reading) -> bool:
     is_closer = _CLOSER_FACTOR * other.span < usual.span
     if other.order is DateOrder.MONTH:  # a meter is often read on the same day of each month
         return is_closer and usual.has_several_times_a_day
-    age, other_age = (_today() - int(reading.days.max()) for reading in (usual, other))
+    age, other_age = (current_day() - int(reading.days.max()) for reading in (usual, other))
     return is_closer or (other_age >= -1 and (age < -_YEAR_DAYS or other_age < _OLD_DAYS < age))
 
 
