@@ -8,15 +8,13 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array, factorize
 from iotdb_cluster.tables.catalog import Category, Table
-from iotdb_cluster.tables.layout import devices_of_tags
 from iotdb_cluster.tables.rows import TableRows
 
 
 def without_collisions(table: Table, rows: TableRows, remainders: Int64Array) -> TableRows:
     """Return the rows with their remainders, except those that share a cell with an earlier row of another time."""
     count = len(rows.times)
-    columns = dict(zip(rows.shape.measurements, rows.columns, strict=True))
-    devices = devices_of_tags(table.storage_path, [columns.get(tag.name) for tag in table.tags], count)
+    devices = rows.devices_in(table)
     numbers = devices.per_row(factorize(devices.names)[1], count)
     keys = numbers * count + np.unique(rows.times, return_inverse=True)[1]
     _, key_of_row, repetitions = np.unique(keys, return_inverse=True, return_counts=True)
@@ -29,6 +27,4 @@ def without_collisions(table: Table, rows: TableRows, remainders: Int64Array) ->
             filled = repeated[column.mask()[repeated]]
             _, first, cell_of_row = np.unique(keys[filled], return_index=True, return_inverse=True)
             collides[filled] |= remainders[filled] != remainders[filled[first]][cell_of_row]
-    kept = np.flatnonzero(~collides)
-    values = [column[kept] for column in rows.columns]
-    return replace(rows, times=rows.times[kept], columns=values, remainders=remainders[kept])
+    return replace(rows, remainders=remainders).take(np.flatnonzero(~collides))
