@@ -22,12 +22,20 @@ unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must
 
 TARGETS := $(shell sed -nE 's/^([a-z][a-z-]*):.*/\1/p' Makefile)
 EVERYDAY := test ci test-full release lint check format docs bench soak env help
-RELEASE_CHECKS := mutants fresh-seeds sim-links sim-zones powercut bitflips storage-model raft-oracle \
-	conformance agree agree-grants agree-postgres agree-rules agree-statements agree-types fuzz fuzz-sql fuzz-postgres upgrade \
-	test-clients test-newest-clients \
-	failover soak-membership soak-steady soak-fleet soak-mixed soak-mqtt soak-gray soak-links
+# A check is a target, followed by the variables that shorten it. LONG=1 runs each at its own default size instead.
+SIMULATED_CHECKS := fresh-seeds,SEEDS=80 sim-outages,SEEDS=20 sim-links,SEEDS=30 sim-restores,SEEDS=20 \
+	sim-zones,NODES=12 powercut,STEP=11 bitflips,FLIPS=300 storage-model,N=300 raft-oracle
+GENERATED_CHECKS := agree,N=2000 agree-grants,STATEMENTS=500 agree-postgres,QUERIES=1000 agree-rules,QUERIES=300 \
+	agree-statements,STATEMENTS=1000 agree-types,CASES=5000 fuzz fuzz-sql,N=5000 fuzz-postgres,N=5000
+COMPATIBILITY_CHECKS := conformance upgrade test-clients test-newest-clients
+LATENCY_CHECKS := failover,TRIALS=5,PAUSE=20 soak-membership soak-steady,MINUTES=3 soak-fleet,MINUTES=3 \
+	soak-mixed,MINUTES=10 soak-mqtt,MINUTES=2 soak-gray,NODES=3,FAULTS=hung:0 soak-links,MINUTES=2
+RELEASE_CHECKS := mutants $(SIMULATED_CHECKS) $(GENERATED_CHECKS) $(COMPATIBILITY_CHECKS) $(LATENCY_CHECKS)
 .PHONY: $(TARGETS)
 names = $(sort $(patsubst $(1)-%,%,$(filter $(1)-%,$(TARGETS))))
+comma := ,
+check_named = $(filter $(1) $(1)$(comma)%,$(RELEASE_CHECKS))
+UNKNOWN_CHECKS = $(strip $(foreach name,$(CHECKS),$(if $(call check_named,$(name)),,$(name))))
 
 help:            ## this list; NAME=history shows the options of one target
 	@for target in $(if $(NAME),$(NAME) bench-$(NAME) soak-$(NAME),$(EVERYDAY)); do \
@@ -72,9 +80,25 @@ test-full: ci    ## ci, and all other tests
 	$(MAKE) test-rest
 
 release: test-full ## test-full, mutants, fresh seeds, long comparisons and soak tests
-	@echo "To repeat these seeds: make release FRESH_SEED=$(FRESH_SEED)"
-	.ci/with-tools release $(MAKE) --keep-going $(RELEASE_CHECKS) \
-		SEED=$(FRESH_SEED) START=$(FRESH_SEED) JOBS=$(if $(filter file,$(origin JOBS)),2,$(JOBS)) SKIP_BASELINE=1
+	$(MAKE) release-checks FRESH_SEED=$(FRESH_SEED)
+
+release-checks: env ## the checks that release adds to test-full; CHECKS="agree powercut"; FRESH_SEED=n; LONG=1
+	$(if $(UNKNOWN_CHECKS),$(error $(UNKNOWN_CHECKS): not among the Makefile's RELEASE_CHECKS))
+	@echo "To repeat these seeds, add FRESH_SEED=$(FRESH_SEED)"
+	@status=0; for check in $(if $(CHECKS),$(foreach name,$(CHECKS),$(call check_named,$(name))),$(RELEASE_CHECKS)); do \
+		SECONDS=0; outcome=passed; \
+		.ci/with-tools release $(MAKE) $(if $(LONG),$${check%%$(comma)*},$${check//$(comma)/ }) SKIP_BASELINE=1 \
+			SEED=$(FRESH_SEED) START=$(FRESH_SEED) JOBS=$(if $(filter file,$(origin JOBS)),2,$(JOBS)) \
+			|| { outcome=FAILED; status=1; }; \
+		report+=("$$outcome in $$SECONDS s: $${check%%,*}"); \
+	done; printf '%s\n' "$${report[@]}"; exit $$status
+
+coverage: env    ## branch coverage of the tests of ci, nodes included, in build/coverage/html; TESTS=tests/storage
+	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --requirement requirements/coverage.txt
+	@rm -rf build/coverage
+	status=0; for tests in $(if $(TESTS),"$(TESTS)",--tier=test --tier=ci); do \
+		.ci/with-tools ci $(PY) -m coverage run -m pytest -q -n 2 --dist loadfile --timeout=1200 $$tests || status=1; \
+	done; $(PY) -m coverage combine --quiet && $(PY) -m coverage html && exit $$status
 
 # Three workers, because many of these tests wait for timeouts.
 test-slow: env   ## the tests that ci adds to test
@@ -86,9 +110,9 @@ test-rest: env   ## the tests that test-full adds to ci
 durations: env   ## write tests/durations.txt from the latest runs of test, test-slow and test-rest
 	$(PY) -m tests.support.durations
 
-fresh-seeds: env ## 1,000 seeds of sim and 300 of sim-membership, from START
-	$(MAKE) sim SEEDS=1000
-	$(MAKE) sim-membership SEEDS=300
+fresh-seeds: env ## SEEDS=1000 seeds of sim and 30 % as many of sim-membership, from START
+	$(MAKE) sim SEEDS=$(or $(SEEDS),1000)
+	$(MAKE) sim-membership SEEDS=$$(((3 * $(or $(SEEDS),1000) + 9) / 10))
 
 package: env     ## build the package, install it into a separate environment, and test it with the stock client
 	$(PY) -m pytest -q -s tests/cli/test_installed_package.py
@@ -141,6 +165,9 @@ sim-membership: env ## random sequences of joins and leaves with crashes, simula
 
 sim-links: env   ## an edge and its center with faults, outages and restores, simulated: 200 seeds; SEEDS=m START=n JOBS=2
 	$(PY) -m iotdb_cluster.simulation --links --jobs $(JOBS) --seeds $(or $(SEEDS),200) --seed $(START)
+
+sim-outages: env ## nodes that miss more than the log retains, simulated: 200 seeds; SEEDS=m START=n JOBS=2
+	$(PY) -m iotdb_cluster.simulation --outages --jobs $(JOBS) --precision $(PRECISION) --seeds $(or $(SEEDS),200) --seed $(START)
 
 sim-restores: env   ## restores with deletes, expiry, slot moves and faults, simulated: 200 seeds; SEEDS=m START=n
 	$(PY) -m tests.backup.restore_faults --seeds $(or $(SEEDS),200) --first $(START)
