@@ -83,3 +83,22 @@ def test_a_time_of_day_without_leading_zeros_is_padded(load: Load, header: str, 
     clocks = {0: "00:00", 5: "00:05", 30: "00:30", 130: "01:30", 2359: "23:59"}
     loaded = load(f"{header},v" + "".join(f"\n{row.format(number)},1.5" for number in clocks), **options)
     assert loaded.points == {"root.f.v": {utc(f"2025-03-01T{clock}"): 1.5 for clock in clocks.values()}}
+
+
+def test_comments_can_outnumber_the_rows(load: Load) -> None:
+    text = "# A note\n" * 30 + "# " + TABLE.replace(",", ";")
+    assert load(text).points["root.f.v"] == {utc(f"2025-06-01T12:0{minute}"): 1.5 for minute in range(9)}
+
+
+@pytest.mark.parametrize(("header", "date"), [("Year,DOY", "2025,32"), ("Date", "2025-02-01")])
+def test_time_of_day_can_be_named_after_its_zone(load: Load, header: str, date: str) -> None:
+    points = load(f"{header},MST,v\n{date},59,1.5\n{date},100,2.5\n").points
+    assert points == {"root.f.v": {utc("2025-02-01T07:59"): 1.5, utc("2025-02-01T08:00"): 2.5}}
+    assert load(f"{header},WET\n{date},130\n").points == {"root.f.WET": {utc("2025-02-01T00:00"): 130}}
+
+
+def test_pattern_is_suggested_for_a_compact_date_above_notes(load: Load) -> None:
+    text = "time,v,w\n" + "".join(f"20250201:0{hour}10,1.5,2\n" for hour in range(9)) + "\nv: wind speed\n"
+    with pytest.raises(DataFileError, match=r"use --time-format '%Y%m%d:%H%M'$"):
+        load(text)
+    assert max(load(text, time_format="%Y%m%d:%H%M").points["root.f.v"]) == utc("2025-02-01T08:10")

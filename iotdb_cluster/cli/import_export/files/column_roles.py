@@ -26,6 +26,7 @@ from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.packed_dates import packed_form
 from iotdb_cluster.cli.import_export.files.paths import is_series_path
 from iotdb_cluster.cli.import_export.files.times import NEXT_DAY
+from iotdb_cluster.cli.import_export.files.zones import ZONE_ABBREVIATIONS
 from iotdb_cluster.tables.catalog import Category
 
 _CLOCK = r"\d{1,2}(?:[:.h]\d{2}|\s?(?:[AaPp]\.?[Mm]|Uhr))(?:[:.]\d{2}(?:[.,]\d+)?)?(?:\s?[AaPp]\.?[Mm]\.?)?"
@@ -164,6 +165,7 @@ def _guess_time_columns(
     parts = tuple(date_parts(names))
     if is_complete_date([names[index] for index in parts]):
         clocks = [index for index, name in enumerate(names) if is_time_of_day_header(name)]
+        clocks += _clocks_named_by_zone(layout, parts)
         parts += tuple(
             index for index in clocks if shapes[index] is CellShape.TIME_OF_DAY or is_packed_clock(layout, index)
         )[:1]
@@ -193,7 +195,17 @@ def _date_and_clock(layout: FileLayout, shapes: Sequence[CellShape], dates: Sequ
         for index, shape in enumerate(shapes)
         if shape is CellShape.TIME_OF_DAY and ":" in sample_cells(layout, index)[0]
     ]
+    clocks += [index for index in _clocks_named_by_zone(layout, [date]) if is_packed_clock(layout, index)]
     return (date, clocks[0]) if clocks else (date,)
+
+
+def _clocks_named_by_zone(layout: FileLayout, date: Sequence[int]) -> list[int]:
+    """Return the column after the date, if it has a name such as MST and tells rows of one day apart."""
+    index = max(date) + 1
+    if index >= layout.width or layout.names[index] not in ZONE_ABBREVIATIONS:
+        return []
+    times = [tuple(row[column] for column in (*date, index)) for row in layout.sample if index < len(row)]
+    return [index] if len({time[:-1] for time in times}) < len(set(times)) == len(times) else []
 
 
 def is_packed_clock(layout: FileLayout, index: int) -> bool:

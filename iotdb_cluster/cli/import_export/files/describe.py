@@ -83,7 +83,9 @@ def _describe_times(plan: ImportPlan) -> list[str]:
     last = max(summary.max_time for summary in plan.keys.values())
     period = " to ".join(format_utc_time(time, reader.rule.precision) for time in (first, last))
     zone = f", read in {plan.zone_name}" if plan.zone_name else ""
-    lines = [f"  time: {' and '.join(reader.columns.names)}{zone}: {period if first <= last else 'no valid time'}"]
+    columns = zip(reader.columns.indexes, reader.columns.names, strict=True)
+    names = " and ".join(name or f"column {index + 1}" for index, name in columns)
+    lines = [f"  time: {names}{zone}: {period if first <= last else 'no valid time'}"]
     if (choice := reader.order_choice) is not None and choice.example:
         reading = f"{choice.example} is read with the {choice.order.name.lower()} first"
         doubt = f"warning: {reading}, as is usual; if that is wrong, use --time-format {' or '.join(choice.rivals)}"

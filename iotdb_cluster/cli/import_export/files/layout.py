@@ -86,7 +86,7 @@ def detect_layout(text: str, options: Options) -> FileLayout:
         rows = _sample_rows(text, dialect, offset)
         widths = Counter(len(row.cells) for row in rows if not row.cells[0].startswith("#"))
         width, count = max(widths.items(), key=lambda entry: (entry[1] * (entry[0] > 1), entry[0]), default=(0, 0))
-        score = round(count / max(1, len(rows)), 1), width, count
+        score = round(count / max(1, widths.total()), 1), width, count
         if width > 1 and (best is None or (score > best[0] and separator != " ") or best[0][0] < 0.5):
             best = score, dialect, rows
     if best is None:
@@ -197,8 +197,8 @@ def _find_header(rows: list[SampleRow], options: Options) -> int | None:
     is_typed = len(rows[0].cells) > 1 and all(parse_header(cell).declared is not None for cell in rows[0].cells)
     if is_typed or _EXPORT_HEADER.match(",".join(rows[0].cells)):
         return 0
-    usual_width = Counter(len(row.cells) for row in rows).most_common(1)[0][0]
     uncommented = [index for index, row in enumerate(rows) if not row.cells[0].startswith("#")]
+    usual_width = Counter(len(rows[index].cells) for index in uncommented or range(len(rows))).most_common(1)[0][0]
     candidates = [index for index in uncommented if len(rows[index].cells) >= min(usual_width - 1, 2)] or list(
         range(len(rows))
     )

@@ -132,7 +132,8 @@ def check_times(layout: FileLayout, time: TimeColumns, options: Options) -> None
     strings = _sample(layout, time)
     rules = (TimeRule(UTC, order=order, pattern=_pattern(time, options)) for order in DateOrder)
     if all(2 * int(parse_times(strings, rule)[1].sum()) < len(strings) for rule in rules):
-        written = _sample(layout, TimeColumns(time.indexes, time.names))
+        records = [row for row in layout.sample if len(row) >= layout.width]  # without the notes below a table
+        written = _sample(replace(layout, sample=records or layout.sample), TimeColumns(time.indexes, time.names))
         problem = "does not match the pattern" if options.time_pattern else "is not in a known time format"
         raise DataFileError(f"column {' and '.join(time.names)}: '{written[0]}' {problem}: {format_advice(written)}")
 

@@ -36,10 +36,10 @@ _OFFSET_REWRITES = [
 _ZONE_DIRECTIVES = re.compile(r"%Z ?%z|%z ?\(?%Z\)?|%Z")
 _PATTERN_PARTS = (
     (r"\d{1,2}:\d\d:\d\d", "%H:%M:%S"),
-    (r"\d{1,2}:\d\d", "%H:%M"),
+    (r"\d{1,2}:\d\d(?!\d)", "%H:%M"),
     (r"(?<=%[SM])( ?)[+-]\d{4}", r"\1%z"),
     (r"%H(.*)(?i:\b[ap]m\b)", r"%I\1%p"),
-    (r"(?<!\d)\d{4}(?!\d)", "%Y"),
+    (r"(?<!\d)(?:\d{4}(?!\d)|(?:19|20)\d\d(?=\d{4}(?!\d)))", "%Y"),  # alone, or in 20240630
     (r"(?i:\b(?:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*)", "%b"),
     (r"(?i:\b(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*)", "%a"),
 )
