@@ -130,6 +130,12 @@ def test_binary_hashes_and_ids_are_not_taken_for_floats() -> None:
             assert read_numbers("int8", "q", numbers) == numbers
 
 
+@pytest.mark.parametrize("count", [1, 50])
+def test_lone_bigint_that_happens_to_be_a_long_decimal_is_read(count: int) -> None:
+    for number in struct.unpack("3q", struct.pack("3d", 73.194628305, -0.0048151623, 8_316_402_957_113.0)):
+        assert read_numbers("int8", "q", [number] * count) == [number] * count
+
+
 def test_binary_markers_are_not_taken_for_another_type() -> None:
     for count in 1, 50:
         assert all(

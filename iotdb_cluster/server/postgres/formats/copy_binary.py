@@ -34,6 +34,7 @@ _ORDINARY_FLOATS = 1e-9, 1e15
 _WHOLE_FLOATS_MAX = 1e13  # above this, too many random bits read as a whole number
 _SAMPLE_VALUES = 100
 _CLEARLY_DIFFERENT_MIN = 4
+_LONE_DIGITS_MAX = 7  # one in 40 billion random integers reads as an ordinary float with at most so many digits
 _PADDING = bytes(8)  # so that a number can be read at any position of the data
 _LAYOUTS = {
     "bool": "u1",
@@ -124,7 +125,7 @@ class BinaryReader(CopyReader):
     def _check_plausible(self, name: str, kind: PostgresType, values: NDArray[Any]) -> None:
         """Raise if a column's first values are numbers of another type with the same size, which the format hides."""
         values = values[values != 0]
-        if _are_special(values):
+        if _are_special(values) or _is_lone_id(values):
             return
         if sent := _mistaken_type(values, kind):
             reason = f'column "{name}" is of type {kind.sql_name}, but its binary values look like {sent}'
@@ -142,6 +143,14 @@ def _are_special(values: NDArray[Any]) -> bool:
     if values.dtype.kind == "f":
         return bool(((bits == -1) | ((bits == 1) & is_few)).all())
     return all(number.bit_count() <= 2 for number in bits.tolist()) if is_few else bool((abs(bits) == 2**62).all())
+
+
+def _is_lone_id(values: NDArray[Any]) -> bool:
+    """Return whether the values are all one bigint, which read as a float is too long to rule out a coincidence."""
+    if values.dtype != np.int64 or (values != values[0]).any():
+        return False
+    number = float(values.view(np.float64)[0])
+    return float(f"{number:.{_LONE_DIGITS_MAX}g}") != number
 
 
 def _mistaken_type(values: NDArray[Any], kind: PostgresType) -> str:
