@@ -28,6 +28,7 @@ from iotdb_cluster.coordinator.schema.series_specs import lossless_notice, state
 from iotdb_cluster.coordinator.schema.templates import TemplateStatements
 from iotdb_cluster.coordinator.schema.ttl_notice import PendingTtlNotice
 from iotdb_cluster.coordinator.write.service import WriteService
+from iotdb_cluster.coordinator.write.tree_collisions import INLINE_CELLS_MAX, split_collisions
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.partition.slots import partition_bounds
@@ -41,6 +42,7 @@ from iotdb_cluster.sql import ParseContext, is_warm, parse, warm_up
 from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.show import ShowSystem
+from iotdb_cluster.tables.errors import with_collisions
 
 BATCH_ROWS_MAX = 1_000  # INSERTs of a batch that are written in one call
 
@@ -164,32 +166,40 @@ class TreeStatements:
     async def _write_together(
         self, session: Session, inserts: dict[int, st.Insert], outcomes: list[CallerError | None]
     ) -> None:
-        """Write the collected INSERTs of a batch, and clear `inserts`."""
-        indexes = list(inserts)
+        """Write INSERTs, put the error of each into `outcomes` at its key, and clear `inserts`."""
+        kept = inserts
+        collisions: dict[int, CallerError] = {}
+        if any(insert.remainders for insert in inserts.values()):
+            cost = sum(len(insert.times) * len(insert.columns) for insert in inserts.values()) / INLINE_CELLS_MAX
+            kept, collisions = await run_by_cost(self._node.world.workers, cost, split_collisions, inserts)
+        indexes = list(kept)
         for begin in range(0, len(indexes), BATCH_ROWS_MAX):
             chunk = indexes[begin : begin + BATCH_ROWS_MAX]
             errors: list[CallerError | None]
             try:
                 session.require_open()
                 errors = await self._writes.write_statements(
-                    session, [inserts[index] for index in chunk], self._node.write_deadline()
+                    session, [kept[index] for index in chunk], self._node.write_deadline()
                 )
             except CallerError as error:
                 errors = [error] * len(chunk)
             for index, outcome in zip(chunk, errors, strict=True):
                 outcomes[index] = outcome
+        for index, collision in collisions.items():
+            outcomes[index] = with_collisions(outcomes[index], collision)
         inserts.clear()
 
     # --- updates ------------------------------------------------------------------------------------------------------
 
     async def update(self, session: Session, statement: st.Statement) -> Completion | None:
         """Authorize and execute a statement without a result set. All such statements pass through here."""
-        deadline = self._node.write_deadline()
         if isinstance(statement, st.Insert):
-            (error,) = await self._writes.write_statements(session, [statement], deadline)
-            if error is not None:
-                raise error
+            outcomes: list[CallerError | None] = [None]
+            await self._write_together(session, {0: statement}, outcomes)
+            if outcomes[0] is not None:
+                raise outcomes[0]
             return None
+        deadline = self._node.write_deadline()
         if isinstance(statement, st.PatternStatement) and session.dialect.exact_patterns:
             statement = structs.replace(statement, exact=True)
         elif isinstance(statement, st.Delete | st.DeleteTimeseries) and self._privileges.is_restricted(session.user):

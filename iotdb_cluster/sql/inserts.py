@@ -14,7 +14,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, STATEMENT_CACHE_CHARS_MAX, STATEMENT_CHARS_MAX
 from iotdb_cluster.schema import Cell
 from iotdb_cluster.sql.ast.statements import Insert
-from iotdb_cluster.sql.times import DATE, ParseContext, time_of
+from iotdb_cluster.sql.times import DATE, ParseContext, remainder_of, time_of
 from iotdb_cluster.sql.v012.lexer import KEYWORDS, NAME_KEYWORDS
 
 LAYOUTS_CACHED_MAX = 1_000
@@ -87,16 +87,22 @@ def scan_insert(text: str, context: ParseContext, legacy: bool) -> Insert | None
     times = _parse_times(cells[index::width], context)
     if times is None:
         return None
+    remainders = _remainders(cells[index::width], context) if ":" in text else ()
     del cells[index::width]
     values = cells if legacy or not ('"' in text or "null" in text or "NULL" in text) else list(map(_cell, cells))
     if len(times) == 1:
-        return Insert(device, names, times, tuple(zip(values)), aligned is not None)
+        return Insert(device, names, times, tuple(zip(values)), aligned is not None, remainders)
     columns = tuple([tuple(values[column :: width - 1]) for column in range(width - 1)])
-    return Insert(device, names, times, columns, aligned is not None)
+    return Insert(device, names, times, columns, aligned is not None, remainders)
 
 
 def _cell(text: str) -> Cell:
     return None if text in _NULLS else f"'{text[1:-1]}'" if text[0] == '"' else text
+
+
+def _remainders(literals: list[str], context: ParseContext) -> tuple[int, ...]:
+    remainders = tuple([remainder_of(literal, context.precision) for literal in literals])
+    return remainders if any(remainders) else ()
 
 
 def _parse_times(literals: list[str], context: ParseContext) -> tuple[int, ...] | None:

@@ -8,6 +8,7 @@ from contextvars import ContextVar
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.password_masking import masked_excerpt, without_passwords
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
+from iotdb_cluster.sql.ast.expressions import Constant
 from iotdb_cluster.sql.times import ParseContext
 
 EXAMINED_CHARS_MAX = 2_000
@@ -56,6 +57,7 @@ class ParseSource:
         self.window: tuple[int, int] | None = None  # the time range, within a continuous query
         self.interval = ""  # a continuous query's GROUP BY interval, as written
         self.clauses: dict[str, int] = {}  # the position of each clause keyword
+        self.truncated_dates: list[tuple[Constant, int]] = []  # each with the nanoseconds that were cut off
         self.used_now = False
         self.used_zone = False
 

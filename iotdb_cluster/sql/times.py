@@ -39,6 +39,7 @@ _DATETIME = re.compile(
     r"(?:([tT\s]++)([0-9]{2}):([0-9]{2}):([0-9]{2})(?:\.([0-9]{1,9}))?"
     r"([zZ]|[+-][0-9]{1,2}:[0-5]?[0-9](?::[0-5][0-9])?)?)?"
 )
+_FINE_FRACTION = re.compile(r":[0-9]{2}\.([0-9]{4,9})")
 # Messages repeat what the caller wrote, which may be megabytes.
 _MESSAGE_CHARS_MAX = 800
 _OFFSET_MAX = timedelta(hours=18)
@@ -142,6 +143,12 @@ def time_of(text: str, context: ParseContext, *, lenient: bool = False) -> int:
     if not INT64_MIN <= timestamp <= INT64_MAX:
         raise semantic_error(f"{text} is out of range for timestamps in {context.precision}.")
     return timestamp
+
+
+def remainder_of(text: str, precision: str) -> int:
+    """Return the nanoseconds that the precision cuts off a date literal, and 0 for any other time."""
+    fraction = _FINE_FRACTION.search(text)
+    return int(fraction[1].ljust(9, "0")) % (PER_SECOND["ns"] // PER_SECOND[precision]) if fraction else 0
 
 
 def is_duration(text: str) -> bool:

@@ -6,7 +6,9 @@ import string
 from enum import IntEnum
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import COMPUTED_BYTES_MAX, MIB
 from iotdb_cluster.common.postgres.quoting import LexicalError
+from iotdb_cluster.dialects.write_outcomes import limit_exceeded, outcome_of
 
 
 class TableStatus(IntEnum):
@@ -45,6 +47,21 @@ class SemanticError(CallerError):
     def __init__(self, message: str, sqlstate: str) -> None:
         super().__init__(Status.QUERY_PROCESS_ERROR, message, detailed_code=TableStatus.SEMANTIC_ERROR)
         self.sqlstate = sqlstate
+
+
+class TimeCollision(SemanticError):
+    """A row would overwrite another one only because their times were truncated."""
+
+    def __init__(self) -> None:
+        other = "another point whose timestamp differs only below the cluster's timestamp_precision"
+        super().__init__(f"the line would overwrite {other}", "22008")
+
+
+class FineTimestamp(SemanticError):
+    """A time would have to be truncated, which `influx_exact_timestamps` forbids."""
+
+    def __init__(self) -> None:
+        super().__init__("the timestamp is finer than the cluster's precision: round it in the sender", "22008")
 
 
 class RejectedLines(CallerError):
@@ -109,19 +126,27 @@ def _with_advice(message: str, advice: str) -> str:
     return f"{message}: {advice}" if advice else message
 
 
-def time_collision() -> CallerError:
-    return semantic_error(
-        "the line would overwrite another point whose timestamp differs only below the cluster's timestamp_precision"
-    )
-
-
-def colliding_rows(count: int) -> CallerError:
+def colliding_rows(count: int, advice: str = "add a tag that tells them apart") -> CallerError:
     return semantic_error(
         f"{count} of the rows would overwrite a value whose time differs only below the cluster's timestamp_precision, "
-        "so only the other rows are stored: add a tag that tells them apart, or round the times to overwrite",
+        f"so only the other rows are stored: {advice}, or round the times to overwrite",
         "22008",
     )
 
 
-def fine_timestamp() -> CallerError:
-    return semantic_error("the timestamp is finer than the cluster's precision: round it in the sender")
+def with_collisions(error: CallerError | None, collisions: CallerError) -> CallerError:
+    """Return one error for a statement that has colliding rows, and possibly an error of its other rows."""
+    if error is None:
+        return collisions
+    if outcome_of(error).is_final and error.code is not Status.NO_PERMISSION:
+        message = f"{error.message}. Also, {collisions.message}"
+        return CallerError(error.code, message, error.parts, detailed_code=error.detailed_code)
+    return error  # the collisions are reported when the statement is sent again
+
+
+def check_computed_size(size: int) -> None:
+    """Refuse a VALUES list whose expressions have returned this many bytes, if that exceeds the limit."""
+    if size > COMPUTED_BYTES_MAX:
+        raise limit_exceeded(
+            f"the expressions in VALUES return more than {COMPUTED_BYTES_MAX // MIB} MiB: send fewer rows"
+        )

@@ -24,14 +24,13 @@ from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, run_by_cos
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import Table, TableColumn
-from iotdb_cluster.tables.errors import colliding_rows, semantic_error
+from iotdb_cluster.tables.errors import check_computed_size, colliding_rows, semantic_error, with_collisions
 from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.statements import Cell, CellKind, TableInsertStatement
 from iotdb_cluster.tables.writes.assignments import assigned_values
 from iotdb_cluster.tables.writes.inserts import (
     MergedRowCounter,
     cell_of,
-    check_computed_size,
     inserted_columns,
     literal_rows,
     rows_of,
@@ -62,7 +61,8 @@ class TableInserts:
         if statement.query is not None:
             query = replace(call, text=statement.query, fetch_rows=SCAN_BATCH_ROWS)
             return await self._insert_select(query, table, columns)
-        arguments = table, columns, statement.rows, await self._evaluate(call, statement.expressions), context
+        evaluated = await self._evaluate(call, statement.expressions)
+        arguments = table, columns, statement.rows, evaluated, context, call.parameters
         cost = len(call.text) / INLINE_STATEMENT_CHARS_MAX
         rows, invalid = await run_by_cost(node.world.workers, cost, literal_rows, *arguments)
         if rows.remainders is None or not len(rows.times):
@@ -71,7 +71,10 @@ class TableInserts:
             )
         else:
             collisions, error = await write_truncated(node, self._writer, call.session, table, rows, rows.remainders)
-            if error := most_severe([error, invalid, colliding_rows(collisions) if collisions else None]):
+            error = most_severe([error, invalid])
+            if collisions:
+                raise with_collisions(error, colliding_rows(collisions))
+            if error is not None:
                 raise error
         if len(rows.times) == 1:
             return {"written": 1, "merged": 0}

@@ -13,12 +13,11 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.errors import time_collision
+from iotdb_cluster.tables.errors import TimeCollision
 from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.writes.collisions import without_collisions
 
 INLINE_CELLS_MAX = 2_000  # more are compared on a worker thread
-_COLLISION = time_collision().message
 
 
 async def mark_truncated(node: NodeContext, table: Table, deadline: Deadline) -> None:
@@ -43,7 +42,7 @@ async def write_truncated(
     collisions = len(rows.times) - len(kept.times)
     errors = []
     for failure in await writer.write_to(session, table, kept, deadline):
-        if failure.error.message == _COLLISION:
+        if isinstance(failure.error, TimeCollision):
             collisions += len(kept.times if failure.rows is None else failure.rows)
         else:
             errors.append(failure.error)

@@ -17,7 +17,7 @@ from iotdb_cluster.coordinator.write.parts import PartOutcomes, WritePart
 from iotdb_cluster.coordinator.write.shared_entries import LocatedParts, OpenShardCallback
 from iotdb_cluster.data.entries import EntryHeader, encode_insert
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.tables.errors import time_collision
+from iotdb_cluster.tables.errors import TimeCollision
 
 CONCURRENT_SHARDS_MAX = 32  # shards of one call that are written concurrently
 
@@ -77,7 +77,7 @@ def _split(part: WritePart, collisions: list[int]) -> PartOutcomes:
     """Split a part into its stored rows and the rows that were rejected for a timestamp collision."""
     rejected = np.array(collisions, np.int64)
     stored = np.delete(np.arange(len(part.batch[0].block)), rejected)
-    outcomes = (stored, None), (rejected, time_collision())
+    outcomes = (stored, None), (rejected, TimeCollision())
     return [
         (part.with_rows([part.batch[0].take(rows)], part.partition), outcome) for rows, outcome in outcomes if len(rows)
     ]

@@ -72,6 +72,7 @@ class Insert(Statement, frozen=True):
     times: tuple[int, ...]
     columns: tuple[tuple[Cell, ...], ...]
     aligned: bool = False
+    remainders: tuple[int, ...] = ()  # the nanoseconds that were cut off each time; empty if all times are exact
 
 
 class PatternStatement(Statement, frozen=True, kw_only=True):

@@ -76,7 +76,8 @@ class DataRules:
             timestamps.append(self._time(row[time_columns[0]]) if time_columns else self._now())
             values.append([_cell(cell) for index, cell in enumerate(row) if index not in time_columns])
         aligned = any(part is True for part in parts)
-        return Insert(device, tuple(names), tuple(timestamps), tuple(zip(*values, strict=True)), aligned)
+        remainders = _remainders([row[index] for row in rows for index in time_columns])
+        return Insert(device, tuple(names), tuple(timestamps), tuple(zip(*values, strict=True)), aligned, remainders)
 
     @staticmethod
     def _now() -> int:
@@ -97,6 +98,13 @@ class DataRules:
             require_root(path)
         clause = next((part for part in parts if isinstance(part, dict)), None)
         return Delete(paths, *delete_range(clause["where"] if clause else None), exact=True)
+
+
+def _remainders(times: list[Constant]) -> tuple[int, ...]:
+    # Dates that differ only below the precision are equal constants, so they are found by identity.
+    by_identity = {id(date): remainder for date, remainder in SOURCE.get().truncated_dates}
+    remainders = tuple(by_identity.get(id(time), 0) for time in times)
+    return remainders if any(remainders) else ()
 
 
 def _cell(constant: Constant) -> Cell:

@@ -41,7 +41,7 @@ from iotdb_cluster.sql.names import IDENTIFIER, node_of, unquote
 from iotdb_cluster.sql.rules.common import Clause, check_names, fields_of, raise_syntax_error, require_root
 from iotdb_cluster.sql.rules.legacy_select import finish_legacy_select, with_continuous_targets
 from iotdb_cluster.sql.source import SOURCE
-from iotdb_cluster.sql.times import duration_of, int64_of, is_duration, semantic_error, time_of
+from iotdb_cluster.sql.times import duration_of, int64_of, is_duration, remainder_of, semantic_error, time_of
 
 _OPERATORS = {"EQ": "=", "NE": "!=", "LT": "<", "LE": "<=", "GT": ">", "GE": ">=", "AND": "&", "OR": "|"}
 _OPERATORS |= {"PLUS": "+", "MINUS": "-", "STAR": "*", "DIV": "/", "MOD": "%"}
@@ -87,7 +87,10 @@ class ExpressionRules:
             case "DATETIME":
                 source = SOURCE.get()
                 source.used_zone = True
-                return Constant(ConstantKind.TIME, str(time_of(token, source.context, lenient=True)))
+                date = Constant(ConstantKind.TIME, str(time_of(token, source.context, lenient=True)))
+                if remainder := remainder_of(token, source.context.precision):
+                    source.truncated_dates.append((date, remainder))
+                return date
         return Constant(ConstantKind.NUMBER, str(token))
 
     def time(self, _: Token) -> TimeOperand:

@@ -100,13 +100,17 @@ class StatementRules:
     def insert_values(self, *literals: V012Literal) -> tuple[str, ...]:
         return tuple(literal.text for literal in literals)
 
-    def insert(self, device: str, measurements: tuple[str, ...], time: int, values: tuple[str, ...]) -> st.Insert:
+    def insert(
+        self, device: str, measurements: tuple[str, ...], time: tuple[int, int], values: tuple[str, ...]
+    ) -> st.Insert:
         if len(measurements) != len(values):
             raise semantic_error(
                 f"the measurementList's size {len(measurements)} is not consistent with the valueList's size "
                 f"{len(values)}"
             )
-        return st.Insert(device, measurements, (time,), tuple(zip(values)))
+        timestamp, remainder = time
+        remainders = (remainder,) if remainder else ()
+        return st.Insert(device, measurements, (timestamp,), tuple(zip(values)), remainders=remainders)
 
     def delete(self, paths: tuple[str, ...], where: Clause | None = None) -> st.Delete:
         condition = where["where"] if where else None

@@ -22,7 +22,7 @@ from iotdb_cluster.sql.ast.expressions import (
 from iotdb_cluster.sql.ast.nesting import extend_chain
 from iotdb_cluster.sql.ast.statements import Duration
 from iotdb_cluster.sql.source import SOURCE
-from iotdb_cluster.sql.times import duration_of, int64_of, semantic_error, time_of
+from iotdb_cluster.sql.times import duration_of, int64_of, remainder_of, semantic_error, time_of
 
 Pair = tuple[str, str]
 _OPERATORS = {"EQ": "=", "NE": "!=", "GT": ">", "GE": ">=", "LT": "<", "LE": "<="}
@@ -91,7 +91,10 @@ class ValueRules:
     def time_value(self, value: int | Token) -> int:
         return value if isinstance(value, int) else int64_of(value)
 
-    insert_time = time_value
+    def insert_time(self, token: Token) -> tuple[int, int]:
+        """Return the time of a row, and the nanoseconds that were cut off."""
+        time = int64_of(token) if token.type == "INT" else self.date_point(token)
+        return time, remainder_of(token, SOURCE.get().context.precision)
 
     # --- constants
     def date_literal(self, time: int) -> V012Literal:

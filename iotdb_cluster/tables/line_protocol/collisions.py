@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, offsets_of
-from iotdb_cluster.tables.errors import time_collision
+from iotdb_cluster.tables.errors import TimeCollision
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
 
 
@@ -68,4 +68,4 @@ def _reject_within(parsed: Sequence[Lines], fingerprints: Sequence[_Fingerprints
     collides[order] = variants[order] != variants[order[first]][inverse]
     bounds = offsets_of(np.array([len(part) for part in rows]))
     for index, lines in enumerate(parsed):
-        lines.reject(rows[index][collides[bounds[index] : bounds[index + 1]]], time_collision(), rejections)
+        lines.reject(rows[index][collides[bounds[index] : bounds[index + 1]]], TimeCollision(), rejections)

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import PROBLEM_MS, REPORTED_MS, Finding
 from iotdb_cluster.dialects.write_outcomes import exceeds_limit
-from iotdb_cluster.tables.errors import TableStatus, fine_timestamp, time_collision
+from iotdb_cluster.tables.errors import FineTimestamp, TableStatus, TimeCollision
 
 logger = logging.getLogger(__name__)
 
@@ -51,14 +51,13 @@ _BY_TABLE_STATUS: dict[int, str] = {
     TableStatus.ILLEGAL_NAME: "name",
     TableStatus.CATEGORY_MISMATCH: "name",
 }
-_PRECISION_MESSAGES = time_collision().message, fine_timestamp().message
 
 
 def reason_of(error: CallerError) -> str:
     """Return the key in `REMEDIES` for the error of a rejected line."""
     if exceeds_limit(error):
         return "limit"
-    if error.message in _PRECISION_MESSAGES:
+    if isinstance(error, TimeCollision | FineTimestamp):
         return "precision"
     return _BY_STATUS.get(error.code) or _BY_TABLE_STATUS.get(error.detailed_code, "schema")
 

@@ -16,7 +16,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category
-from iotdb_cluster.tables.errors import TableStatus, fine_timestamp, syntax_error, table_error
+from iotdb_cluster.tables.errors import FineTimestamp, TableStatus, syntax_error, table_error
 from iotdb_cluster.tables.line_protocol.lines import UNSIGNED_SUFFIX, LineKey, Lines, Rejections
 from iotdb_cluster.tables.line_protocol.tokens import Tokens, tokenize
 from iotdb_cluster.tables.line_protocol.values import are_unsigned, distinct, read_booleans, read_floats, read_integers
@@ -201,7 +201,7 @@ class _Chunk:
         times[rows], remainders[rows], in_range = clock.convert(raw_times)
         self._reject(rows[~in_range], syntax_error("the timestamp is out of range: check the precision of the request"))
         if clock.exact:
-            self._reject(rows[remainders[rows] != 0], fine_timestamp())
+            self._reject(rows[remainders[rows] != 0], FineTimestamp())
         return times, remainders
 
     def _check_names(self, names: list[str], indexes: Array, rows: Int64Array) -> None:

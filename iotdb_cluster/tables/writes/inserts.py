@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import date
 from typing import Any
@@ -14,15 +14,13 @@ from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.blocks import Devices, client_shape
 from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import COMPUTED_BYTES_MAX, MIB
-from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.sql.source import abbreviate
-from iotdb_cluster.sql.times import ParseContext, integer_of
+from iotdb_cluster.sql.times import ParseContext, integer_of, remainder_of
 from iotdb_cluster.tables.ambiguous_dates import COMPACT_DATE, MISWRITTEN_DATE, ambiguous_date, is_arithmetic
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
-from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error, unknown_column
+from iotdb_cluster.tables.errors import TableStatus, check_computed_size, semantic_error, table_error, unknown_column
 from iotdb_cluster.tables.parsing.lexer import DATE, NUMBER
 from iotdb_cluster.tables.parsing.values import date_time
 from iotdb_cluster.tables.rows import TableRows
@@ -33,7 +31,8 @@ _TIME_FACTOR = 0x5851_F42D_4C95_7F2D  # odd, so that different times of one devi
 
 _FLOAT = re.compile(rf"[+-]?(?:{NUMBER}|NaN|Infinity|nan|inf)")
 _DAY = re.compile(r"([0-9]{4})[-/.]([0-9]{1,2})[-/.]([0-9]{1,2})")
-_FINE_FRACTION = re.compile(r":[0-9]{2}\.([0-9]{4,9})")
+_TYPED_TIME = re.compile(r"timestamp\s*+'[^']*+'", re.IGNORECASE)
+_PARAMETER = re.compile(r"\$([0-9]+)")
 _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
 _FLOAT_LIMITS = {ClientType.FLOAT: 2.0**128 - 2.0**103, ClientType.DOUBLE: float("inf")}  # these round to infinity
 DATE_YEARS = range(1000, 10_000)
@@ -185,19 +184,19 @@ def _check_computed_times(columns: Sequence[TableColumn], rows: Sequence[Sequenc
             raise ambiguous_date(match[0])
 
 
-def check_computed_size(size: int) -> None:
-    """Refuse a VALUES list whose expressions have returned this many bytes, if that exceeds the limit."""
-    if size > COMPUTED_BYTES_MAX:
-        raise limit_exceeded(
-            f"the expressions in VALUES return more than {COMPUTED_BYTES_MAX // MIB} MiB: send fewer rows"
-        )
+def _written_time(cell: Cell, evaluated: Mapping[Cell, Cell], parameters: Sequence[BoundParameter]) -> str:
+    """Return a time with all the digits that the client sent, which evaluating a TIMESTAMP would cut off."""
+    if cell[0] is not CellKind.EXPRESSION or _TYPED_TIME.fullmatch(cell[1]):
+        return cell[1]
+    if marker := _PARAMETER.fullmatch(cell[1]):
+        _, text = parameters[int(marker[1]) - 1]
+        return text or ""
+    return evaluated[cell][1]
 
 
-def _remainders(times: Sequence[Cell], precision: str) -> Int64Array | None:
+def _remainders(times: Iterable[str], precision: str) -> Int64Array | None:
     """Return the nanoseconds that the precision cuts off each literal, or None if all are exact."""
-    unit_ns = PER_SECOND["ns"] // PER_SECOND[precision]
-    fractions = (_FINE_FRACTION.search(text) for _, text in times)
-    remainders = [int(fraction[1].ljust(9, "0")) % unit_ns if fraction else 0 for fraction in fractions]
+    remainders = [remainder_of(text, precision) for text in times]
     return np.array(remainders, np.int64) if any(remainders) else None
 
 
@@ -207,6 +206,7 @@ def literal_rows(
     rows: Sequence[Sequence[Cell]],
     evaluated: Mapping[Cell, Cell],
     context: ParseContext,
+    parameters: Sequence[BoundParameter] = (),
 ) -> tuple[TableRows, CallerError | None]:
     """Convert INSERT literals to rows. Return the writable rows, and an error if some values are invalid.
 
@@ -218,12 +218,15 @@ def literal_rows(
             raise semantic_error(f"row {number} has {len(row)} values for {len(columns)} columns")
     if table.time not in columns and len(rows) > 1:
         raise semantic_error(f"an INSERT of several rows must have the column '{table.time.name}'")
+    remainders = None
+    if table.time in columns:
+        index = columns.index(table.time)
+        remainders = _remainders((_written_time(row[index], evaluated, parameters) for row in rows), context.precision)
     if evaluated:
         _check_computed_times(columns, rows)
         check_computed_size(sum(len(evaluated[cell][1]) for row in rows for cell in row if cell in evaluated))
         rows = [[evaluated.get(cell, cell) for cell in row] for row in rows]
     times: list[Any] = [context.now]
-    remainders = None
     converted: dict[TableColumn, list[Any]] = {}
     incomplete, dropped, error = set[int](), set[int](), None
     for column, cells in zip(columns, zip(*rows, strict=True), strict=True):
@@ -232,7 +235,6 @@ def literal_rows(
             if None in (times := values):
                 row_number = times.index(None)
                 raise semantic_error(f"row {row_number + 1}: '{abbreviate(cells[row_number][1])}' is not a timestamp")
-            remainders = _remainders(cells, context.precision)
             continue
         converted[column] = values
         (dropped if column.category is Category.TAG else incomplete).update(invalid)

@@ -13,15 +13,18 @@ from click.testing import CliRunner
 from iotdb_cluster.cli.client.connection import RequestRefused
 from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.dialects import V0_12, V1_0, Dialect
 from iotdb_cluster.dialects.write_outcomes import outcome_of
+from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.rejected_writes import RejectedWrites
 from iotdb_cluster.server.postgres.errors import is_final, state_of, write_error
 from tests.server.postgres import raw_client as raw
 from tests.server.postgres.raw_client import RawClient, states
 from tests.support.postgres_port import PostgresNode
-from tests.support.write_interfaces import PASSWORD, connect, unique
+from tests.support.write_interfaces import PASSWORD, connect, rows_of, unique
 
 START = datetime(2026, 3, 1, tzinfo=UTC)
+EPOCH = "1970-01-01T00:00:00"
 Row = tuple[datetime, str, int]
 
 
@@ -61,8 +64,29 @@ def table_session(node: PostgresNode, table: str, rows: list[Row]) -> None:
         session.execute(f"INSERT INTO plant.{table} VALUES {values}")
 
 
+def typed_literals(node: PostgresNode, table: str, rows: list[Row]) -> None:
+    with closing(connect(node.cluster.ports[0], tables=True)) as session:
+        values = ", ".join(f"(TIMESTAMP '{time}', '{tag}', {number})" for time, tag, number in rows)
+        session.execute(f"INSERT INTO plant.{table} VALUES {values}")
+
+
+def prepared(node: PostgresNode, table: str, rows: list[Row]) -> None:
+    with closing(connect(node.cluster.ports[0], tables=True)) as session:
+        session.execute(f"PREPARE p FROM INSERT INTO plant.{table} VALUES {', '.join(['(?, ?, ?)'] * len(rows))}")
+        values = ", ".join(f"{time.isoformat()}, '{tag}', {number}" for time, tag, number in rows)
+        session.execute(f"EXECUTE p USING {values}")
+
+
+def arrays(node: PostgresNode, table: str, rows: list[Row]) -> None:
+    with node.connect() as connection:
+        source = "unnest(%s::timestamptz[], %s::text[], %s::int[])"
+        connection.execute(f"INSERT INTO {table} SELECT * FROM {source}", list(map(list, zip(*rows, strict=True))))
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("write", [parameters, expressions, binary_copy, unusual_text, table_session])
+@pytest.mark.parametrize(
+    "write", [parameters, expressions, binary_copy, unusual_text, arrays, table_session, typed_literals, prepared]
+)
 def test_fine_times_are_truncated_and_only_collisions_are_rejected(
     postgres: PostgresNode, table: str, write: Callable[[PostgresNode, str, list[Row]], None]
 ) -> None:
@@ -77,6 +101,44 @@ def test_fine_times_are_truncated_and_only_collisions_are_rejected(
     with postgres.connect() as connection:
         stored = connection.execute(f"SELECT * FROM {table} ORDER BY n").fetchall()
     assert stored == at((0, "a", 1), (0, "b", 2), (2_000, "a", 5), (2_000, "b", 8), (1_000, "a", 9))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("tables", [False, True])
+def test_invalid_value_does_not_hide_a_collision(postgres: PostgresNode, table: str, tables: bool) -> None:
+    insert = f"INSERT INTO {'plant' if tables else 'root.fine'}.{table}(time, n) VALUES"
+    with (
+        closing(connect(postgres.cluster.ports[0], tables=tables)) as session,
+        pytest.raises(RequestRefused, match=r"high.*Also, 1 of the rows would overwrite"),
+    ):
+        session.execute(f"{insert} ({EPOCH}.0001Z, 1), ({EPOCH}.0002Z, 2), (5, 'high')")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["a", "`a`"], ids=["fast path", "grammar"])
+def test_tree_insert_rejects_only_its_colliding_rows(postgres: PostgresNode, name: str) -> None:
+    device = f"root.fine.{unique('d')}"
+    rows = ("0001Z, 1, null", "0002Z, 2, 2", "0003Z, null, 3", "0011Z, 4, 4", "0011Z, 5, null", "001Z, 6, 6")
+    values = ", ".join(f"({EPOCH}.{row})" for row in rows)
+    with closing(connect(postgres.cluster.ports[0])) as session:
+        for _ in range(2):
+            with pytest.raises(RequestRefused, match="2 of the rows would overwrite"):
+                session.execute(f"INSERT INTO {device}(time, {name}, b) VALUES {values}")
+            assert rows_of(session, f"SELECT a, b FROM {device}") == [(0, 1, 3), (1, 5, 4)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("dialect", "code"), [(V0_12, 411), (V1_0, 701)])
+def test_statements_of_a_tree_batch_are_compared(postgres: PostgresNode, dialect: Dialect, code: int) -> None:
+    path = f"root.fine.{unique('d')}"
+    statements = [
+        f"INSERT INTO {path}.{device}(time, v) VALUES ({EPOCH}.00000{number}+00:00, {number})"
+        for number, device in enumerate("aab", 1)
+    ]
+    with closing(connect(postgres.cluster.ports[0], dialect=dialect)) as session:
+        status = session.call("executeBatchStatement", client().TSExecuteBatchStatementReq(session.session, statements))
+        assert [part.code for part in status.subStatus] == [200, code, 200]
+        assert rows_of(session, f"SELECT a.v, b.v FROM {path}") == [(0, 1, 3)]
 
 
 @pytest.mark.slow
