@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from functools import partial
+from itertools import zip_longest
 
 import numpy as np
 import pyarrow as pa
@@ -13,8 +15,10 @@ from iotdb_cluster.common.postgres.inserts import ConflictUpdate, TargetName, Te
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.postgres.types import COLUMN_TYPES
 from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.table_sql.expressions.arrays import array_elements
 from iotdb_cluster.table_sql.postgres.assignments import (
     TEXT_TYPES,
+    UNKNOWN,
     InputSettings,
     StoredValue,
     check_assignable,
@@ -107,6 +111,22 @@ class WriteTarget:
     def can_cast(source: str, cast: str) -> bool:
         """Return whether `from_values` can apply a cast to a value of this type. Any other cast needs a query."""
         return source in TEXT_TYPES or is_assignable(source, cast)
+
+    def unnested_rows(self, arrays: Sequence[TextValue]) -> Iterator[Sequence[TextValue]] | None:
+        """Return the rows of `unnest` for `from_values`, or None if a cast needs a query.
+
+        Each array has the type and the cast of its elements. Shorter arrays continue with nulls.
+        """
+        columns = []
+        for text, source, cast in arrays:
+            if source in ("text", "varchar") and cast in TEXT_TYPES:  # text from a query fits any column
+                typed = partial(TextValue, source=UNKNOWN)
+            elif cast not in TEXT_TYPES and self.can_cast(source, cast):
+                typed = partial(TextValue, source=source, cast=cast)
+            else:
+                return None
+            columns.append(map(typed, () if text is None else array_elements(text)))
+        return zip_longest(*columns, fillvalue=TextValue(None, UNKNOWN))
 
     def from_arrays(self, arrays: Sequence[pa.Array], sources: Sequence[str], first_row: int) -> TableBatch:
         """Convert an array for each column. `first_row` is the number by which errors refer to the first row."""

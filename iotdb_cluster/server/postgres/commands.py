@@ -83,11 +83,13 @@ class InsertRows(SessionCommand, frozen=True):
     """INSERT, with the rows of VALUES or with a query.
 
     `selected_parameters` are the numbers of the parameters that the query returns as they are, by column index.
+    If the query only unnests parameters, `unnested` has them, each with the type to which its elements are cast.
     """
 
     target: TargetName
     source: list[list[InsertCell]] | RunQuery
     selected_parameters: dict[int, int]
+    unnested: list[ParameterCell]
 
 
 class RefusedWrite(SessionCommand, frozen=True):

@@ -98,8 +98,6 @@ def write_error(error: CallerError) -> CallerError:
     """Return the error of a write with a SQLSTATE that tells the client whether to send the rows again."""
     if error.message == READ_ONLY_MESSAGE:
         return PostgresError(SqlState.READ_ONLY, "the node is in read-only mode: send the rows again later")
-    if exceeds_limit(error):
-        return PostgresError(SqlState.LIMIT_EXCEEDED, error.message)
     outcome = outcome_of(error)
     if outcome is WriteOutcome.UNKNOWN:
         return PostgresError(SqlState.CANNOT_CONNECT, f"{error.message}; sending the rows again is safe")
@@ -130,6 +128,8 @@ def state_of(error: CallerError) -> str:
         return error.state
     if isinstance(error, QueryKilled):
         return SqlState.CANCELED
+    if exceeds_limit(error):
+        return SqlState.LIMIT_EXCEEDED
     if isinstance(error, OverBudget):
         return SqlState.OUT_OF_MEMORY
     fallback = SqlState.CANNOT_CONNECT if is_transient(error) else SqlState.SYSTEM_ERROR

@@ -55,19 +55,22 @@ def parse_insert(tokens: TokenStream, parse_query: Callable[[TokenStream], comma
     source: list[list[InsertCell]] | commands.RunQuery
     source = tokens.separated(lambda: _row(tokens)) if tokens.accept("values") else []
     selected = {}
+    unnested = []
     if not source or tokens.peek().text in _QUERY_CLAUSES:
         tokens.position = start
         query = tokens.split_before(*_CLAUSES)
         source = parse_query(query)
         query.position = 0
         selected = _selected_parameters(query)
+        query.position = 0
+        unnested = _unnested_parameters(query)
     elif any(len(row) != len(source[0]) for row in source):
         raise PostgresError(SqlState.SYNTAX_ERROR, "VALUES lists must all be the same length")
     if tokens.accept("on conflict"):
         target = target._replace(conflict=_conflict(tokens, alias))
     if tokens.accept("returning"):
         raise not_supported("INSERT with RETURNING")
-    return commands.InsertRows(target, source, selected)
+    return commands.InsertRows(target, source, selected, unnested)
 
 
 def _selected_parameters(query: TokenStream) -> dict[int, int]:
@@ -96,6 +99,38 @@ def _whole_parameter(item: TokenStream) -> int:
     item.accept("as")
     item.position += item.peek().kind in ("word", "quoted") and item.peek().text not in ("isnull", "notnull")
     return cell.number if isinstance(cell, ParameterCell) and not cell.cast and item.at_end else 0
+
+
+def _unnested_parameters(query: TokenStream) -> list[ParameterCell]:
+    """Return the arrays of `SELECT * FROM unnest(a, b)` or `SELECT unnest(a), unnest(b)`, and none for other queries.
+
+    An invalid query is left to the translator.
+    """
+    query.accept("(")
+    if is_table := query.accept("select * from unnest ("):
+        arrays = query.separated(lambda: _array_parameter(query))
+    elif query.accept("select unnest ("):
+        arrays = query.separated(lambda: _array_parameter(query), ") , unnest (")
+    else:
+        return []
+    if not (all(arrays) and query.accept(")")):
+        return []
+    if query.accept("as") or (is_table and query.peek().kind == "word" and query.peek().text not in _ITEM_ENDS):
+        query.position += 1
+        if query.accept("("):  # the names of the columns
+            query.source_until(")")
+    query.accept(") )", ")")
+    return list(filter(None, arrays)) if query.at_end else []
+
+
+def _array_parameter(tokens: TokenStream) -> ParameterCell | None:
+    """Consume `$1::type[]` or `CAST($1 AS type[])`. Return None for anything else."""
+    separator, end = ("as", "[ ] )") if tokens.accept("cast (") else ("::", "[ ]")
+    if (token := tokens.peek()).kind != "parameter":
+        return None
+    tokens.position += 1
+    cast = tokens.accept(separator) and _type_name(tokens)
+    return ParameterCell(int(token.text[1:]), cast) if cast and tokens.accept(end) else None
 
 
 def _row(tokens: TokenStream) -> list[InsertCell]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
-from iotdb_cluster.common.limits import COMPUTED_BYTES_MAX, MIB
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.postgres.inserts import TextValue
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME, TYPES_BY_OID, PostgresType
@@ -21,6 +21,7 @@ from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_su
 from iotdb_cluster.server.postgres.portals import Portal, RowStream
 from iotdb_cluster.server.postgres.queries import QueryEnvironment, SessionQueries
 from iotdb_cluster.server.postgres.writes import SessionWrites
+from iotdb_cluster.tables.errors import check_computed_size
 
 if TYPE_CHECKING:
     from iotdb_cluster.coordinator.table_queries.postgres_writer import WriteTarget
@@ -40,7 +41,7 @@ _UNKNOWN = TYPES_BY_NAME["unknown"]
 
 Rows = list[list[InsertCell]]
 Computed = tuple[pa.Array, str]  # an array of one value, and the name of its type
-ValueRows = list[list[TextValue | Computed]]
+ValueRow = Sequence[TextValue | Computed]
 
 
 class InsertStatements:
@@ -99,15 +100,22 @@ class InsertStatements:
         rows, expressions = await run_by_cost(self._workers, cost, _checked_rows, source, target, portal.parameters)
         with self._memory.reserve(0) as reserve:
             # All expressions come first, because a subquery must not see the rows of its own statement.
-            slices = _slices(rows, portal.parameters, iter(await self._evaluate(expressions, portal, reserve)))
-            count = 0
-            while count < len(rows):
-                values, size = await run_by_cost(self._workers, cost, slices.__next__)
-                with self._memory.reserve(CONVERSION_FACTOR * size):
-                    slice_cost = max(cost, size / INLINE_CHARS)
-                    batch = await run_by_cost(self._workers, slice_cost, target.from_values, values, count + 1)
-                await self._writes.add(batch, is_upsert=command.target.conflict is not None)
-                count += len(values)
+            computed = iter(await self._evaluate(expressions, portal, reserve))
+            return await self._add_values(command, target, _bound_rows(rows, portal.parameters, computed), cost)
+
+    async def _add_values(self, command: InsertRows, target: WriteTarget, rows: Iterator[ValueRow], cost: float) -> int:
+        """Convert rows slice by slice, add them to the transaction, and return their number."""
+        count = 0
+        size = SLICE_BYTES
+        while size >= SLICE_BYTES:
+            values, size = await run_by_cost(self._workers, cost, _next_slice, rows, count + 1)
+            if not values:
+                break
+            with self._memory.reserve(CONVERSION_FACTOR * size):
+                slice_cost = max(cost, size / INLINE_CHARS)
+                batch = await run_by_cost(self._workers, slice_cost, target.from_values, values, count + 1)
+            await self._writes.add(batch, is_upsert=command.target.conflict is not None)
+            count += len(values)
         return count
 
     async def _evaluate(
@@ -120,9 +128,7 @@ class InsertStatements:
         async def collect(rows: RowStream, batch: pa.RecordBatch) -> None:
             nonlocal size
             size += batch.nbytes
-            if size > COMPUTED_BYTES_MAX:
-                reason = f"the expressions in VALUES return more than {COMPUTED_BYTES_MAX // MIB} MiB: send fewer rows"
-                raise PostgresError(SqlState.LIMIT_EXCEEDED, reason)
+            check_computed_size(size)
             reserve(size + CELL_BYTES * len(values))
             values.extend(zip(batch.columns, (column.type.name for column in rows.columns), strict=True))
 
@@ -144,6 +150,9 @@ class InsertStatements:
         target = await self._writes.target(command.target, len(columns), environment)
         sources = [column.type.name for column in columns]
         target.check_types(sources)
+        arrays = _unnested_arrays(command, portal.parameters)
+        if arrays and (values := target.unnested_rows(arrays)) is not None:  # a query would translate each element
+            return await self._add_values(command, target, values, UNBOUNDED_COST)
         rows = await self._open_query(query, _writing_to(portal, target.table.id), SELECTED_ROWS)
 
         async def add(batch: pa.RecordBatch) -> None:
@@ -179,6 +188,22 @@ def _with_exact_times(command: InsertRows, query: RunQuery, portal: Portal) -> P
         ):
             parameters[number - 1] = BoundParameter(_TEXT.oid, text)
     return replace(portal, parameters=parameters)
+
+
+def _unnested_arrays(command: InsertRows, parameters: Sequence[BoundParameter]) -> list[TextValue]:
+    """Return the text of each unnested parameter, with the type and the cast of its elements."""
+    arrays = []
+    for number, cast in command.unnested:
+        oid, text = _parameter(parameters, number)
+        arrays.append(TextValue(text, TYPES_BY_OID[TYPES_BY_OID[oid].element_oid or _TEXT.oid].name, cast))
+    _check_repeated_size(sum(len(array.text or "") for array in arrays))
+    return arrays
+
+
+def _check_repeated_size(size: int) -> None:
+    if size > REPEATED_BYTES_MAX:
+        reason = f"the values of the statement take more than {REPEATED_BYTES_MAX // MIB} MiB: send fewer, or use COPY"
+        raise PostgresError(SqlState.LIMIT_EXCEEDED, reason)
 
 
 def _cost(rows: Rows) -> float:
@@ -242,16 +267,12 @@ def _checked_rows(
         return ExpressionCell(["", f"::{cell.cast}"], [cell.number])
 
     rows = [[checked(cell) if isinstance(cell, ParameterCell) else cell for cell in row] for row in rows]
-    if total_bytes > REPEATED_BYTES_MAX:
-        reason = f"the values of the statement take more than {REPEATED_BYTES_MAX // MIB} MiB: send fewer, or use COPY"
-        raise PostgresError(SqlState.LIMIT_EXCEEDED, reason)
+    _check_repeated_size(total_bytes)
     return rows, _expressions(rows)
 
 
-def _slices(
-    rows: Rows, parameters: Sequence[BoundParameter], computed: Iterator[Computed]
-) -> Iterator[tuple[ValueRows, int]]:
-    """Yield the values of consecutive rows, which still share their texts, and the size that they will have."""
+def _bound_rows(rows: Rows, parameters: Sequence[BoundParameter], computed: Iterator[Computed]) -> Iterator[ValueRow]:
+    """Return the values of each row, which still share their texts."""
 
     def value_of(cell: InsertCell) -> TextValue | Computed:
         if isinstance(cell, ParameterCell):
@@ -259,18 +280,20 @@ def _slices(
             return TextValue(text, TYPES_BY_OID[oid].name, cell.cast)
         return cell if isinstance(cell, TextValue) else next(computed)
 
-    values: ValueRows = []
+    return (list(map(value_of, row)) for row in rows)
+
+
+def _next_slice(rows: Iterator[ValueRow], first_number: int) -> tuple[list[ValueRow], int]:
+    """Take rows until they end or reach `SLICE_BYTES`, and return them with the size that they will have."""
+    values = []
     size = 0
-    for number, row in enumerate(rows, 1):
-        values.append(list(map(value_of, row)))
-        row_bytes = sum(
-            [len(cell.text or "") if isinstance(cell, TextValue) else cell[0].nbytes for cell in values[-1]]
-        )
+    for number, row in enumerate(rows, first_number):
+        values.append(row)
+        row_bytes = sum([len(cell.text or "") if isinstance(cell, TextValue) else cell[0].nbytes for cell in row])
         if row_bytes > ROW_BYTES_MAX:
             reason = f"row {number} is longer than {ROW_BYTES_MAX // MIB} MiB: insert fewer columns at a time"
             raise PostgresError(SqlState.LIMIT_EXCEEDED, reason)
         size += row_bytes + CELL_BYTES * len(row)
-        if size >= SLICE_BYTES or number == len(rows):
-            yield values, size
-            values = []
-            size = 0
+        if size >= SLICE_BYTES:
+            break
+    return values, size

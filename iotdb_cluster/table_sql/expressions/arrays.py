@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from iotdb_cluster.runtime.cancellation import interruptible
@@ -140,17 +140,20 @@ def _array_text(strings: SqlValue) -> SqlValue:
 
 def parse_array(literal: str) -> tuple[str | None, ...]:
     """Return the elements of an array in PostgreSQL's text format, such as {a,"b c",NULL}."""
+    return tuple(array_elements(literal))
+
+
+def array_elements(literal: str) -> Iterator[str | None]:
+    """Yield the elements of an array in text format. Raises CallerError on reaching a malformed part."""
     text = literal.strip()
     if re.match(r"\[\s*-?\d+:|\{\s*\{", text):
         raise unsupported("an array with bounds or several dimensions")
     if re.fullmatch(r"\{\s*\}", text):
-        return ()
-    elements: list[str | None] = []
+        return
     position = 1
-    while text[position - 1 : position] == ("," if elements else "{") and (item := _ITEM.match(text, position)):
+    while text[position - 1 : position] == ("," if position > 1 else "{") and (item := _ITEM.match(text, position)):
         quoted, plain = item.groups("")
-        elements.append(None if plain.upper() == "NULL" else _ESCAPE.sub(r"\1", quoted or plain))
+        yield None if plain.upper() == "NULL" else _ESCAPE.sub(r"\1", quoted or plain)
         position = item.end()
-    if not elements or text[position - 1 :] != "}":
+    if position == 1 or text[position - 1 :] != "}":
         raise semantic_error(f'malformed array literal: "{shorten(literal)}"', "22P02")
-    return tuple(elements)

@@ -365,7 +365,8 @@ def test_arrays_are_inserted_through_unnest(servers: Servers, driver: Any, count
     assert servers.compare(write) == count
 
 
-def test_long_arrays_keep_the_values_of_all_types(servers: Servers) -> None:
+@pytest.mark.parametrize("clause", ["", "WHERE true"], ids=["direct", "query"])
+def test_long_arrays_keep_the_values_of_all_types(servers: Servers, clause: str) -> None:
     arrays = list(map(list, zip(*random_rows(400), strict=True)))
     arrays[NAMES.index("s")][:7] = "null", "[a", "]", "{'}", "(\\'", " ", '\\"'
     source = ", ".join(f"%s::{kind}[]" for kind in TYPES)
@@ -373,10 +374,48 @@ def test_long_arrays_keep_the_values_of_all_types(servers: Servers) -> None:
 
     def write(url: str, table: str) -> list[tuple[str]]:
         with session(url) as connection:
-            connection.execute(f"INSERT INTO {table} SELECT * FROM unnest({source})", arrays)
+            connection.execute(f"INSERT INTO {table} SELECT * FROM unnest({source}) {clause}", arrays)
             return connection.execute("SELECT unnest(%s::numeric[])::text", [numerics]).fetchall()
 
     assert servers.compare(write) == 400
+
+
+@pytest.mark.parametrize(
+    ("query", "count"),
+    [
+        ("SELECT * FROM unnest(%s::timestamptz[], %s::text[], %s::int[])", 3),
+        ("(SELECT * FROM unnest(%b::timestamp[], %s::varchar[], CAST(%b AS bigint[])) AS u(a, b, c))", 3),
+        ("SELECT unnest(%s::date[]), unnest(%s::text[]), unnest(%s::int[]) AS n", 3),
+        ("SELECT unnest(%s::timestamptz[]), unnest(%s::text[]), unnest(%s::int[]) + 1", 3),
+        ("SELECT * FROM unnest(%s::timestamptz[], %s::text[], %s::int[]) LIMIT (1)", 1),
+        ("SELECT * FROM unnest(%s::timestamptz[], %s::text[], %s::int[]) u(a, b, c) WHERE c > 2", 1),
+    ],
+)
+def test_unnest_casts_and_pads_its_arrays(servers: Servers, query: str, count: int) -> None:
+    times = [START + timedelta(hours=23 * number) for number in range(3)]
+
+    def write(url: str, table: str) -> list[int]:
+        statement = f"INSERT INTO {table} (time, unit, n) {query}"
+        with session(url) as connection:
+            with pytest.raises(psycopg.errors.InvalidTextRepresentation):
+                connection.execute(statement, [times, "{x,y", [1.0]])
+            cases = [None, [], None], [times, ["a", None, "NULL"], [2.5, 3.5]]
+            return [connection.execute(statement, arrays).rowcount for arrays in cases]
+
+    assert servers.compare(write) == count
+
+
+def test_plain_unnest_takes_more_elements_than_a_query(servers: Servers) -> None:
+    times = [START + timedelta(seconds=number) for number in range(33_000)]
+
+    def write(url: str, table: str) -> None:
+        with session(url) as connection:
+            connection.execute(
+                f"INSERT INTO {table} (time, n) SELECT * FROM unnest(%s::timestamptz[], %s::int[])",
+                [times, list(range(len(times)))],
+            )
+
+    assert servers.compare(write) == len(times)
 
 
 def test_upserts_that_are_accepted_equal_those_of_postgres(servers: Servers) -> None:
