@@ -155,7 +155,7 @@ class BackupCommands:
     ) -> tuple[Archive, list[str]]:
         """Open the snapshot to restore. Also return warnings about its choice."""
         state = self._node.meta.state
-        incomplete = [restore.subject.snapshot for restore in selection.incomplete(state)]
+        incomplete = selection.resumable_snapshots(state)
         if state.restore_attempt is not None:
             incomplete.append(state.restore_attempt.backup)
         cluster_id = cluster_id_of(state) if selection.database else ""

@@ -331,7 +331,13 @@ class MetaState:
             return
         text = "this cluster already has databases, tables or views: restore into a new cluster, or use --database"
         if self._restore is not None:
-            text = "the restore of another backup is incomplete: repeat that one, or drop all databases first"
+            text = (
+                "the restore of another backup is incomplete: repeat that one (from a repository, omit --snapshot), "
+                "or drop all databases first"
+            )
+        elif self.partial_restores.pending and not (self.databases() or any(self.tables.all_tables())):
+            name = self.partial_restores.pending[0].subject.name
+            text = f"the restore of {name} is incomplete: first discard it, by running it again with --abort"
         raise CallerError(Status.QUERY_PROCESS_ERROR, text)
 
     # --- applying -----------------------------------------------------------------------------------------------------

@@ -61,8 +61,10 @@ def split_path(path: str) -> tuple[str, ...]:
         nodes = tuple(path.split("."))
         if "" in nodes:
             raise _malformed_path(path)
-    if len(nodes) > limits.PATH_NODES_MAX or len(path) > limits.PATH_CHARS_MAX:
+    if len(nodes) > limits.PATH_NODES_MAX:
         raise illegal_path(path[:200], f"A path can have at most {limits.PATH_NODES_MAX} nodes.")
+    if len(path) > limits.PATH_CHARS_MAX:
+        raise illegal_path(path[:200], f"A path can have at most {limits.PATH_CHARS_MAX} characters.")
     return nodes
 
 

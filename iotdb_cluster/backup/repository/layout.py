@@ -17,6 +17,7 @@ from crc32c import crc32c
 
 from iotdb_cluster.backup.archive import ArchivedFile, ArchiveIndex, checked_body, with_checksum
 from iotdb_cluster.backup.capture import PIECE_BYTES
+from iotdb_cluster.backup.full_copy import BACKUP_FILE
 from iotdb_cluster.backup.repository.stores import OBJECTS, RetryPolicy, open_store
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.runtime.world import World
@@ -116,7 +117,11 @@ class Repository:
         self.is_salvage = is_salvage
         self.is_new = False
         self.store = open_store(world, location, retries)
-        marker = self._get_record("", FORMAT_FILE)
+        try:
+            marker = self._get_record("", FORMAT_FILE)
+        except NotADirectoryError:
+            text = f"{location} is not a directory: give --repository the directory that holds the backups"
+            raise CallerError(Status.ILLEGAL_PARAMETER, text) from None
         if marker == FORMAT:
             return
         has_snapshots = any(self.store.names(SNAPSHOTS))
@@ -125,6 +130,8 @@ class Repository:
             self.store.put("", FORMAT_FILE, FORMAT)
         elif marker is None and not has_snapshots:
             text = f"{location} is not a backup repository on this node: it has no file '{FORMAT_FILE}'"
+            if self._get_record("", BACKUP_FILE) is not None:
+                text = f"{location} is a full copy, not a repository: use `restore DIRECTORY`, without --repository"
             raise CallerError(Status.ILLEGAL_PARAMETER, text)
         elif not is_salvage:
             raise CorruptData(

@@ -38,6 +38,9 @@ def choose_snapshot(
         raise repository.unknown_snapshot(snapshot_id)
     if chosen is None:
         raise CallerError(Status.ILLEGAL_PARAMETER, f"{repository.location} has no snapshots")
+    newest = next(old for old in matching if old.cluster_id == chosen.cluster_id)
+    if newest is not chosen:
+        return chosen, [f"this resumed an incomplete restore of an older snapshot; the newest is {newest.id}"]
     if chosen.id in incomplete or all(old.cluster_id == chosen.cluster_id for old in matching):
         return chosen, []
     shared = f"{repository.location} has snapshots of several clusters"

@@ -26,7 +26,7 @@ from iotdb_cluster.backup.restore.reasons import InsertReason
 from iotdb_cluster.backup.restore.rows import RestoredCounts, RowReader, TypedSeries
 from iotdb_cluster.backup.restore.salvage import RebuiltSchema, intact_shards, salvaged_table
 from iotdb_cluster.backup.restore.scratch import open_shards, readable_together
-from iotdb_cluster.backup.restore.series import count_series, schema_checksum, series_batches
+from iotdb_cluster.backup.restore.series import check_new_path, count_series, schema_checksum, series_batches
 from iotdb_cluster.backup.restore.steps import InsertStep, plan_steps
 from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -185,7 +185,8 @@ class DataRestore:
         if missing := await blocking(self._node.world, find_missing, meta, self.archive.index, damage, databases):
             texts = [item.text for item in describe_missing(meta, missing[:MISSING_SHOWN_MAX])]
             texts += [f"and {len(missing) - len(texts)} more"] * (len(missing) > len(texts))
-            reason = [*damage.files.values(), *damage.manifests.values(), *damage.indexes][0]
+            manifests = [text for (owner, _), text in damage.manifests.items() if owner in self._partitions]
+            reason = [*damage.files.values(), *manifests, *damage.indexes, *damage.manifests.values()][0]
             advice = "" if self.options.is_salvage else " with --salvage"
             raise CorruptData(
                 f"the backup lacks {'; '.join(texts)} ({reason}): run the command again{advice} to restore the rest"
@@ -220,6 +221,8 @@ class DataRestore:
         loader = DatabaseLoader(node, target, check_attempt)
         schema = await self.schema_of(source)
         table = self._tables.get(source.path)
+        if table is None:
+            await blocking(node.world, check_new_path, schema, path)
         fields = None if table is None else set(field_series(*table.fields))
         valid_from = self._valid_from(source)
         counts = self._summary.counts[source.path] = RestoredCounts()

@@ -9,6 +9,7 @@ from msgspec import UNSET, structs
 from iotdb_cluster.auth.passwords import account_id
 from iotdb_cluster.backup.restore.data import DataRestore
 from iotdb_cluster.backup.restore.metadata import COMMAND_MS
+from iotdb_cluster.backup.restore.series import PathTooLong
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.nodetool import AbortedRestores, RestoreResult
@@ -38,6 +39,13 @@ class RestoreSelection(NamedTuple):
             if (restore.subject.database, restore.subject.table) in names
         ]
 
+    def resumable_snapshots(self, state: MetaState) -> list[str]:
+        """Return the snapshots of the incomplete restores whose staged data this selection would reuse."""
+        subjects = [restore.subject for restore in self.incomplete(state)]
+        return [
+            subject.snapshot for subject in subjects if subject.tree_path in ("", self.new_database or self.database)
+        ]
+
     def is_in(self, backup: MetaState) -> bool:
         """Return whether a backup has this table or database. For a tree database, the table is ignored."""
         if any(database.path == self.database for database in backup.databases()):
@@ -54,6 +62,9 @@ class RestoreSelection(NamedTuple):
             subject = f"database {self.database}"
             names = [database.name for database in backup.tables.databases()]
             names += [database.path for database in backup.databases()]
+        database, _, table = (self.table or self.database).lower().partition(".")
+        if backup.tables.get(database, table) is not None:
+            advice = f"use --database {database} --table {table}"
         shown = ", ".join(names[:NAMES_SHOWN_MAX] + ["..."] * (len(names) > NAMES_SHOWN_MAX)) or "none"
         return _invalid(f"this backup has no {subject} (it has {shown}): {advice}")
 
@@ -172,7 +183,11 @@ class SelectiveRestore:
             raise _invalid(f"the template {template.name} applies to {path}: choose another path with --as")
         definitions.merged_with(state.ttl_rules, state.templates)  # reports conflicts before any data is written
         await self._begin([source], source.path, tree_path=path)
-        await self._data.restore(source, path, self._check_attempt)
+        try:
+            await self._data.restore(source, path, self._check_attempt)
+        except PathTooLong:  # no attempt could finish this restore
+            await _propose(self._node, commands.AbortPartialRestore(self._attempt))
+            raise
         await _propose(self._node, commands.PublishTree(self._attempt, definitions))
         return [path]
 

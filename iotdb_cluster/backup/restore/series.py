@@ -11,16 +11,41 @@ from typing import TypeAlias
 
 import msgspec
 
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.limits import PATH_CHARS_MAX, PATH_NODES_MAX
 from iotdb_cluster.coordinator.schema.set_requests import SetCreation
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import MeasurementSet, SchemaTree, SeriesDeclaration, SeriesSpec, TreeSnapshot
 from iotdb_cluster.schema.measurement_sets import LabelSet
+from iotdb_cluster.schema.paths import split_path
 from iotdb_cluster.storage.read.checksum import CHECKSUM_MODULUS
 
 SERIES_PER_STEP = 500  # keeps the event loop busy for some milliseconds
 _encode = msgspec.json.Encoder(order="sorted").encode
 
 SeriesBatch: TypeAlias = tuple[list[SetCreation], list[SeriesSpec]]
+
+
+class PathTooLong(CallerError):
+    """The new path of a database would make one of its series longer than a path may be."""
+
+
+def check_new_path(schema: SchemaTree, path: str) -> None:
+    """Raise PathTooLong unless all series of a schema stay within the limits of a path when they move to `path`."""
+    added_chars = len(path) - len(schema.database)
+    added_nodes = len(split_path(path)) - len(split_path(schema.database))
+    if added_chars <= 0 and added_nodes <= 0:
+        return
+    chars = nodes = 0
+    for page in interruptible(schema.pages_below(schema.database)):
+        longest = {measurements: max(map(len, measurements.items), default=0) for measurements in set(page.sets)}
+        for device, measurements, _ in zip(*page, strict=True):
+            chars = max(chars, len(device) + 1 + longest[measurements] + added_chars)
+            nodes = max(nodes, len(split_path(device)) + 1 + added_nodes)
+    for size, limit, unit in ((chars, PATH_CHARS_MAX, "characters"), (nodes, PATH_NODES_MAX, "nodes")):
+        if size > limit:
+            text = f"a restored series would have {size} {unit}, but the limit is {limit}: give --as a shorter path"
+            raise PathTooLong(Status.ILLEGAL_PARAMETER, text)
 
 
 def _pages(schema: SchemaTree | TreeSnapshot, path: str) -> Iterator[Iterator[SetCreation]]:

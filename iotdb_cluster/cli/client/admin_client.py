@@ -77,21 +77,27 @@ class NodetoolClient:
             address = format_host_ports(normalize_host(self._host), self._port)
             raise AdminUnreachable(f"{address}: invalid response to {request.command()}: {error}") from None
 
-    def send_or_exit(self, request: Request[ResponseT], timeout_s: float = 10) -> ResponseT | Forming:
-        """Send a request and return its response. On failure, print the error and exit the program."""
+    def send_or_exit(self, request: Request[ResponseT], timeout_s: float = 10, advice: str = "") -> ResponseT | Forming:
+        """Send a request and return its response. On failure, print the error and exit the program.
+
+        `advice` follows the error if the node does not respond.
+        """
         try:
             response = self.send(request, timeout_s)
         except AdminUnreachable as error:
-            exit_with(f"nodetool: Failed to connect to '{self._host}:{self._port}' - {error}.", BAD_ARGUMENTS)
+            text = f"nodetool: Failed to connect to '{self._host}:{self._port}' - {error}."
+            exit_with(f"{text}\n{advice}" if advice else text, BAD_ARGUMENTS)
         if isinstance(response, Failure) and response.code == Status.START_UP_ERROR:
             exit_with(f"refused: {response.error.removeprefix('504: ')}", REFUSED)
         if isinstance(response, Failure):
             exit_with(f"error: {response.error}", UNREACHABLE)
         return response
 
-    def __call__(self, request: Request[ResponseT], timeout_s: float = 10, forming_exit_code: int = DONE) -> ResponseT:
+    def __call__(
+        self, request: Request[ResponseT], timeout_s: float = 10, forming_exit_code: int = DONE, advice: str = ""
+    ) -> ResponseT:
         """Like `send_or_exit`, but also report a cluster that is being created, and exit with `forming_exit_code`."""
-        response = self.send_or_exit(request, timeout_s)
+        response = self.send_or_exit(request, timeout_s, advice)
         if not isinstance(response, Forming):
             return response
         waiting = [f"This node is waiting for {response.waits_for}."] if response.waits_for else []

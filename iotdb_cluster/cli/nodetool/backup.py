@@ -242,9 +242,29 @@ def _run_job(client: NodetoolClient, kind: type[nodetool.JobRequest], options: d
 
 def _follow_job(client: NodetoolClient, state: nodetool.JobProgress, request: nodetool.JobRequest) -> None:
     """Show a job's progress and then its result. Exit with code 3 if it fails or finds corrupt data."""
+    try:
+        state = _wait_for_job(client, state)
+    except KeyboardInterrupt:
+        advice = "follow it with `iotdb nodetool job`, or stop it with `iotdb nodetool job --cancel`"
+        click.echo(f"interrupted, but the {state.name} continues on the node: {advice}", err=True)
+        raise
+    if state.failure:
+        exit_with(f"error: {state.failure}", REFUSED)
+    lines, is_intact = _job_report(state.result, request)
+    client.show(lines, state.result)
+    if not is_intact:
+        sys.exit(REFUSED)
+
+
+def _wait_for_job(client: NodetoolClient, state: nodetool.JobProgress) -> nodetool.JobProgress:
+    """Show a job's progress until it ends, and return its final state."""
     from iotdb_cluster.cli.nodetool.job_progress import progress_display  # slow to load
 
     job_id = state.job
+    advice = (
+        f"The {state.name} may be incomplete. If the node has stopped, start it and run the {state.name} again; "
+        "otherwise follow it with `iotdb nodetool job`."
+    )
     reported_outage = ""
     reported_notes = {""}
     with progress_display(quiet=client.as_json) as display:
@@ -258,16 +278,11 @@ def _follow_job(client: NodetoolClient, state: nodetool.JobProgress, request: no
                 reported_notes.add(state.note)
                 click.echo(state.note, err=True)
             time.sleep(POLL_S)
-            state = client(nodetool.GetJob(job_id), POLL_TIMEOUT_S, forming_exit_code=REFUSED)
+            state = client(nodetool.GetJob(job_id), POLL_TIMEOUT_S, forming_exit_code=REFUSED, advice=advice)
             if state.job != job_id:  # older nodes report only their latest job
                 text = f"error: another {state.name} has started since, so the result of this one is unknown"
                 exit_with(text, REFUSED)
-    if state.failure:
-        exit_with(f"error: {state.failure}", REFUSED)
-    lines, is_intact = _job_report(state.result, request)
-    client.show(lines, state.result)
-    if not is_intact:
-        sys.exit(REFUSED)
+    return state
 
 
 def _job_report(result: object, request: nodetool.JobRequest) -> tuple[list[str], bool]:
