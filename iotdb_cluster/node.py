@@ -121,6 +121,10 @@ class ClusterNode:
         """Run read-only nodetool commands for the console. Raises 602 unless the user may maintain the cluster."""
         return await self._operations.dispatcher.overview(session, requests)
 
+    def may_maintain(self, session: Session) -> bool:
+        """Return whether this node's replica of the privileges permits `overview`."""
+        return self.context.meta.state.auth.permits(session.user, "SHOW_NODES")
+
     def leading(self) -> list[tuple[int, int]]:
         """Return the id and term of each Raft group that this node leads."""
         return [(group.id, group.raw.term) for group in self.replicas() if group.leads]
@@ -298,7 +302,8 @@ class ClusterNode:
         maintenance.memory_pressure.reconfigure()
         node.driver.start()
         self._meta_changed()
-        for loop in (*maintenance.loops, *slot_moves.loops, *membership.loops, *self.coordinator.loops):
+        cluster_loops = *maintenance.loops, *slot_moves.loops, *membership.loops
+        for loop in (*cluster_loops, *self.coordinator.loops, *self._operations.loops):
             node.tasks.start(loop())
         node.tasks.start(self._rollback_guard.run(node.addresses.keys))
         node.tasks.start(peers.sweep_forever(node.addresses.values))

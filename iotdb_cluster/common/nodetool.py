@@ -627,6 +627,58 @@ class GracePeriods(Struct):
     clock_ms: int
 
 
+class ConnectedClient(Struct, frozen=True, gc=False):
+    """A client that logged in at the Unix time `since_ms`. Only MQTT clients have a `client_id`."""
+
+    interface: str
+    user: str
+    client_id: str
+    address: str
+    since_ms: int
+
+
+class RefusedClient(Struct, frozen=True):
+    """The attempts of one client that failed for one reason. `message` and `last_ms` describe the latest."""
+
+    interface: str
+    user: str
+    client_id: str
+    reason: str
+    address: str
+    message: str
+    attempts: int
+    last_ms: int
+
+
+class NodeClients(Struct, frozen=True):
+    """The latest clients of a node that match a search. The totals include the matches that are not listed."""
+
+    connected: list[ConnectedClient]
+    connected_total: int
+    refused: list[RefusedClient]
+    refused_total: int
+
+
+class MemberClients(Struct):
+    """The clients of a member, or the reason why they are unknown."""
+
+    id: int
+    clients: NodeClients | None = None
+    failure: str = ""
+
+
+class ClusterClients(Struct):
+    """The connected and refused clients of all members."""
+
+    nodes: list[MemberClients]
+
+
+class GetClients(Request[ClusterClients], tag="clients"):
+    """A request for the clients whose interface, user, identifier or address contains a text."""
+
+    containing: str = ""
+
+
 class GetLoad(Request[ClusterLoad], tag="load"):
     """A request for the counters of all members."""
 

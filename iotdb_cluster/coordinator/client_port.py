@@ -10,6 +10,9 @@ from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.admin.activity import first_query_id
 from iotdb_cluster.meta import ReplicaRole
+from iotdb_cluster.rpc.client_records import (
+    ClientInterface,
+)
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import ClientHandler
 
@@ -39,6 +42,7 @@ class ClientPort:
             # Random, so that an id from before a restart, as in KILL QUERY, does not name something of this process.
             id_offset=node.world.random.randrange(QUERY_IDS_PER_NODE // 2),
         )
+        self.service.client_records.on_refusal = audit.log_refusal
 
     def reconfigure(self) -> None:
         """Apply the current connection, frame size and TLS settings to the client service."""
@@ -54,9 +58,22 @@ class ClientPort:
             await self._pause(start)
         self.reconfigure()
         tls = settings.credentials.client_tls
+        if tls is not None:
+            tls.on_failure = self._record_handshake_failure
         await self.service.start(settings.client_listen_host, settings.address.client_port, tls)
         while self._not_ready_reason(start):
             await self._pause(start)
+
+    def _record_handshake_failure(self, port: int, address: str, message: str) -> None:
+        settings = self._node.settings
+        interfaces: dict[int, ClientInterface] = {
+            settings.influx_port: "HTTP",
+            settings.mqtt_port: "MQTT",
+            settings.web_port: "HTTP",
+            settings.address.client_port: "Session API",
+        }
+        if port in interfaces:
+            self.service.client_records.add_refusal(interfaces[port], address, "tls_handshake", message)
 
     async def _pause(self, start: int) -> None:
         now = self._node.world.clock.monotonic_ms()

@@ -43,6 +43,7 @@ class Features(NamedTuple):
     whole_database_reads: bool  # an aggregation can read all devices of a database without naming them
     fragment_tallies: bool  # a grouped fragment can have a second query, over classes of similar rows
     node_listings: bool  # nodes list their client connections and the sizes of their partitions
+    client_listings: bool  # a node lists its connected and refused clients
     kept_shards: bool  # the receiver of a snapshot keeps its unchanged shards
     shard_spills: bool  # the changes to a corrupt shard can leave the log, and replicas salvage it together
     batch_receipts: bool  # a receipt records the progress of its batch, from which a resend continues
@@ -66,6 +67,7 @@ FEATURE_LEVELS: Final = {
     "whole_database_reads": 9,
     "fragment_tallies": 9,
     "node_listings": 9,
+    "client_listings": 9,
     "kept_shards": 9,
     "shard_spills": 9,
     "batch_receipts": 9,

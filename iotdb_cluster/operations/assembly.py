@@ -15,7 +15,9 @@ from iotdb_cluster.common.nodetool import ProcessFacts
 from iotdb_cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.operations.admin_port import AdminPort
 from iotdb_cluster.operations.checkup import Checkup
+from iotdb_cluster.operations.client_listing import ClientListing
 from iotdb_cluster.operations.dispatch import Dispatcher
+from iotdb_cluster.operations.future_devices import FutureDevices
 from iotdb_cluster.operations.load import LoadReporter
 from iotdb_cluster.operations.metrics import MetricsCollector
 from iotdb_cluster.operations.pending_expiry import PendingExpiry
@@ -70,7 +72,10 @@ class Operations:
         status = StatusCommands(
             node, maintenance.sender.progress, membership.reconfiguration.wait_reason, status_warnings
         )
-        self.metrics = MetricsCollector(node, maintenance, coordinator, peers, version)
+        clients = ClientListing(node, coordinator)
+        future_devices = FutureDevices(node)
+        self.loops = [future_devices.run]
+        self.metrics = MetricsCollector(node, maintenance, coordinator, peers, version, future_devices)
         self.readiness = Readiness(node, maintenance.links)
         load = LoadReporter(node, coordinator, usage)
         checkup = Checkup(
@@ -84,7 +89,9 @@ class Operations:
             coordinator.port.service.published,
             coordinator.port.service.rejected_writes,
             maintenance,
+            clients,
+            future_devices,
         )
-        services = (status, membership, backup_commands, load, checkup, pending_expiry)
+        services = (status, membership, backup_commands, load, checkup, pending_expiry, clients)
         commands = [command for service in services for command in service.commands]
         self.dispatcher = Dispatcher(node, peers, coordinator, port, serving, commands)

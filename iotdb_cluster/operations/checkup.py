@@ -23,6 +23,8 @@ from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.common.zone_rules import load_all_rules, local_region_name
 from iotdb_cluster.coordinator.corrections.findings import correction_findings
 from iotdb_cluster.meta import MetaState, NodeRecord
+from iotdb_cluster.operations.client_listing import ClientListing
+from iotdb_cluster.operations.future_devices import FutureDevices
 from iotdb_cluster.operations.link_health import check_links
 from iotdb_cluster.operations.sickness_report import SicknessReport
 from iotdb_cluster.rpc.published_messages import PublishedMessages
@@ -35,6 +37,7 @@ MEASUREMENT_MS_MAX = 2 * CHECKUP_SYNC_MS_MAX  # a node whose disk hangs must sti
 TEST_FILE = "doctor.tmp"  # the log removes files of this kind when it is opened
 TOPICS_SHOWN_MAX = 10
 _WITHOUT_RULE = "create a rule for the topic on the console's MQTT page, or correct the cause; see docs/mqtt.md"
+_SEARCH_UNFINISHED = Finding(False, "its search for points dated in the future is still running", "check again later")
 _BLOCK = bytes(4 * KIB)
 
 
@@ -52,6 +55,8 @@ class Checkup:
     _published: PublishedMessages
     _rejected: RejectedWrites
     _maintenance: Maintenance
+    _clients: ClientListing
+    _future_devices: FutureDevices
 
     def __post_init__(self) -> None:
         self._measurement: asyncio.Task[list[float]] | None = None
@@ -88,7 +93,9 @@ class Checkup:
 
     async def _serve_report(self, _: None, __: Deadline) -> nodetool.CheckupReport:
         node, settings = self._node, self._node.settings
-        sync_ms = await self._sync_ms()
+        sync_ms, (_done, unfinished) = await asyncio.gather(
+            self._sync_ms(), asyncio.wait([self._future_devices.refresh()], timeout=MEASUREMENT_MS_MAX / 1000)
+        )
         others = [member.id for member in node.meta.state.nodes if member.id != node.id]
         problems = {other: problem for other in others if (problem := self._peers.problem(other)) is not None}
         return nodetool.CheckupReport(
@@ -103,6 +110,9 @@ class Checkup:
             findings=[
                 *(Finding(True, f"cannot reach node {other}: {what}", do) for other, (_, what, do) in problems.items()),
                 *self._rejected.findings(),
+                *self._clients.findings(),
+                *self._future_devices.findings(),
+                *([_SEARCH_UNFINISHED] if unfinished else []),
                 *node.line_counters.findings(node.world.clock.monotonic_ms()),
                 *_mqtt_findings(node, self._published),
                 *_rule_findings(node, self._published),

@@ -33,7 +33,7 @@ AUDITED_REQUESTS = (
     nodetool.SetReplication,
 )
 CONSOLE_COMMANDS = frozenset(
-    ("checkup", "groups", "host", "hottest", "load", "migration", "placement", "snapshots", "status")
+    ("checkup", "clients", "groups", "host", "hottest", "load", "migration", "placement", "snapshots", "status")
 )
 PRIVILEGE_TIMEOUT_MS = 1_000
 

@@ -114,7 +114,7 @@ class LoadReporter:
             "queries_total": queries.latencies.count,
             "requests_total": calls.count,
             "requests_failed_total": calls.failed,
-            "connections": service.connections,
+            "connections": service.connections + service.client_records.mqtt_count + len(self._coordinator.backends),
             "queries_running": len(queries.running()),
             "disk_used_bytes": disk_bytes + node.log.bytes_pinned(),
             "disk_growth_bytes_per_day": round(growth),

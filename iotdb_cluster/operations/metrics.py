@@ -21,6 +21,7 @@ from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.coordinator.links.reports import LinkReport, SiteStatus, link_reports, site_statuses
 from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.operations.future_devices import FutureDevices
 from iotdb_cluster.operations.pending_expiry import PendingExpiry
 from iotdb_cluster.tables.line_protocol.counters import ADJUSTMENTS, REMEDIES
 
@@ -50,7 +51,13 @@ class MetricsCollector:
     """Collects the metrics of one node."""
 
     def __init__(
-        self, node: NodeContext, maintenance: Maintenance, coordinator: Coordinator, peers: NodePeers, version: str
+        self,
+        node: NodeContext,
+        maintenance: Maintenance,
+        coordinator: Coordinator,
+        peers: NodePeers,
+        version: str,
+        future_devices: FutureDevices,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._node = node
@@ -58,6 +65,7 @@ class MetricsCollector:
         self._coordinator = coordinator
         self._peers = peers
         self._version = version
+        self._future_devices = future_devices
         self._collectors: tuple[Callable[[], Iterable[Metric]], ...] = (
             self._node_metrics,
             self._certificate_metrics,
@@ -135,6 +143,8 @@ class MetricsCollector:
         schemas = [schema for machine in self._led_machines() for schema in machine.data.schemas().values()]
         scope = "of the databases and tables whose schema this node leads"
         yield _scalar("devices", f"Devices {scope}", sum(schema.tree.device_count() for schema in schemas))
+        text = "Devices with points dated over 5 minutes ahead, in the groups that this node leads"
+        yield _scalar("future_devices", text, self._future_devices.count())
         yield _scalar("partitions", f"Time partitions {scope}", sum(schema.partition_count for schema in schemas))
         yield _scalar("listed_shards", f"Shards {scope}", sum(len(schema.directory) for schema in schemas))
         shards = sum(len(machine.data.shards()) for machine in node.machines.values())
@@ -228,6 +238,7 @@ class MetricsCollector:
         )
         yield _scalar("requests_open", "Entries proposed by this node and not yet applied", self._node.requests.open)
         yield _scalar("connections", "Open client connections", service.connections)
+        yield _scalar("mqtt_connections", "MQTT clients that are logged in", service.client_records.mqtt_count)
         yield _scalar("postgres_sessions", "Open sessions of the PostgreSQL port", len(self._coordinator.backends))
         received, sent = service.traffic()
         yield _scalar("client_received_bytes_total", "Bytes received from clients", received)
@@ -235,6 +246,8 @@ class MetricsCollector:
         logins = self._coordinator.logins
         outcomes: list[Sample] = [(("accepted",), logins.accepted), (("refused",), logins.refused)]
         yield Metric("logins_total", "Password checks", outcomes, ("outcome",))
+        refusals: list[Sample] = list(service.client_records.refusal_counts.items())
+        yield Metric("refused_clients_total", "Refused connections and logins", refusals, ("interface", "reason"))
         messages: list[Sample] = [((key.name.lower(),), count) for key, count in service.published.outcomes.items()]
         text = "MQTT messages by outcome; only stored and rejected ones are acknowledged"
         yield Metric("mqtt_messages_total", text, messages, ("outcome",))

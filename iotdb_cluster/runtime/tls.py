@@ -11,8 +11,9 @@ import logging
 import socket
 import ssl
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.limits import TLS_HANDSHAKE_MS_MAX, TLS_HANDSHAKES_MAX
 
 logger = logging.getLogger(__name__)
@@ -27,10 +28,16 @@ class Tls:
     """The SSL contexts for incoming connections and, optionally, for outgoing ones.
 
     They are replaced in place when certificates are reloaded; open connections keep their old context.
+    `on_failure` is called with the local port, the peer's "host:port" and a description of each failed handshake.
     """
 
     server_context: ssl.SSLContext
     client_context: ssl.SSLContext | None = None
+    on_failure: Callable[[int, str, str], None] | None = field(default=None, kw_only=True, compare=False, repr=False)
+
+
+def describe_handshake_failure(error: ssl.SSLError) -> str:
+    return f"the TLS handshake failed: {error.reason or error}"
 
 
 def is_encrypted(transport: asyncio.BaseTransport) -> bool:
@@ -76,7 +83,7 @@ class TlsServer:
         connection.setblocking(False)
         if len(self._handshakes) >= TLS_HANDSHAKES_MAX:  # a legitimate handshake takes only milliseconds
             next(iter(self._handshakes)).cancel()
-        task = self._loop.create_task(self._handshake(connection, address[0]))
+        task = self._loop.create_task(self._handshake(connection, address[0], address[1]))
         self._handshakes[task] = connection
         task.add_done_callback(self._end_handshake)
 
@@ -85,7 +92,7 @@ class TlsServer:
         if task.cancelled():  # a task that is cancelled before its first step cannot close the socket itself
             connection.close()
 
-    async def _handshake(self, connection: socket.socket, host: str) -> None:
+    async def _handshake(self, connection: socket.socket, host: str, peer_port: int) -> None:
         limit_s = TLS_HANDSHAKE_MS_MAX / 1000
         try:
             async with asyncio.timeout(limit_s):
@@ -104,6 +111,8 @@ class TlsServer:
                     connection.close()
         except (OSError, TimeoutError) as error:  # includes ssl.SSLError
             self._log_failure(host, error)
+            if isinstance(error, ssl.SSLError) and self._tls.on_failure is not None:
+                self._tls.on_failure(self.port, format_host_ports(host, peer_port), describe_handshake_failure(error))
             connection.close()
         except BaseException:
             connection.close()

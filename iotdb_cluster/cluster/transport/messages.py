@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod, WithBuffers
-from iotdb_cluster.common.nodetool import CheckupReport, Removal, ReplicaReport
+from iotdb_cluster.common.nodetool import CheckupReport, NodeClients, Removal, ReplicaReport
 from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.data.correction_entries import PartialCorrection
@@ -575,6 +575,12 @@ class ListBackends(PeerMessage, frozen=True):
     user: str | None
 
 
+class ClientsRequest(PeerMessage, frozen=True):
+    """A request for the connected and refused clients whose description contains a text."""
+
+    containing: str
+
+
 class KillQueryRequest(PeerMessage, frozen=True):
     """A request to kill the query with this id, or all queries if `id` is None."""
 
@@ -591,6 +597,7 @@ ACTIVITY = PeerMethod("activity", NoneType, ActivityReport)
 STATEMENTS = PeerMethod("statements", NoneType, list[StatementTotals])
 CONNECTIONS = PeerMethod("connections", ConnectionsRequest, list[ClientConnection])
 PARTITION_SIZES = PeerMethod("partition sizes", PartitionSizesRequest, list[PartitionSize])
+CLIENTS = PeerMethod("clients", ClientsRequest, NodeClients)
 LOAD = PeerMethod("load", NoneType, NodeLoad)
 HOTTEST = PeerMethod("hottest", NoneType, HottestDevices)
 CLOCK = PeerMethod("clock", NoneType, int)  # the node's Unix time in ms

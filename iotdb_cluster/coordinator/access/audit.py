@@ -11,6 +11,7 @@ from msgspec import structs
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX
+from iotdb_cluster.common.nodetool import RefusedClient
 from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.sql.ast.statements import AlterTimeseries, CreateSeries, CreateTimeseries, Insert, Statement
@@ -28,6 +29,12 @@ class AuditLog:
 
     def log_login(self, user: str, client: str, error: CallerError | None) -> None:
         self._log("login", user, client, outcome="accepted" if error is None else "refused")
+
+    def log_refusal(self, refusal: RefusedClient) -> None:
+        """Log the 1st, 2nd, 4th and so on of a client's refusals. `log_login` has those for a wrong password."""
+        if refusal.reason != "password" and refusal.attempts.bit_count() == 1:
+            facts = {"interface": refusal.interface, "reason": refusal.message, "attempts": str(refusal.attempts)}
+            self._log("refused", refusal.user, refusal.address, **facts)
 
     def log_denial(self, session: Session, method: str, error: CallerError) -> None:
         """Log a failed call if the cause was a missing privilege."""

@@ -14,6 +14,10 @@ from typing import Any, Protocol, TypeVar
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SESSIONS_PER_CONNECTION_MAX
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
+from iotdb_cluster.rpc.client_records import (
+    RefusalReason,
+    login_refusal_reason,
+)
 from iotdb_cluster.rpc.clients.cursors import LoginState
 from iotdb_cluster.rpc.clients.replies import EXECUTED, NOT_LOGGED_IN, status, unambiguous_error
 from iotdb_cluster.rpc.codec.idl import client
@@ -43,6 +47,10 @@ class ClientLimits:
         return min(self.connections_max // 4, RESERVED_CONNECTIONS)
 
 
+class PortFull(CallerError):
+    """The port has no room for another session."""
+
+
 class CallContext(Protocol):
     """The interface through which a method accesses its connection and the service."""
 
@@ -68,7 +76,11 @@ class CallContext(Protocol):
         ...
 
     def add_login(self, session: Session) -> None:
-        """Register a session on this connection. Raises CallerError if the port is full."""
+        """Register a session on this connection. Raises PortFull."""
+        ...
+
+    def record_refusal(self, reason: RefusalReason, message: str, user: str = "") -> None:
+        """List this connection's client as refused."""
         ...
 
     def remove_login(self, session: Session) -> None: ...
@@ -154,6 +166,7 @@ async def open_session(caller: CallContext, req: Any) -> Any:
         session = await _create_session(caller, req)
     except CallerError as error:
         caller.refusal = error
+        caller.record_refusal(_refusal_reason(caller, error), error.message, req.username or "")
         raise
     configuration = None
     if session.dialect.ts_blocks:
@@ -163,9 +176,19 @@ async def open_session(caller: CallContext, req: Any) -> Any:
     )
 
 
+def _lacks_tls(caller: CallContext) -> bool:
+    return caller.limits.tls_only and not caller.is_encrypted
+
+
+def _refusal_reason(caller: CallContext, error: CallerError) -> RefusalReason:
+    if _lacks_tls(caller):
+        return "tls_required"
+    return "limit" if isinstance(error, PortFull) else login_refusal_reason(error)
+
+
 async def _create_session(caller: CallContext, req: Any) -> Session:
     """Authenticate the client, negotiate its dialect and register a new session."""
-    if caller.limits.tls_only and not caller.is_encrypted:
+    if _lacks_tls(caller):
         raise CallerError(Status.NOT_LOGIN, "This server accepts passwords only over TLS: connect with TLS (--ca FILE)")
     account = await caller.handler.login(req.username or "", req.password or "", caller.address)
     configuration = req.configuration or {}

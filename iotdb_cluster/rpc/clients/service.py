@@ -28,7 +28,11 @@ from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.call_stats import CallStats, MethodStats
-from iotdb_cluster.rpc.clients.calls import ClientLimits
+from iotdb_cluster.rpc.client_records import (
+    ClientRecords,
+    RefusalReason,
+)
+from iotdb_cluster.rpc.clients.calls import ClientLimits, PortFull
 from iotdb_cluster.rpc.clients.cursors import LoginState
 from iotdb_cluster.rpc.clients.insert_calls import write
 from iotdb_cluster.rpc.clients.methods import (
@@ -133,11 +137,14 @@ class _Connection(FramedConnection):
         owner = f"{session.user} at {client_host(self.address)}"
         if not self._service.session_limit.log_in(self, owner, limit + reserve):
             text = f"the node has reached max_concurrent_client_num ({limit}): close unused sessions or try again later"
-            raise CallerError(Status.NO_CONNECTION, text)
+            raise PortFull(Status.NO_CONNECTION, text)
         self._ended_dialects.clear()
         guaranteed_bytes = 0 if self.logins else GUARANTEED_BYTES  # once for each connection
         session.prepared = NamedStatements(SessionMemory(self._service.prepared_memory, owner, guaranteed_bytes))
         self.logins[session.id] = LoginState(session)
+
+    def record_refusal(self, reason: RefusalReason, message: str, user: str = "") -> None:
+        self._service.client_records.add_refusal("Session API", self.address, reason, message, user)
 
     def remove_login(self, session: Session) -> None:
         del self.logins[session.id]
@@ -185,6 +192,7 @@ class _Connection(FramedConnection):
         self.address = f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else str(peer or "")
         refusal = self._service.admit(self)
         if refusal:
+            self.record_refusal("limit", refusal)
             self.end(refusal)
             return
         self._task = asyncio.get_running_loop().create_task(self._serve_calls(), name=f"client {self.address}")
@@ -381,6 +389,7 @@ class ClientService:
         self.buffers = TransferBuffers(log, account, buffer_bytes)
         self.call_stats = CallStats((*HOT_CALLS, *METHODS))
         self.rejected_writes = RejectedWrites(world.clock.wall_ms)
+        self.client_records = ClientRecords(world.clock.wall_ms)
         self.published = PublishedMessages(world.clock.wall_ms)
         self._past_traffic = (0, 0)  # bytes received and sent on closed connections
         self._on_fault = on_fault

@@ -54,7 +54,7 @@ class HttpWorkload(StrEnum):
 
 
 def workload_of_route(path: str, is_query: bool) -> HttpWorkload:
-    if path.endswith(("/overview", "/checkup")):
+    if path.endswith(("/overview", "/checkup", "/clients", "/account")):
         return HttpWorkload.ADMINISTRATION
     if is_query:
         return HttpWorkload.QUERY

@@ -19,7 +19,7 @@ from iotdb_cluster.coordinator.table_queries.function_names import table_functio
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.findings import findings, group_findings, placement_findings
 from iotdb_cluster.server.http.console.pages import HEADERS, INDEX_PAGE, StaticFile, pages
-from iotdb_cluster.server.http.rest.bodies import RestVersion
+from iotdb_cluster.server.http.rest.bodies import JsonBody, RestVersion
 from iotdb_cluster.server.http.rest.calls import CallService, RestCall
 from iotdb_cluster.server.http.rest.queries import QueryCall, read_query
 from iotdb_cluster.server.http.rest.responses import JsonColumnEncoder, Outline
@@ -62,6 +62,8 @@ class OverviewSource(Protocol):
         """Return the response to each request. Runs on the node's loop, and fails with 602 if not permitted."""
         ...
 
+    def may_maintain(self, session: Session) -> bool: ...
+
 
 def add_console(
     router: web.UrlDispatcher, node: OverviewSource, make_handler: Callable[[str, RestCall | QueryCall], Handler]
@@ -94,11 +96,22 @@ def add_console(
                 raise CallerError(Status.PARTITION_NOT_READY, error)
         raise CallerError(Status.PARTITION_NOT_READY, "the cluster is still bootstrapping")
 
-    for name, run in (("overview", overview), ("checkup", checkup), ("table-functions", _table_functions)):
-        report = RestCall(lambda _: None, run, msgspec.json.encode, is_query=True)
-        router.add_post(CONSOLE + name, make_handler(CONSOLE + name, report))
-    for name, call in CONSOLE_CALLS.items():
+    async def account(_: CallService, session: Session, __: None) -> dict[str, Any]:
+        return {"may_maintain": node.may_maintain(session)}
+
+    async def clients(_: CallService, session: Session, request: nodetool.GetClients) -> nodetool.Response:
+        (response,) = await node.overview(session, (request,))
+        return response
+
+    reports = {"overview": overview, "checkup": checkup, "account": account, "table-functions": _table_functions}
+    calls = {name: RestCall(lambda _: None, run, msgspec.json.encode, is_query=True) for name, run in reports.items()}
+    calls["clients"] = RestCall(_read_client_search, clients, msgspec.json.encode, is_query=True)
+    for name, call in (calls | CONSOLE_CALLS).items():
         router.add_post(CONSOLE + name, make_handler(CONSOLE + name, call))
+
+
+def _read_client_search(data: bytes) -> nodetool.GetClients:
+    return nodetool.GetClients(JsonBody(data, RestVersion.V2).required("containing", str))
 
 
 async def _table_functions(_: CallService, __: Session, ___: None) -> list[str]:

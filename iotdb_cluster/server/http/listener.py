@@ -36,7 +36,7 @@ from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
 from iotdb_cluster.server.http.admission import HttpAdmission, HttpWorkload, workload_of_route
 from iotdb_cluster.server.http.connections import HttpConnection, HttpConnections
-from iotdb_cluster.server.http.console_routes import Handler, OverviewSource, add_console
+from iotdb_cluster.server.http.console_routes import CONSOLE, Handler, OverviewSource, add_console
 from iotdb_cluster.server.http.downloads import Download
 from iotdb_cluster.server.http.influx_routes import add_influx_api, add_influx_probes
 from iotdb_cluster.server.http.link_route import serve_link
@@ -46,7 +46,7 @@ from iotdb_cluster.server.http.query_responses import QueryResponse, ResponseRes
 from iotdb_cluster.server.http.readiness import ReadinessProbe
 from iotdb_cluster.server.http.rest.bodies import HttpError
 from iotdb_cluster.server.http.rest.calls import SUCCESS, CallService, RestCall, failure
-from iotdb_cluster.server.http.rest.logins import login
+from iotdb_cluster.server.http.rest.logins import claimed_user, login
 from iotdb_cluster.server.http.rest.queries import Consumer, QueryCall, ResultTail, run_query
 from iotdb_cluster.server.http.rest.routes import CALLS, LOGINS, PING
 from iotdb_cluster.server.http.spool_files import SpoolSpace
@@ -133,6 +133,7 @@ class _Site:
         for path, call in CALLS.items():
             router.add_post(path, self._handler(path, call))
         router.add_post(LINK_PATH, partial(serve_link, self))
+        router.add_get(CONSOLE + "login-rules", self._serve_login_rules)
         add_console(router, node, self._handler)
 
     # --- monitoring ---------------------------------------------------------------------------------------------------
@@ -179,16 +180,30 @@ class _Site:
             raise HttpError(403, Status.NOT_LOGIN, text)
         if connection.session and connection.authorization == authorization and not connection.session.has_ended:
             return connection.session
-        if not (self._node.settings.web_plain_passwords or is_encrypted(connection.transport) or connection.is_local):
+        address = format_host_ports(*connection.peer)
+        if not self._accepts_passwords(connection):
             text = (
                 "this port accepts passwords from other machines only over TLS: use https (or set web_plain_passwords)"
             )
+            if (clients := self._node.clients) is not None:
+                clients.client_records.add_refusal("HTTP", address, "tls_required", text, claimed_user(authorization))
             raise HttpError(403, Status.NOT_LOGIN, text)
-        session = await self._node_loop.run(
-            login(self.clients(), authorization, format_host_ports(*connection.peer), self._zone)
-        )
+        session = await self._node_loop.run(login(self.clients(), authorization, address, self._zone))
         connection.log_in(authorization, session)
         return session
+
+    def _accepts_passwords(self, connection: HttpConnection) -> bool:
+        return self._node.settings.web_plain_passwords or is_encrypted(connection.transport) or connection.is_local
+
+    async def _serve_login_rules(self, request: web.Request) -> web.Response:
+        """Tell the console whether it may send a password on this connection, before it asks the user for one."""
+        rules = {
+            "accepts_passwords": self._accepts_passwords(self.connections.of(request)),
+            "has_tls": self._node.settings.credentials.client_tls is not None,
+        }
+        return web.Response(
+            body=json.dumps(rules).encode(), headers={"Content-Type": _JSON, "Cache-Control": "no-store"}
+        )
 
     def admit_write(
         self, request: web.Request, store: Callable[[bytes], Awaitable[T]], rules: UploadRules = DEFAULT_UPLOAD

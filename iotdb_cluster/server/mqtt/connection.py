@@ -22,6 +22,10 @@ from iotdb_cluster.common.limits import (
     MQTT_MESSAGES_OPEN_MAX,
 )
 from iotdb_cluster.dialects.write_outcomes import outcome_of
+from iotdb_cluster.rpc.client_records import (
+    PORT_FULL,
+    RefusalReason,
+)
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.mqtt_clients import Resumption
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES
@@ -41,6 +45,14 @@ HEADER_BYTES_MAX = 128 * KIB  # size of a packet without its payload: topic, pro
 SMALL_WRITE_MESSAGES = 10
 FINISH_QUIET_S = 0.1  # for what a client has sent to arrive, when the node stops
 _LOGIN_REFUSALS = {Status.WRONG_LOGIN_PASSWORD: Reason.BAD_CREDENTIALS, Status.NO_PERMISSION: Reason.NOT_AUTHORIZED}
+_REFUSAL_REASONS: dict[Reason, RefusalReason] = {
+    Reason.BAD_CREDENTIALS: "password",
+    Reason.NOT_AUTHORIZED: "tls_required",
+}
+
+
+class _PortFullError(ProtocolError):
+    """The port has no room for another client."""
 
 
 @dataclass(slots=True)
@@ -84,6 +96,7 @@ class MqttConnection(asyncio.Protocol):
         peer = transport.get_extra_info("peername") or ("", 0)
         self._address = format_host_ports(*peer[:2])
         if not server.connect(self, client_host(self._address)):
+            server.ingest.record_refusal(self._address, "limit", PORT_FULL)
             self._transport.abort()
             return
         self._task = self._loop.create_task(self._serve())
@@ -183,7 +196,10 @@ class MqttConnection(asyncio.Protocol):
         try:
             client = await self._connect()
             if client is not None:
-                with client.session.account.watch(lambda: self._loop.call_soon_threadsafe(self._end_session)):
+                with (
+                    client.session.account.watch(lambda: self._loop.call_soon_threadsafe(self._end_session)),
+                    self._server.ingest.record_connection(client.session, client.id),
+                ):
                     await self._serve_client(client)
         except Exception:
             logger.exception("unexpected failure on the MQTT connection of %s", self._address)
@@ -199,6 +215,7 @@ class MqttConnection(asyncio.Protocol):
 
     async def _connect(self) -> _Client | None:
         """Handle CONNECT. Return None if the connection is refused."""
+        names: tuple[str, ...] = ()
         try:
             packet = await self._wait_for_packet(MQTT_CONNECT_MS_MAX / 1000)
             if packet is None:
@@ -206,11 +223,14 @@ class MqttConnection(asyncio.Protocol):
             self._version = packets.read_version(packet)
             packets.check_header(packet, self._version)
             connect = packets.read_connect(packet, self._version)
+            names = connect.user, connect.client_id
             session = await self._login(connect)
             self._admit(session, connect.client_id)
             return await self._open_session(session, connect)
         except ProtocolError as error:
             logger.info("refused the MQTT connection from %s: %s", self._address, error)
+            reason = "limit" if isinstance(error, _PortFullError) else _REFUSAL_REASONS.get(error.reason, "other")
+            self._server.ingest.record_refusal(self._address, reason, str(error), *names)
             self._send(packets.refuse(self._version, error.reason))
             return None
 
@@ -246,7 +266,7 @@ class MqttConnection(asyncio.Protocol):
         self._quota_owner = f"{session.user} at {host}"
         if not server.limit.log_in(self, self._quota_owner, server.connections_max):
             text = f"the node has reached {server.limit.key}: {server.connections_max} connections"
-            raise ProtocolError(Reason.SERVER_UNAVAILABLE, text)
+            raise _PortFullError(Reason.SERVER_UNAVAILABLE, text)
         self._is_accepted = True
 
     async def _login(self, connect: packets.Connect) -> Session:

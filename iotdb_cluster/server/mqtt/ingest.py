@@ -8,6 +8,7 @@ import logging
 import re
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol
 
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
@@ -15,6 +16,9 @@ from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX, MQTT_BATCH_R
 from iotdb_cluster.common.mqtt_rules import RuleMessage
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, most_severe, outcome_of
+from iotdb_cluster.rpc.client_records import (
+    RefusalReason,
+)
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES
@@ -144,6 +148,17 @@ class Ingest:
 
         session: Session = await self._on_node(login())
         return session
+
+    def record_refusal(self, address: str, reason: RefusalReason, message: str, *names: str) -> None:
+        """List a client as refused. `names` are its user and identifier, if it has sent them."""
+        if (clients := self._node.clients) is not None:
+            clients.client_records.add_refusal("MQTT", address, reason, message, *names)
+
+    def record_connection(self, session: Session, client_id: str) -> AbstractContextManager[None]:
+        """List a client as connected until the block ends."""
+        if (clients := self._node.clients) is None:
+            return nullcontext()
+        return clients.client_records.mqtt_connection(session.client, session.user, client_id)
 
     async def store(
         self, session: Session, client_id: str, messages: Sequence[Publish], *, is_bridge: bool = False

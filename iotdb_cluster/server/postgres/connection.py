@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import secrets
+import ssl
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -18,12 +19,17 @@ from iotdb_cluster.common.postgres.zones import fixed_zone_name, session_zone
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.node import ClusterNode
+from iotdb_cluster.rpc.client_records import (
+    PORT_FULL,
+    RefusalReason,
+)
 from iotdb_cluster.rpc.clients.service import REPLACEABLE_IDLE_S, ClientService
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.port_limits import FILE_LIMIT, RESERVED_CONNECTIONS, LimitLog, SessionLimit
 from iotdb_cluster.rpc.transfer_buffers import TransferBuffers
 from iotdb_cluster.rpc.zones import is_offset, zone_info
 from iotdb_cluster.runtime.tasks import Tasks
+from iotdb_cluster.runtime.tls import describe_handshake_failure
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.server.local_zone import machine_zone
 from iotdb_cluster.server.postgres import messages
@@ -39,6 +45,11 @@ logger = logging.getLogger(__name__)
 
 MAINTENANCE_DATABASE = "postgres"  # tools connect to it to list the others; it is empty unless it has been created
 _KEY = "postgres_max_connections"
+_REFUSAL_REASONS: dict[SqlState, RefusalReason] = {
+    SqlState.WRONG_PASSWORD: "password",
+    SqlState.LOGIN_REFUSED: "tls_required",
+    SqlState.TOO_MANY_CONNECTIONS: "limit",
+}
 
 
 def _default_zone() -> str:
@@ -93,15 +104,11 @@ class PostgresConnection:
         server = self._server
         try:
             if not server.limit.connect(self, self._host, server.connections_max() + RESERVED_CONNECTIONS):
+                self._record_refusal("limit", PORT_FULL)
                 self._channel.evict()
                 return
-            # A disconnect does not interrupt a login: the delay after a wrong password must not be avoidable.
-            async with self._interrupts.step(POSTGRES_LOGIN_MS_MAX, SqlState.CANNOT_CONNECT, "the login has timed out"):
-                if (options := await self._negotiate()) is None:
-                    return
-                with retryable_timeouts():
-                    session, settings = await self._log_in(options)
-            await self._serve_session(session, settings)
+            if (login := await self._open_session()) is not None:
+                await self._serve_session(*login)
         except CallerError as error:
             logger.debug("closing the PostgreSQL connection of %s: %s", self._channel.address, error.message)
             self._channel.send(messages.error_response(error, "FATAL"))
@@ -113,6 +120,29 @@ class PostgresConnection:
                 await self._channel.close()
             finally:
                 server.limit.disconnect(self)
+
+    async def _open_session(self) -> tuple[Session, SessionSettings] | None:
+        """Negotiate and log in, or record why that failed. Return None after a cancel request."""
+        user = ""
+        try:
+            # A disconnect does not interrupt a login: the delay after a wrong password must not be avoidable.
+            async with self._interrupts.step(POSTGRES_LOGIN_MS_MAX, SqlState.CANNOT_CONNECT, "the login has timed out"):
+                if (options := await self._negotiate()) is None:
+                    return None
+                user = options.get("user", "")
+                with retryable_timeouts():
+                    return await self._log_in(options)
+        except CallerError as error:
+            reason = _REFUSAL_REASONS.get(error.state) if user and isinstance(error, FatalError) else None
+            self._record_refusal(reason or "other", error.message, user)
+            raise
+        except ssl.SSLError as error:
+            self._record_refusal("tls_handshake", describe_handshake_failure(error))
+            raise
+
+    def _record_refusal(self, reason: RefusalReason, message: str, user: str = "") -> None:
+        if (clients := self._node.clients) is not None:
+            clients.client_records.add_refusal("PostgreSQL", self._channel.address, reason, message, user)
 
     def _clients(self) -> ClientService:
         if (clients := self._node.clients) is None:

@@ -28,6 +28,7 @@ from iotdb_cluster.cluster.transport import tracker_messages as trackers
 from iotdb_cluster.cluster.transport.failures import error_response, unwrap_response
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, NotLeader, OutcomeUnknown, StaleSchema, Status
+from iotdb_cluster.common.nodetool import ConnectedClient, NodeClients, RefusedClient
 from iotdb_cluster.common.packing import join, pack, unpack
 from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.common.postgres.queries import BackendActivity
@@ -203,6 +204,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("statements", "null", None),
     ("connections", '{"user":"u"}', m.ConnectionsRequest("u")),
     ("partition sizes", '{"database_ids":[7]}', m.PartitionSizesRequest([7])),
+    ("clients", '{"containing":"a"}', m.ClientsRequest("a")),
     ("load", "null", None),
     ("hottest", "null", None),
     ("clock", "null", None),
@@ -329,6 +331,18 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         [m.ClientConnection("4", "u", "h:1", 5)],
     ),
     ("partition sizes", '[{"database_id":7,"group":3,"partition":-1,"bytes":9}]', [m.PartitionSize(7, 3, -1, 9)]),
+    (
+        "clients",
+        '{"connected":[{"interface":"MQTT","user":"u","client_id":"c","address":"h:1","since_ms":5}],'
+        '"connected_total":2,"refused":[{"interface":"MQTT","user":"u","client_id":"c","reason":"limit",'
+        '"address":"h","message":"m","attempts":3,"last_ms":6}],"refused_total":4}',
+        NodeClients(
+            [ConnectedClient("MQTT", "u", "c", "h:1", 5)],
+            2,
+            [RefusedClient("MQTT", "u", "c", "limit", "h", "m", 3, 6)],
+            4,
+        ),
+    ),
     ("live hashes", b"hashes", b"hashes"),
     ("live devices", '{"lines":["d"],"more":false,"has_enough":false}', m.DevicePage(["d"], False)),
     ("propose", "null", None),

@@ -16,6 +16,7 @@ from bench.harness.relay import Relay
 from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc.accounts import UserAccount
+from iotdb_cluster.rpc.client_records import ClientRecords
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.channels import LINK_CONTENT_TYPE, REQUEST_BYTES_MAX, ChannelError, Endpoint
 from iotdb_cluster.runtime.tls import Tls
@@ -41,6 +42,7 @@ class Center:
         self._authority = str(make_authority(directory))
         self.settings = Settings(NodeAddress("node", 1, 2, 3), (), "")
         self.memory = NodeMemory(self.settings)
+        self.client_records = ClientRecords(lambda: 0)
         self.bodies: list[bytes] = []
         self.failure: CallerError | None = None
         node: Any = self

@@ -22,6 +22,7 @@ from bench.harness.http import AUTHORIZATION
 from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
 from iotdb_cluster.operations.metrics import Metric
 from iotdb_cluster.rpc.accounts import UserAccount
+from iotdb_cluster.rpc.client_records import ClientRecords
 from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server.http.listener import start_web
@@ -38,6 +39,7 @@ class Node:
     def __init__(self, metrics: Callable[[], list[Metric]] = lambda: [Metric("up", "", [((), 1)])]) -> None:
         self.metrics = metrics
         self.logins = 0
+        self.client_records = ClientRecords(lambda: 0)
         self.settings = Settings(NodeAddress("node", 1, 2, 3), (), "")
         self.memory = NodeMemory(self.settings)
         self.handler = SimpleNamespace(login=self._login)
@@ -150,8 +152,12 @@ def test_remote_passwords_require_tls_unless_plaintext_is_enabled(
         assert (refused.value.code, node.logins) == (403, 0)
         assert b"web_plain_passwords" in refused.value.read()
         assert b"iotdb_up 1.0" in get(port, "/metrics")
+        assert [(each.user, each.reason) for each in node.client_records.refusals()] == [("root", "tls_required")]
+        assert not json.loads(get(port, "/console/login-rules"))["accepts_passwords"]
+        assert json.loads(get(port, "/console/login-rules", "https", context=client_context))["accepts_passwords"]
         assert b"SUCCESS" in get(port, "/grafana/v1/login", "https", context=client_context)
         node.settings.web_plain_passwords = True
+        assert json.loads(get(port, "/console/login-rules"))["accepts_passwords"]
         assert b"SUCCESS" in get(port, "/grafana/v1/login")
 
     serve(port, node, client, lambda: None, Tls(server_context))

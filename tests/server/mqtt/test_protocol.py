@@ -278,11 +278,14 @@ async def test_a_login_without_a_quorum_is_unavailable_not_unauthorized() -> Non
     async def login(*_: object) -> None:
         raise CallerError(Status.CONSISTENCY_FAILURE, "no quorum")
 
-    server = MqttServer(SimpleNamespace(login=login), None, 1_000, 10, unlimited_account(), 10_000, lambda _: 10)
+    refusals = []
+    ingest = SimpleNamespace(login=login, record_refusal=lambda *details: refusals.append(details[1:4]))
+    server = MqttServer(ingest, None, 1_000, 10, unlimited_account(), 10_000, lambda _: 10)
     async with await asyncio.get_running_loop().create_server(lambda: MqttConnection(server), "127.0.0.1") as listener:
         reader, writer = await asyncio.open_connection(*listener.sockets[0].getsockname())
         writer.write(connect())
         assert await reader.read() == b"\x20\x02\x00\x03"
+        assert refusals == [("other", "no quorum", "root")]
         writer.close()
         await writer.wait_closed()
 

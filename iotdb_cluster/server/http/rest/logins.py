@@ -6,6 +6,9 @@ import base64
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.rpc.client_records import (
+    login_refusal_reason,
+)
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.http.rest.bodies import HttpError
 from iotdb_cluster.server.http.rest.calls import CallService
@@ -18,16 +21,26 @@ async def login(clients: CallService, authorization: str | None, address: str, z
     if authorization is None:
         text = "INIT_AUTH_ERROR: send a user and a password (basic authentication; curl -u USER)"
         raise HttpError(401, Status.NOT_LOGIN, text, _NO_PASSWORD)
-    user, password = _parse_basic(authorization)
+    user = ""
     try:
+        user, password = _parse_basic(authorization)
         account = await clients.handler.login(user, password, address)
     except CallerError as error:
+        clients.client_records.add_refusal("HTTP", address, login_refusal_reason(error), error.message, user)
         if error.code is not Status.WRONG_LOGIN_PASSWORD:
             raise
         raise HttpError(401, error.code, f"WRONG_LOGIN_PASSWORD: {error.message}") from None
     session = Session(clients.next_id("session"), user, zone, address, CURRENT_DIALECT, account=account)
     session.password_hash = account.password_hash  # every HTTP request must have the current password
     return session
+
+
+def claimed_user(authorization: str | None) -> str:
+    """Return the user that an Authorization header names, or an empty string if it is missing or malformed."""
+    try:
+        return _parse_basic(authorization or "")[0]
+    except HttpError:
+        return ""
 
 
 def _parse_basic(authorization: str) -> tuple[str, str]:
