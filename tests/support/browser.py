@@ -21,8 +21,8 @@ NEEDS_CHROMIUM = pytest.mark.skipif(not CHROMIUM, reason="there is no Chromium o
 
 
 @contextmanager
-def console_tab(port: int) -> Iterator[Any]:
-    """Open the console in a new browser, logged in as root."""
+def chromium() -> Iterator[Any]:
+    """Start a browser."""
     from playwright.sync_api import sync_playwright
 
     arguments = ["--no-first-run", *(f"--disable-{feature}" for feature in DISABLED_FEATURES)]
@@ -30,9 +30,21 @@ def console_tab(port: int) -> Iterator[Any]:
         sync_playwright() as playwright,
         closing(playwright.chromium.launch(executable_path=CHROMIUM or None, args=arguments)) as browser,
     ):
-        # Without a GPU, the animation of the progress line would cost more than the tests.
-        page = browser.new_page(viewport={"width": 1280, "height": 800}, timezone_id="UTC", reduced_motion="reduce")
-        page.set_default_timeout(TIMEOUT_MS)
+        yield browser
+
+
+def new_page(browser: Any) -> Any:
+    # Without a GPU, the animation of the progress line would cost more than the tests.
+    page = browser.new_page(viewport={"width": 1280, "height": 800}, timezone_id="UTC", reduced_motion="reduce")
+    page.set_default_timeout(TIMEOUT_MS)
+    return page
+
+
+@contextmanager
+def console_tab(port: int) -> Iterator[Any]:
+    """Open the console in a new browser, logged in as root."""
+    with chromium() as browser:
+        page = new_page(browser)
         page.goto(f"http://127.0.0.1:{port}/")
         log_in(page, "root", "root")
         yield page
@@ -71,7 +83,7 @@ def saved_csv(page: Any) -> list[list[str]]:
 
 
 def log_in(page: Any, user: str, password: str) -> None:
-    page.get_by_label("User").fill(user)
+    page.get_by_label("User", exact=True).fill(user)
     page.get_by_label("Password").fill(password)
     page.get_by_role("button", name="Log in").click()
     page.get_by_role("link", name="Explore", exact=True).wait_for()

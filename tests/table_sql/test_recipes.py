@@ -16,7 +16,7 @@ from tests.support.memory_tables import NOW_MS, MemoryTables
 
 BERLIN, HOUR = ZoneInfo("Europe/Berlin"), 3_600_000
 PAGE = (Path(__file__).parents[2] / "docs" / "recipes.md").read_text()
-CREATE, ENERGY, STATES, EPISODES, SILENT, LATEST, P95, MEAN = re.findall(r"```sql\n(.*?)\n```", PAGE, re.DOTALL)
+CREATE, ENERGY, STATES, EPISODES, SILENT, LATEST, FUTURE, P95, MEAN = re.findall(r"```sql\n(.*?)\n```", PAGE, re.DOTALL)
 
 
 def readings(meter):
@@ -84,6 +84,16 @@ def test_silent_devices_and_latest_rows_read_only_latest_values(run):
     assert run(SILENT) == [("a", METERS["a"][-1][0])]
     assert run(LATEST) == [(meter, rows[-1][0], rows[-1][3]) for meter, rows in METERS.items()]
     assert all("Pushed latest values" in str(run(f"EXPLAIN {text}")) for text in (SILENT, LATEST))
+
+
+@pytest.mark.parametrize("dialect", ["query", "postgres_query"])
+def test_readings_in_the_future_are_reported_and_hide_nothing(dialect):
+    rows = [(NOW_MS - 2 * HOUR, "dead", 1.0), (NOW_MS + 60_000, "fast", 2.0), (NOW_MS, "live", 3.0)]
+    rows += [(2_085_978_496_000, meter, -20.0) for meter in ("dead", "live")]
+    query = getattr(MemoryTables().create("meters", "meter STRING TAG, power DOUBLE", rows), dialect)
+    assert [row[0] for row in query(SILENT)[1]] == ["dead"]
+    assert [row[2] for row in query(LATEST)[1]] == [1.0, 2.0, 3.0]
+    assert [row[0] for row in query(FUTURE)[1]] == ["dead", "live"]
 
 
 @pytest.mark.parametrize("meter", METERS)

@@ -83,7 +83,7 @@ def range_of(page: Any) -> list[int]:
 
 def test_console_searches_plots_zooms_and_exports_a_series(page: Any) -> None:
     choose(page, "boiler1")
-    highest = page.locator(".legend tbody td").nth(4)
+    highest = page.locator(".legend tbody td").nth(5)
     highest.get_by_text("99.5").wait_for()
     zoom(page, 0.4, 0.41)
     page.wait_for_url("**from=*")
@@ -223,7 +223,7 @@ def test_console_renders_stored_html_as_text(page: Any) -> None:
     page.get_by_role("button", name="Log out").click()
     log_in(page, "<i>ann</i>", "secret12")
     assert page.locator(".who").inner_text() == "<i>ann</i>"
-    page.get_by_role("link", name="Cluster").click()
+    page.goto(f"{page.url.partition('#')[0]}#cluster")
     page.get_by_text("GRANT MAINTAIN ON root.** TO USER <i>ann</i>").wait_for()
     assert page.locator("img:not([src='icon.svg']), i:not(.key-line i)").count() == 0
     page.get_by_role("button", name="Log out").click()

@@ -150,7 +150,7 @@ def test_written_lines_are_charted_by_keyboard_and_stay_live(page: Any, port: in
     expect_lines(page, ["web2", "web10"])
     assert charted_values(page) == [[2.5, 10.5]]
     assert write_lines(port, "telegraf", ["cpu,host=web2 usage=7"]) == 204
-    expect_texts(page.locator(".legend td:nth-child(5)"), ["7", "10.5"])  # the highest charted values
+    expect_texts(page.locator(".legend td:nth-child(6)"), ["7", "10.5"])  # the highest charted values
 
 
 @pytest.mark.parametrize(
@@ -391,12 +391,12 @@ def test_increase_of_a_counter_is_charted_as_bars(page: Any, port: int, tmp_path
     from_ms = (START_NS + 30 * TICK_NS) // 10**6
     page.goto(f"{page.url.partition('#')[0]}#explore?database=energy&table=meter&from={from_ms}&to={from_ms + 10**8}")
     press(page, "Increase")
-    expect_texts(page.locator(".legend tbody td").nth(4), ["21"])
-    assert charted_values(page) == [[7 + 4], [1 + 20]]
+    expect_texts(page.locator(".legend tbody td").nth(5), ["20"])
+    assert charted_values(page) == [[4 + 1], [20]]  # the reading at midnight ends a day
     page.screenshot(path=tmp_path / "bars.png")
     for period, values in ("month", [[35]]), ("hour", [[4], [1]]):
         page.get_by_label("Period").select_option(f"per {period}")
-        expect_texts(page.locator(".legend tbody td").nth(4), [str(max(values)[0])])
+        expect_texts(page.locator(".legend tbody td").nth(5), [str(max(values)[0])])
         assert charted_values(page) == values
 
 
@@ -573,7 +573,7 @@ def test_user_with_one_table_charts_unusual_names_and_values(page: Any, port: in
     page.get_by_label("Log out").click()
     log_in(page, "viewer", "secret-1843")
     try:
-        page.get_by_role("link", name="MQTT", exact=True).click()
+        page.goto(f"{page.url.partition('#')[0]}#mqtt")
         page.get_by_text("needs the MAINTAIN privilege").wait_for()
         page.get_by_role("link", name="Query", exact=True).click()
         page.locator(".examples").get_by_text("Latest rows of").wait_for()  # the user has no tree to start in
@@ -587,6 +587,8 @@ def test_user_with_one_table_charts_unusual_names_and_values(page: Any, port: in
         assert saved_csv(page)[1] == ["2100-01-01T00:00:00Z", "1", "0", "3", "4"]
         browse(page, "note")
         page.get_by_label("Remove select").click()
+        page.locator(".stage:not(.busy) .future", has_text=MARKUP).wait_for()
+        page.locator(".u-over").hover()  # values in the future are not shown as the newest
         expect_texts(page.locator(".legend td.at"), [MARKUP] * 4)
     finally:
         page.get_by_label("Log out").click()

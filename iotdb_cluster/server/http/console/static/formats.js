@@ -83,6 +83,9 @@ const twoDigits = (value) => String(value).padStart(2, "0");
 export const formatTime = (ms) =>
   Number.isInteger(ms) ? formatTimestamp(ms, 1) : formatTimestamp(Math.round(ms * 1000), 1000);
 
+/** Formats a time like `formatTime`, without the fraction. */
+export const formatSecond = (ms) => formatTime(Math.floor(ms / 1000) * 1000);
+
 /** Formats a timestamp in the browser's zone at full precision. */
 export function formatTimestamp(time, unitsPerMs) {
   const [dateTime, fraction] = splitTimestamp(time, unitsPerMs);

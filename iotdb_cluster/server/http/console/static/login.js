@@ -1,14 +1,29 @@
 // The login page.
 
 import { fill, make } from "./dom.js";
-import { RequestError, login } from "./server.js";
+import { RequestError, login, loginRules } from "./server.js";
+
+const heading = () => [
+  make("img", { src: "icon.svg", alt: "", width: 40, height: 40 }),
+  make("h1", {}, "IoTDB console"),
+];
+
+/** Explains why there is no login form on a connection that would expose the password. */
+export function showTlsRequired(view, { has_tls: hasTls }) {
+  const secure = `https://${location.hostname}:${location.port || 80}${location.pathname}${location.hash}`;
+  const remedy = hasTls
+    ? make("a", { href: secure, class: "button main" }, "Continue with HTTPS")
+    : make("p", { class: "soft" }, "An administrator must set rpc_tls_certificate, or else web_plain_passwords.");
+  const cause = make("p", {}, "The connection to the node is not encrypted, so others could read your password.");
+  fill(view, make("div", { class: "login card" }, heading(), cause, remedy));
+}
 
 export function showLogin(view, onLogin) {
   const name = make("input", {
     name: "user",
     autocomplete: "username",
     required: true,
-    value: "root",
+    autocapitalize: "none",
     spellcheck: false,
   });
   const password = make("input", {
@@ -22,9 +37,8 @@ export function showLogin(view, onLogin) {
   const form = make(
     "form",
     { class: "login card", on: { submit: onSubmit } },
-    make("img", { src: "icon.svg", alt: "", width: 40, height: 40 }),
-    make("h1", {}, "IoTDB console"),
-    make("p", { class: "soft" }, "Log in as a database user. A new cluster has the user root with the password root."),
+    heading(),
+    make("p", { class: "soft" }, "Log in as a database user."),
     make("label", {}, "User", name),
     make("label", {}, "Password", password),
     errorText,
@@ -35,6 +49,8 @@ export function showLogin(view, onLogin) {
     submitButton.disabled = true;
     errorText.textContent = "";
     try {
+      const rules = await loginRules(); // they may have changed while the form was open
+      if (!rules.accepts_passwords) return showTlsRequired(view, rules);
       await login(name.value, password.value);
     } catch (error) {
       errorText.textContent =
@@ -48,5 +64,5 @@ export function showLogin(view, onLogin) {
     onLogin();
   }
   fill(view, form);
-  password.focus();
+  name.focus();
 }

@@ -1,25 +1,32 @@
 // The application shell: tracks the login and shows the view that the URL names.
 
 import { currentLocation, go } from "./address.js";
+import { showClients } from "./clients.js";
 import { showCluster } from "./cluster/cluster.js";
 import { button, fill, make } from "./dom.js";
 import { showExplore } from "./explore/explore.js";
-import { showLogin } from "./login.js";
+import { keepCurrent } from "./freshness.js";
+import { showLogin, showTlsRequired } from "./login.js";
 import { showMqtt } from "./mqtt/mqtt.js";
 import { showQuery } from "./query/query.js";
 import { showReplication } from "./replication.js";
-import { logout, user } from "./server.js";
+import { forgetLogin, loginRules, mayMaintain, refreshAccount, user } from "./server.js";
 
 const VIEWS = {
   explore: ["Explore", showExplore],
   query: ["Query", showQuery],
   cluster: ["Cluster", showCluster],
+  clients: ["Clients", showClients],
   mqtt: ["MQTT", showMqtt],
   replication: ["Links", showReplication],
 };
+const OPEN_VIEWS = ["explore", "query"]; // the others need MAINTAIN
+const ACCOUNT_POLL_MS = 30_000;
+const RETRY_MS = 5_000;
 const bar = document.getElementById("bar");
 const view = document.getElementById("view");
 let activeView = null; // { name, leave(), follow(params) }
+let stopAccountPolls = null;
 
 function tabs() {
   const links = Object.entries(VIEWS).map(([name, [title]], index) =>
@@ -35,6 +42,17 @@ function tabs() {
 /** Ignores a click on the tab of the current view. */
 const ignoreActiveTab = (event) => event.currentTarget.dataset.view === activeView?.name && event.preventDefault();
 
+function hideForbiddenTabs() {
+  for (const link of bar.querySelectorAll("nav a"))
+    link.hidden = !mayMaintain() && !OPEN_VIEWS.includes(link.dataset.view);
+}
+
+/** Loads the page again without its fragment, so that the next user finds no selection or cached name. */
+function logout() {
+  forgetLogin();
+  location.replace(location.pathname);
+}
+
 function showBar() {
   fill(
     bar,
@@ -49,13 +67,14 @@ function showBar() {
     button("Toggle dark mode", () => window.switchTheme(), { symbol: "moon", bare: true, class: "quiet" }),
     button("Log out", logout, { symbol: "out", bare: true, class: "quiet" }),
   );
+  hideForbiddenTabs();
   bar.hidden = false;
 }
 
 let lastParams = {}; // the last URL parameters of each view, restored when the user returns to it
 
 function route() {
-  if (user() === null) return;
+  if (user() === null || bar.hidden) return;
   const { view: requested, params } = currentLocation();
   const name = Object.hasOwn(VIEWS, requested) ? requested : "explore";
   if (activeView?.name === name) {
@@ -91,18 +110,34 @@ function show(name, params) {
   );
 }
 
-function begin() {
-  activeView?.leave?.();
-  activeView = null;
-  if (user() === null) {
-    lastParams = {};
-    bar.hidden = true;
-    view.className = "";
-    showLogin(view, begin);
-    return;
-  }
+function enter() {
   showBar();
   route();
+  stopAccountPolls = keepCurrent(
+    (signal) => refreshAccount(signal).then(hideForbiddenTabs),
+    () => ACCOUNT_POLL_MS,
+  );
+}
+
+/** Shows the login page or the views, once the node has said that this connection may carry a password. */
+async function begin() {
+  stopAccountPolls?.();
+  activeView?.leave?.();
+  activeView = null;
+  lastParams = {};
+  bar.hidden = true;
+  fill(view).className = "";
+  let rules;
+  try {
+    rules = await loginRules();
+  } catch (error) {
+    fill(view, make("p", { class: "wrong", role: "alert" }, `${error.message}: the page will resume automatically`));
+    setTimeout(begin, RETRY_MS);
+    return;
+  }
+  if (!rules.accepts_passwords) showTlsRequired(view, rules);
+  else if (user() === null) showLogin(view, enter);
+  else enter();
 }
 
 addEventListener("popstate", route);

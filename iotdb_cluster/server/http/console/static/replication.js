@@ -3,10 +3,10 @@
 import { linkTo } from "./address.js";
 import { showCard } from "./cluster/data.js";
 import { empty, fill, make } from "./dom.js";
-import { age, bytes, countOf, formatTime, span } from "./formats.js";
+import { age, bytes, countOf, formatSecond, span } from "./formats.js";
+import { keepCurrent } from "./freshness.js";
 import { SYSTEM_DATABASE } from "./schema/tables.js";
 import { DENIED, perMs, records, toMs } from "./server.js";
-import { repeat } from "./ticking.js";
 
 const POLL_MS = 3_000;
 const ROWS_MAX = 10_000;
@@ -18,7 +18,6 @@ const needsAttention = (row) => Boolean(row.error || row.held_deletes || row.gap
 const troubledFirst = (rows) => rows.toSorted((a, b) => needsAttention(b) - needsAttention(a));
 
 export function showReplication(view) {
-  const failure = make("p", { class: "wrong", hidden: true });
   const sitesCard = make("section", { class: "card sites", hidden: true });
   const linksCard = make("section", { class: "card links", hidden: true });
   const none = empty(
@@ -27,9 +26,9 @@ export function showReplication(view) {
   );
   none.hidden = true;
   let unitsPerMs = 1;
-  fill(view, failure, sitesCard, linksCard, none);
+  fill(view, sitesCard, linksCard, none);
 
-  const timeOf = (time) => formatTime(Math.floor(toMs(time, unitsPerMs) / 1000) * 1000);
+  const timeOf = (time) => formatSecond(toMs(time, unitsPerMs));
 
   const stateCell = ({ state, last_contact: contact, error }) => [
     make("span", { class: STYLES[state] }, state.toLowerCase().replace("_", " ")),
@@ -93,19 +92,16 @@ export function showReplication(view) {
     try {
       const [sites, links] = await Promise.all([list("SITES"), list("LINKS")]);
       unitsPerMs = await perMs();
-      failure.hidden = true;
       none.hidden = sites.length + links.length > 0;
       draw(sitesCard, "Sites that send to this cluster", "Site", sites, siteCells);
       draw(linksCard, "Links from this cluster", "Table and link", links, linkCells);
     } catch (error) {
-      if (error.name === "AbortError" || !failure.isConnected) return;
-      fill(failure, error.message).hidden = false;
-      if (error.code !== DENIED) return;
+      if (error.code !== DENIED || signal.aborted) throw error;
       stop();
       fill(view, empty("Links are for administrators", make("p", {}, "This page needs the MAINTAIN privilege.")));
     }
   }
 
-  const stop = repeat(load, () => POLL_MS);
+  const stop = keepCurrent(load, () => POLL_MS);
   return { leave: stop };
 }

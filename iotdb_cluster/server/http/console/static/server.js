@@ -6,6 +6,7 @@ import { parse } from "./json.js";
 const LOGIN = "iotdb.login";
 export const DENIED = 803; // the code of a missing privilege
 const TIMESTAMP_MAX = 9n * 10n ** 18n; // leaves space for a window below the limit of 64 bits
+const TIMEOUT_MS = 120_000; // longer than the default timeout of a query
 const base = new URL("..", document.baseURI);
 
 /** An error response from the node. `code` is the status code for 1.0+ clients in docs/status-codes.md. */
@@ -22,33 +23,76 @@ export class NodeUnreachable extends Error {}
 
 const toBase64 = (text) => btoa(String.fromCharCode(...new TextEncoder().encode(text)));
 
-export const user = () => JSON.parse(sessionStorage.getItem(LOGIN) ?? "null")?.user ?? null;
+const storedLogin = () => JSON.parse(sessionStorage.getItem(LOGIN) ?? "null");
 
-export function logout() {
-  sessionStorage.removeItem(LOGIN);
-  dispatchEvent(new Event("logout"));
-}
+export const user = () => storedLogin()?.user ?? null;
+
+/** Returns whether the user had the MAINTAIN privilege at the last check. */
+export const mayMaintain = () => storedLogin()?.mayMaintain ?? false;
+
+export const forgetLogin = () => sessionStorage.removeItem(LOGIN);
+
+/** Returns { accepts_passwords, has_tls } for this connection. The request has no password. */
+export const loginRules = () =>
+  withTimeout(async (signal) => readResponse(await send("console/login-rules", { signal })));
 
 /** Logs in. Throws RequestError for a wrong password. */
 export async function login(name, password) {
   const key = `Basic ${toBase64(`${name}:${password}`)}`;
-  await readResponse(await send("grafana/v2/login", { headers: { Authorization: key } }));
-  sessionStorage.setItem(LOGIN, JSON.stringify({ user: name, key }));
+  const account = await withTimeout(async (signal) => readResponse(await post("console/account", key, {}, signal)));
+  sessionStorage.setItem(LOGIN, JSON.stringify({ user: name, key, mayMaintain: account.may_maintain }));
 }
 
+/** Brings `mayMaintain` up to date. */
+export async function refreshAccount(signal) {
+  const account = await call("console/account", {}, signal);
+  if (user() !== null)
+    sessionStorage.setItem(LOGIN, JSON.stringify({ ...storedLogin(), mayMaintain: account.may_maintain }));
+}
+
+/** Runs `work(signal)`, but aborts it and throws NodeUnreachable if it hangs, as on a broken connection. */
+export function withTimeout(work, signal = undefined) {
+  const controller = new AbortController();
+  let timer;
+  const timeout = new Promise((_, reject) => {
+    timer = setTimeout(() => {
+      reject(new NodeUnreachable("this node is not responding"));
+      controller.abort();
+    }, TIMEOUT_MS);
+  });
+  const combined = signal ? AbortSignal.any([signal, controller.signal]) : controller.signal;
+  return Promise.race([timeout, work(combined)]).finally(() => clearTimeout(timer));
+}
+
+let offsetMs = 0;
+
+/** Returns the ms by which the browser's clock was ahead of the node's at the last response, to within a second. */
+export const clockOffset = () => offsetMs;
+
 async function send(path, options) {
+  const sentAt = Date.now();
   try {
-    return await fetch(new URL(path, base), { credentials: "omit", cache: "no-store", ...options });
+    const response = await fetch(new URL(path, base), { credentials: "omit", cache: "no-store", ...options });
+    // If the clocks agree, the node's time lies between those of the request and the response.
+    const nodeTime = Date.parse(response.headers.get("Date"));
+    if (nodeTime) offsetMs = Math.max(sentAt, Math.min(Date.now(), nodeTime)) - nodeTime;
+    return response;
   } catch (error) {
     if (error.name === "AbortError") throw error;
     throw new NodeUnreachable("this node is not responding");
   }
 }
 
+function post(path, key, body, signal) {
+  const headers = { Authorization: key, "Content-Type": "application/json" };
+  return send(path, { method: "POST", headers, body: JSON.stringify(body), signal });
+}
+
 async function readResponse(response) {
   const text = await response.text().catch((error) => {
     throw error.name === "AbortError" ? error : new NodeUnreachable("the response was cut off");
   });
+  if (!response.ok && !text.startsWith("{")) throw new NodeUnreachable(`HTTP status ${response.status}`); // of a proxy
   const body = parse(text);
   const failed = body.code !== undefined && body.code !== 200;
   if (failed || !response.ok)
@@ -58,10 +102,13 @@ async function readResponse(response) {
 
 /** Calls the node and returns its response. Aborting `signal` cancels the call there and throws AbortError. */
 export async function call(path, body = {}, signal = undefined) {
-  const key = JSON.parse(sessionStorage.getItem(LOGIN) ?? "null")?.key;
-  const headers = { Authorization: key ?? "", "Content-Type": "application/json" };
-  const response = await send(path, { method: "POST", headers, body: JSON.stringify(body), signal });
-  if (response.status === 401) logout();
+  if (user() === null) throw new RequestError("you are logged out", undefined, 401);
+  const response = await post(path, storedLogin().key, body, signal);
+  // After 403 the port no longer accepts passwords on this connection, so they must not be sent again.
+  if ([401, 403].includes(response.status) && user() !== null) {
+    forgetLogin();
+    dispatchEvent(new Event("logout"));
+  }
   return readResponse(response);
 }
 

@@ -1,21 +1,24 @@
 // Timers for polling and for reacting to input.
 
 /**
- * Runs `work(signal)` now, and again `pause()` ms after each run, but never while the page is hidden.
+ * Runs `work(signal)` after `delay` ms, and again `pause()` ms after each run, but never while the page is hidden.
  * Returns a function that stops the polling.
  */
-export function repeat(work, pause) {
+export function repeat(work, pause, delay = 0) {
   const controller = new AbortController();
   let timer;
+  let isRunning = false;
   const poll = async () => {
     clearTimeout(timer);
-    if (controller.signal.aborted || document.hidden) return;
+    if (controller.signal.aborted || document.hidden || isRunning) return;
+    isRunning = true;
     await work(controller.signal);
-    clearTimeout(timer);
+    isRunning = false;
     if (!controller.signal.aborted) timer = setTimeout(poll, pause());
   };
   document.addEventListener("visibilitychange", poll, { signal: controller.signal });
-  poll();
+  if (delay) timer = setTimeout(poll, delay);
+  else poll();
   return () => {
     controller.abort();
     clearTimeout(timer);

@@ -1,11 +1,24 @@
 // The chart's legend, with each line's statistics and its value under the pointer.
 
 import { button, make, refill } from "../dom.js";
-import { countOf, formatTime, hasValue, number } from "../formats.js";
+import { age, countOf, formatTime, hasValue, number } from "../formats.js";
 import { markOf } from "./colors.js";
 import { labelOf } from "./picture.js";
 
 const LOOKBACK_MAX = 50; // times that are searched for a line's value before the pointer
+const OVERDUE_INTERVALS = 3;
+const OVERDUE_MS_MIN = 60_000;
+
+/** Returns the cell with the age of a line's newest value, marked if several of its usual intervals have passed. */
+function ageCell({ series, values }, { times, step, newest, plan, bars }) {
+  const drawn = times.filter((_, index) => hasValue(values[index]));
+  const isMean = plan?.isMean && !bars && drawn.length > 0;
+  const time = isMean ? Math.min(Date.now(), drawn.at(-1) + step / 2) : newest?.get(series.id)?.time;
+  if (time === undefined) return make("td", { class: "age" });
+  const interval = drawn.length > 1 ? (drawn.at(-1) - drawn[0]) / (drawn.length - 1) : step;
+  const isOverdue = Date.now() - time > Math.max(OVERDUE_MS_MIN, OVERDUE_INTERVALS * interval);
+  return make("td", { class: `age ${isOverdue ? "warn" : "soft"}`, title: formatTime(time) }, age(time));
+}
 
 /** Returns the lowest, mean and highest value of a line, or empty strings if it is not numeric. */
 function statistics({ series, values, lows, highs, counts }) {
@@ -27,12 +40,12 @@ export class Legend {
     Object.assign(this, { parent, chart, actionOf });
   }
 
-  /** Shows the lines of a picture. Its optional `newest` maps the ids of series to their newest values. */
+  /** Shows the lines of a picture. Its optional `newest` maps the ids of series to { time, value }. */
   show(picture) {
     this.picture = picture;
     this.cells = picture.lines.map(() => make("td", { class: "at" }));
     this.when = make("th", { class: "at" });
-    const headings = ["lowest", "mean", "highest", ""].map((label) => make("th", {}, label));
+    const headings = ["", "lowest", "mean", "highest", ""].map((label) => make("th", {}, label));
     const title = make("th", {}, countOf(picture.lines.length, "series", "series"));
     const head = make("thead", {}, make("tr", {}, title, this.when, headings));
     refill(
@@ -75,6 +88,7 @@ export class Legend {
       { class: isHidden ? "off" : "", on },
       make("td", {}, key),
       this.cells[index],
+      ageCell(line, this.picture),
       statistics(line).map((text) => make("td", {}, text)),
       make("td", {}, action && button(action.label, action.run, { symbol: action.symbol, bare: true, class: "quiet" })),
     );
@@ -86,10 +100,11 @@ export class Legend {
     const { times, step, lines, newest, bars } = this.picture;
     const lookback = bars ? 0 : LOOKBACK_MAX;
     const isPointing = hasValue(times[index]);
+    this.parent.classList.toggle("pointing", isPointing);
     this.when.textContent = isPointing ? formatTime(times[index] - step / 2) : newest ? "newest" : "last";
     lines.forEach(({ series, values }, row) => {
       const candidates = isPointing ? values.slice(Math.max(0, index - lookback), index + 1) : values;
-      const value = newest && !isPointing ? newest.get(series.id) : candidates.findLast(hasValue);
+      const value = newest && !isPointing ? newest.get(series.id)?.value : candidates.findLast(hasValue);
       this.cells[row].textContent = hasValue(value) ? number(value) : "–";
     });
   }

@@ -1,9 +1,9 @@
 // The Cluster view: the health of the cluster and the load on each node.
 
-import { button, empty, fill, make, makeSvg } from "../dom.js";
+import { empty, fill, make, makeSvg } from "../dom.js";
 import { age, bytes, formatTime, short, span } from "../formats.js";
+import { keepCurrent } from "../freshness.js";
 import { DENIED, NodeUnreachable, RequestError, call, user } from "../server.js";
-import { repeat } from "../ticking.js";
 import { listRollups, showRejected, showRollups, showStorage } from "./data.js";
 import { showMoves } from "./moves.js";
 import { showGroups, showNodes } from "./nodes.js";
@@ -212,6 +212,7 @@ export function showCluster(view) {
   }
 
   function showDenied() {
+    leave();
     const grant = `GRANT MAINTAIN ON root.** TO USER ${user()}`;
     for (const part of [...Object.values(parts), details]) part.hidden = part !== parts.verdict;
     fill(
@@ -243,16 +244,17 @@ export function showCluster(view) {
         parts.verdict,
         make("h1", {}, make("span", { class: "dot" }), "This node is not responding"),
         make("p", {}, advice),
-        button("Try again", () => refresh(signal)),
       );
+      throw error;
     }
   }
 
-  const end = repeat(refresh, () => (rates.curves.cpu.length ? POLL_MS : FIRST_POLL_MS));
-  const endRollups = repeat(refreshRollups, () => POLL_MS);
-  const endShapes = repeat(
+  const end = keepCurrent(refresh, () => (rates.curves.cpu.length ? POLL_MS : FIRST_POLL_MS));
+  const endRollups = keepCurrent(refreshRollups, () => POLL_MS);
+  const endShapes = keepCurrent(
     (signal) => refreshStatements(parts.shapes, signal),
     () => SHAPES_POLL_MS,
   );
-  return { leave: () => (end(), endRollups(), endShapes()) };
+  const leave = () => (end(), endRollups(), endShapes());
+  return { leave };
 }

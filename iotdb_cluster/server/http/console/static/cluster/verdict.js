@@ -2,7 +2,7 @@
 
 import { button, fill, make } from "../dom.js";
 import { countOf } from "../formats.js";
-import { call } from "../server.js";
+import { call, withTimeout } from "../server.js";
 import { adviceOn } from "./advice.js";
 
 // A check writes to the disk of each node, so it is repeated more slowly than the rest of the page.
@@ -56,7 +56,7 @@ export class Verdict {
     if (this.isChecking) return;
     this.isChecking = true;
     const state = { signature: signatureOf(this.cluster), rejected: rejectedCount(this.cluster) };
-    const findings = await call("console/checkup", {}, this.signal).then(
+    const findings = await withTimeout((signal) => call("console/checkup", {}, signal), this.signal).then(
       (response) => response.findings,
       (error) => [{ wrong: true, what: `The checks failed: ${error.message}`, do: "Run iotdb doctor." }],
     );

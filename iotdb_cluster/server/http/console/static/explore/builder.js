@@ -4,7 +4,7 @@ import { button, dropDown, icon, make, pager, refill } from "../dom.js";
 import { countOf, span, tagText } from "../formats.js";
 import { PERIODS } from "./increases.js";
 import { LINES_PER_PAGE } from "./points.js";
-import { MODES, NOTHING, RANKINGS, SILENCES, TOP_COUNTS, toggled } from "./selection.js";
+import { MODES, RANKINGS, SILENCES, TOP_COUNTS } from "./selection.js";
 
 const isOffered = (mode, source) => mode !== "increase" || Boolean(source.increases);
 const isAvailable = (mode, source) =>
@@ -30,16 +30,12 @@ const chip = (text, remove, kind = "") =>
     icon("close"),
   );
 
-function subjects({ paths, table, fields, filters }, change) {
-  if (!table) return paths.map((path) => chip(path, () => change({ paths: toggled(paths, path) })));
+function subjects({ paths, table, fields, filters }, remove) {
+  if (!table) return paths.map((path) => chip(path, () => remove("paths", path)));
   return [
     make("h2", {}, make("span", { class: "soft" }, `${table.database} / `), table.name),
-    ...fields.map((field) =>
-      chip(field, () => change(fields.length > 1 ? { fields: toggled(fields, field) } : NOTHING)),
-    ),
-    ...filters.map((filter) =>
-      chip(`${filter[0]} = ${tagText(filter[1])}`, () => change({ filters: toggled(filters, filter) }), "filter"),
-    ),
+    ...fields.map((field) => chip(field, () => remove("fields", field))),
+    ...filters.map((filter) => chip(`${filter[0]} = ${tagText(filter[1])}`, () => remove("filters", filter), "filter")),
   ];
 }
 
@@ -82,21 +78,20 @@ function modeOptions(mode, selection, source, change) {
   return [];
 }
 
-/** Shows the controls. `source` is null until it has opened, and `change(part)` updates the selection. */
-export function showBuilder(parent, { selection, source, paging }, change) {
+/** Shows the controls. `source` is null until it has opened. `change` and `remove` update the selection. */
+export function showBuilder(parent, { selection, source, paging }, change, remove) {
   const total = source && `${source.hasMoreDevices ? "at least " : ""}${countOf(source.deviceCount, "device")}`;
   const heading = make(
     "div",
     { class: "tools subject" },
-    subjects(selection, change),
+    subjects(selection, remove),
     make("span", { class: "gap" }),
     make("span", { class: "soft total" }, total),
   );
   if (!source) return refill(parent, heading);
   const current = modeOf(selection, source);
-  const suitsFleets = (mode) => mode !== "devices" && mode !== "increase" && mode !== current;
+  const suitsFleets = (mode) => (mode === "mean" || mode === "top") && mode !== current;
   const offered = MODES.filter(([mode]) => isOffered(mode, source) && (source.deviceCount > 1 || !suitsFleets(mode)));
-  if (offered.length < 2 && !(paging?.total > paging?.size)) return refill(parent, heading);
   const modes = offered.map(([mode, text]) =>
     button(text, () => change({ mode }), {
       "aria-pressed": String(mode === current),

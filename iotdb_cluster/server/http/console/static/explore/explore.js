@@ -6,15 +6,17 @@ import { markOf } from "../chart/colors.js";
 import { TIME_MAX, TIME_MIN, labelOf, rangeAround } from "../chart/picture.js";
 import { button, fill, make } from "../dom.js";
 import { age, formatTime } from "../formats.js";
+import { keepCurrent } from "../freshness.js";
 import { Sidebar } from "../schema/sidebar.js";
 import { databaseRowId, tableRowId } from "../schema/table_nodes.js";
+import { NodeUnreachable, withTimeout } from "../server.js";
 import { repeat } from "../ticking.js";
 import { modeOf, showBuilder } from "./builder.js";
 import { loadIncreases } from "./increases.js";
 import { load, loadNew, loadOutline } from "./points.js";
 import { firstRange, mainExtent, rangeOf, recentBounds, writeRange } from "./ranges.js";
 import { NOTHING, RANKINGS, paramsOf, selectionOf, toggled } from "./selection.js";
-import { showSilent } from "./silent.js";
+import { futureWarning, showSilent } from "./silent.js";
 import { TableSource } from "./table_source.js";
 import { makeToolbar } from "./toolbar.js";
 import { TreeSource } from "./tree_source.js";
@@ -23,6 +25,10 @@ import { welcome } from "./welcome.js";
 const [LIVE_MS_MIN, LIVE_MS_MAX] = [2_000, 60_000];
 // A live chart is reloaded for late points and new devices, after a pause of RELOAD_FACTOR times the last load.
 const [RELOAD_MS_MIN, RELOAD_MS_MAX, RELOAD_FACTOR] = [15_000, 300_000, 100];
+const SILENT_MS_MIN = 10_000;
+const SILENT_FACTOR = 10; // the pause between two lists of silent devices, as a multiple of the last load
+const NEWEST_MS = 30_000; // between refreshes of a chart that is not live
+const RETRY_MS = 15_000;
 const PICTURES_MAX = 20;
 
 const subjectOf = ({ paths, table, fields, filters }) => JSON.stringify([paths, table, fields, filters]);
@@ -108,6 +114,13 @@ class Explorer {
     this.change(list === "fields" && !items.length ? NOTHING : { [list]: items });
   }
 
+  /** Removes an item from the current selection, which may be newer than the controls while its source opens. */
+  remove(list, item) {
+    const items = toggled(this.selection[list], item);
+    if (items.length < this.selection[list].length)
+      this.change(list === "fields" && !items.length ? NOTHING : { [list]: items });
+  }
+
   /** Returns the legend's button for a series. */
   actionOf(series) {
     if (!series.filters)
@@ -164,10 +177,11 @@ class Explorer {
     this.controller = new AbortController();
     const { signal } = this.controller;
     this.stage.classList.add("busy");
+    this.stage.classList.remove("failed");
     this.markSidebar();
     try {
-      if (this.selection.table || this.selection.paths.length) await this.drawSelection(signal);
-      else await this.drawWelcome(signal);
+      const hasSelection = this.selection.table || this.selection.paths.length;
+      await withTimeout((timed) => (hasSelection ? this.drawSelection(timed) : this.drawWelcome(timed)), signal);
     } catch (error) {
       if (signal.aborted) return;
       if (!this.picture) this.stage.dataset.shows = this.source ? "range" : "message";
@@ -178,6 +192,13 @@ class Explorer {
         make("p", { class: "wrong", role: "alert" }, error.message),
         button("Try again", () => this.draw()),
       );
+      this.stage.classList.add("failed");
+      if (error instanceof NodeUnreachable || this.range?.last || this.selection.mode === "silent")
+        this.stopPolling = repeat(
+          () => this.draw(),
+          () => RETRY_MS,
+          RETRY_MS,
+        );
     }
     if (!signal.aborted) this.stage.classList.remove("busy");
   }
@@ -207,15 +228,12 @@ class Explorer {
     this.showControls();
     fill(this.message);
     if (modeOf(this.selection, this.source) === "silent") {
-      await showSilent(
-        this.silent,
-        this.source,
-        this.selection,
-        (part) => this.change({ ...part, mode: null }, null),
-        signal,
+      this.silent.dataset.page = 0;
+      await this.reloadSilent(signal);
+      return this.poll(
+        (pollSignal) => this.reloadSilent(pollSignal),
+        () => this.silentPause,
       );
-      this.stage.dataset.shows = "silent";
-      return;
     }
     if (!this.range) {
       const extent = await mainExtent(this.source, signal);
@@ -227,17 +245,29 @@ class Explorer {
     const earlier = this.pictures.get(String(this.params()));
     if (earlier) this.show(earlier);
     await this.reload(signal, !earlier);
-    if (this.range.last)
-      this.poll(
-        () => this.refresh(signal),
-        () => this.livePause(),
-      );
+    this.poll(
+      (pollSignal) => this.refresh(pollSignal),
+      () => (this.range.last ? this.livePause() : NEWEST_MS),
+    );
+  }
+
+  async reloadSilent(signal) {
+    const startedAt = Date.now();
+    if (startedAt - this.openedAt > RELOAD_MS_MIN) await this.openSource(signal);
+    const open = (part) => this.change({ ...part, mode: null }, null);
+    await showSilent(this.silent, this.source, this.selection, open, signal);
+    signal.throwIfAborted();
+    this.stage.dataset.shows = "silent";
+    this.showControls();
+    fill(this.message, this.futureWarning);
+    this.silentPause = Math.min(LIVE_MS_MAX, Math.max(SILENT_MS_MIN, SILENT_FACTOR * (Date.now() - startedAt)));
   }
 
   async openSource(signal) {
     const source = await (this.selection.table ? TableSource : TreeSource).open(this.selection, signal);
+    const warning = await futureWarning(source, signal);
     signal.throwIfAborted();
-    Object.assign(this, { source, openedAt: Date.now() });
+    Object.assign(this, { source, futureWarning: warning, openedAt: Date.now() });
     if (source.fields) this.selection = { ...this.selection, fields: source.fields.map(({ name }) => name) };
   }
 
@@ -271,6 +301,7 @@ class Explorer {
     fill(
       this.message,
       hint,
+      this.futureWarning,
       this.hasOutliers && notice('Some points are dated far in the past or future. Choose "all data" to see them.'),
       picture.hasNonFinite && notice("Values and means that are NaN or infinite are not drawn."),
       extent.some((time) => time < TIME_MIN || time > TIME_MAX) &&
@@ -278,6 +309,7 @@ class Explorer {
     );
     this.pictures.set(String(this.params()), this.picture);
     if (this.pictures.size > PICTURES_MAX) this.pictures.delete(this.pictures.keys().next().value);
+    this.loadedAt = startedAt;
     this.reloadAt =
       Date.now() + Math.min(RELOAD_MS_MAX, Math.max(RELOAD_MS_MIN, RELOAD_FACTOR * (Date.now() - startedAt)));
   }
@@ -314,31 +346,20 @@ class Explorer {
   }
 
   async refresh(signal) {
-    const { picture } = this;
-    if (picture.bars) return this.reload(signal, false);
-    if (Date.now() - picture.to < LIVE_MS_MIN / 2) return;
-    if (!picture.times.length || Date.now() > this.reloadAt) return this.reload(signal, false);
+    const { picture, range } = this;
+    const mayGrow = range.last || range.all || range.to > this.loadedAt;
+    const cannotExtend = range.last && (picture.bars || !picture.times.length);
+    if (cannotExtend || (mayGrow && Date.now() > this.reloadAt)) return this.reload(signal, false);
     const [next, newest] = await Promise.all([
-      loadNew(this.source, picture, recentBounds(this.range.last), signal),
+      range.last ? loadNew(this.source, picture, recentBounds(range.last), signal) : picture,
       this.newest(picture.plan, signal),
     ]);
     const isZooming = this.chart.picture.to !== picture.to;
     if (!signal.aborted && !isZooming) this.show({ ...next, newest });
   }
 
-  /** Repeats a refresh. If one fails, the page stays and shows a notice until another succeeds. */
-  poll(work, pause) {
-    const failure = make("p", { class: "wrong" });
-    const report = (error, signal) =>
-      signal.aborted || this.message.append(fill(failure, `${error.message}: the page will resume automatically`));
-    this.stopPolling = repeat(
-      (signal) =>
-        work().then(
-          () => failure.remove(),
-          (error) => report(error, signal),
-        ),
-      pause,
-    );
+  poll(refresh, pause) {
+    this.stopPolling = keepCurrent(refresh, pause, { isLoaded: true });
   }
 
   show(picture) {
@@ -356,7 +377,8 @@ class Explorer {
     const hasPages = state.paging?.total > state.paging?.size;
     const signature = JSON.stringify([state.selection, state.source?.deviceCount, hasPages && state.paging]);
     // Replacing unchanged controls would close an open drop-down list.
-    if (signature !== this.controls?.signature) showBuilder(this.builder, state, (part) => this.change(part));
+    if (signature !== this.controls?.signature)
+      showBuilder(this.builder, state, this.change.bind(this), this.remove.bind(this));
     this.controls = { signature, subject, paging: state.paging };
   }
 

@@ -6,11 +6,14 @@
 //   planDevices(), planMean(), planTop() a plan, which is { series, isMean, paging }
 //   windows(plan), points(plan)         { samples, sql }; the SQL is for the user
 //   planIncrease(), increases(plan)     the same for the bars of counters; only tables have these two
-//   newest(plan)                        the id of each series -> its newest value
-//   lastSeen()                          { devices: [{ name, time, selection }], isComplete }
+//   newest(plan)                        the id of each series -> { time, value }, without points in the future
+//   lastSeen(bounds)                    { devices: [{ name, time, selection }], isComplete }; the time may be null
+//
+// Bounds are { from, to } in ms. For `extent` and `lastSeen`, one of the two may be missing.
 
 import { assemble } from "../chart/picture.js";
 import { hasValue, isNumeric, readable } from "../formats.js";
+import { toTimestamp } from "../server.js";
 import { DAY, HOUR, MINUTE, SECOND, stepOf } from "./ranges.js";
 
 export const LINES_PER_PAGE = 20;
@@ -31,6 +34,13 @@ export function readableSample(sample, type, unitsPerMs) {
     sample[part] = isBoolean ? Boolean(sample[part]) : readable(sample[part], type, unitsPerMs);
   return sample;
 }
+
+/** Returns the condition that a time column is within bounds. */
+export const timeCondition = (column, { from, to }, unitsPerMs) =>
+  Object.entries({ ">=": from, "<": to })
+    .filter(([, ms]) => ms !== undefined)
+    .map(([operator, ms]) => `${column} ${operator} ${toTimestamp(ms, unitsPerMs)}`)
+    .join(" AND ");
 
 /** Writes whole milliseconds as a duration literal. */
 export function durationOf(ms) {

@@ -1,6 +1,7 @@
 // The selectable time ranges and their aggregation windows.
 
 import { clampRange, rangeAround } from "../chart/picture.js";
+import { futureStart } from "../present.js";
 
 export const SECOND = 1000;
 export const MINUTE = 60 * SECOND;
@@ -43,17 +44,17 @@ export function recentBounds(last) {
 
 /**
  * Returns { first, last, hasOutliers } for the times of a source, or null if it has no points. Outliers are left out:
- * times in 1970 or over a year ahead that are far from all others, which come from a wrong clock or unit.
+ * times in the future, and those in 1970 that are far from all others. They come from a wrong clock or unit.
  */
 export async function mainExtent(source, signal) {
   const extentOf = async (bounds) => {
     const times = await source.extent(signal, bounds);
     return times.length ? { first: Math.min(...times), last: Math.max(...times) } : null;
   };
-  const [whole, plausible] = [await extentOf(), { from: YEAR, to: Date.now() + YEAR }];
+  const [whole, plausible] = [await extentOf(), { from: YEAR, to: futureStart() }];
   if (!whole || (whole.first >= plausible.from && whole.last < plausible.to)) return whole;
   const part = await extentOf(plausible);
-  const hasOutliers = part && part.last - part.first < (whole.last - whole.first) / 4;
+  const hasOutliers = part && (whole.last >= plausible.to || part.last - part.first < (whole.last - whole.first) / 4);
   return hasOutliers ? { ...part, hasOutliers } : whole;
 }
 

@@ -1,24 +1,44 @@
-// Lists the devices that have stopped sending, the longest silence first.
+// Lists the devices that have stopped sending, the longest silence first, and names those whose clock is ahead.
 
 import { button, grid, make, pager, refill } from "../dom.js";
 import { byName, countOf, formatTime, isoTimestamp, number, span } from "../formats.js";
+import { futureStart } from "../present.js";
 import { csv, fileName, save } from "../save.js";
-import { mainExtent } from "./ranges.js";
 
 const PAGE_ROWS = 100;
+const NAMES_MAX = 5;
 
-/** Shows the silent devices of a source. `open(part)` receives the selection of a device that the user clicks. */
+/** Returns a warning about the devices with readings dated in the future, or false if there are none. */
+export async function futureWarning(source, signal) {
+  const future = { from: futureStart() };
+  if (!(await source.extent(signal, future)).length) return false;
+  const { devices, isComplete } = await source.lastSeen(future, signal);
+  const names = devices.flatMap(({ name, time }) => (time === null ? [] : [name])).sort(byName);
+  const count = `${isComplete ? "" : "At least "}${countOf(names.length, "device has", "devices have")}`;
+  const shown = names.slice(0, NAMES_MAX).join(", ") + (names.length > NAMES_MAX ? " and others" : "");
+  const text = `${count} readings dated in the future, which do not count as the newest: ${shown}.`;
+  return names.length > 0 && make("p", { class: "warn future" }, text);
+}
+
+/**
+ * Shows the silent devices of a source. `open(part)` receives the selection of a device that the user clicks. The page
+ * is kept in the element, so it survives a refresh.
+ */
 export async function showSilent(parent, source, { silence, until }, open, signal) {
-  const { devices, isComplete } = await source.lastSeen(signal);
-  const end = until === "now" ? Date.now() : (await mainExtent(source, signal))?.last;
+  const present = { to: futureStart() };
+  const end = Math.min(Date.now(), until === "now" ? Infinity : Math.max(...(await source.extent(signal, present))));
+  const { devices, isComplete } = await source.lastSeen(present, signal);
   signal.throwIfAborted();
   const silent = devices.filter(({ time }) => time === null || time < end - silence);
   silent.sort((a, b) => (a.time ?? -Infinity) - (b.time ?? -Infinity) || byName(a.name, b.name));
-  const count = `${!isComplete && silent.length === devices.length ? "At least " : ""}${number(silent.length)}`;
+  // In a fleet that is too large to list, the devices without any reading so far are only counted.
+  const unlisted = isComplete ? Math.max(0, source.deviceCount - devices.length) : 0;
+  const silentCount = silent.length + unlisted;
+  const count = `${!isComplete && silent.length === devices.length ? "At least " : ""}${number(silentCount)}`;
   const total = countOf(Math.max(source.deviceCount, devices.length), "device");
   const title = make(
     "h2",
-    { class: silent.length ? "warn" : "good" },
+    { class: silentCount ? "warn" : "good" },
     `${count} of ${total} sent nothing for ${span(silence / 1000)}`,
   );
 
@@ -28,6 +48,7 @@ export async function showSilent(parent, source, { silence, until }, open, signa
   }
 
   function showPage(page) {
+    parent.dataset.page = page;
     const rows = silent
       .slice(page * PAGE_ROWS, (page + 1) * PAGE_ROWS)
       .map(({ name, time, selection }) => [
@@ -39,11 +60,12 @@ export async function showSilent(parent, source, { silence, until }, open, signa
       "div",
       { class: "tools" },
       title,
+      until === "now" && make("span", { class: "live", title: "the list refreshes automatically" }, "live"),
       make("span", { class: "gap" }),
       pages,
       rows.length > 0 && button("CSV", saveCsv),
     );
     refill(parent, tools, rows.length > 0 && grid(["Device", "Last seen", "Silent for"], rows));
   }
-  showPage(0);
+  showPage(Math.max(0, Math.min(Number(parent.dataset.page), Math.ceil(silent.length / PAGE_ROWS) - 1)));
 }

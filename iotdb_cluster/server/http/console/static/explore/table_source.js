@@ -1,6 +1,7 @@
 // The queries that chart the fields of a table. See `points.js` for the methods of a source.
 
 import { isNumeric, tagText } from "../formats.js";
+import { futureStart } from "../present.js";
 import { fixedListing, listing } from "../schema/listing.js";
 import {
   hasAnyOf,
@@ -12,8 +13,8 @@ import {
   quoteString,
   where,
 } from "../schema/tables.js";
-import { perMs, records, scalar, toMs, toTimestamp, tuples } from "../server.js";
-import { LINES_PER_PAGE, ROWS_MAX, canAverage, durationOf, pageOf, readableSample } from "./points.js";
+import { perMs, records, scalar, toMs, tuples } from "../server.js";
+import { LINES_PER_PAGE, ROWS_MAX, canAverage, durationOf, pageOf, readableSample, timeCondition } from "./points.js";
 
 const nameOf = (values) => values.map(tagText).join(" · ");
 const asNumber = ({ name, type }) => (type === "BOOLEAN" ? `CAST(${quoteName(name)} AS INT32)` : quoteName(name));
@@ -80,9 +81,8 @@ export class TableSource {
     return listing(fetchGroups, () => scalar(`SELECT count(*) FROM (${groups})`, undefined, this.database), nameOf);
   }
 
-  during({ from, to }) {
-    const [start, end] = [from, to].map((ms) => toTimestamp(ms, this.unitsPerMs));
-    return `${this.time} >= ${start} AND ${this.time} < ${end}`;
+  during(bounds) {
+    return timeCondition(this.time, bounds, this.unitsPerMs);
   }
 
   async extent(signal, bounds) {
@@ -182,9 +182,11 @@ export class TableSource {
 
   async increases(plan, bounds, zone, signal) {
     const { keys, fields, conditions, period } = plan;
-    const window = `date_trunc('${period}', ${this.time}, ${quoteString(zone)}) AS ${this.time}`;
+    // A reading at the boundary belongs to the period that it ends, as in docs/recipes.md.
+    const range = this.during({ from: bounds.from, to: bounds.to + 1 });
+    const window = `date_trunc('${period}', ${this.time} - INTERVAL '1 ms', ${quoteString(zone)}) AS ${this.time}`;
     const sums = fields.map((field) => `sum(counter_diff(${asNumber(field)})) AS ${quoteName(field.name)}`);
-    const select = this.select([window, ...keys, ...sums], [this.during(bounds), ...conditions], [1, ...keys]);
+    const select = this.select([window, ...keys, ...sums], [range, ...conditions], [1, ...keys]);
     const sql = `${select}\nORDER BY 1`;
     return { sql, samples: this.samples(await this.query(sql, signal), plan, () => ["value"]) };
   }
@@ -197,14 +199,18 @@ export class TableSource {
   }
 
   async newest(plan, signal) {
-    const items = [0, ...plan.keys, ...plan.fields.map(({ name }) => `last(${quoteName(name)})`)];
-    const rows = await this.query(this.select(items, plan.conditions, plan.keys), signal);
-    return new Map(this.samples(rows, plan, () => ["value"]).map(({ series, value }) => [series?.id, value]));
+    const names = plan.fields.map(({ name }) => quoteName(name));
+    const items = [0, ...plan.keys, ...names.flatMap((name) => [`last(${name})`, `last_by(${this.time}, ${name})`])];
+    const conditions = [this.during({ to: futureStart() }), ...plan.conditions];
+    const rows = await this.query(this.select(items, conditions, plan.keys), signal);
+    const samples = this.samples(rows, plan, () => ["value", "at"]).filter(({ at }) => at !== null);
+    return new Map(samples.map(({ series, value, at }) => [series?.id, { value, time: toMs(at, this.unitsPerMs) }]));
   }
 
-  async lastSeen(signal) {
+  async lastSeen(bounds, signal) {
     const tags = this.tags.map(quoteName);
-    const sql = this.select([`max(${this.time})`, ...tags], this.conditions, tags) + " ORDER BY 1";
+    const conditions = [this.during(bounds), ...this.conditions];
+    const sql = this.select([`max(${this.time})`, ...tags], conditions, tags) + " ORDER BY 1";
     const rows = await this.query(sql, signal);
     const isComplete = rows.length < ROWS_MAX;
     const seen = new Set(rows.map(([, ...values]) => JSON.stringify(values)));

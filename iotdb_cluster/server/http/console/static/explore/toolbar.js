@@ -4,11 +4,11 @@ import { linkTo } from "../address.js";
 import { zoomedOut } from "../chart/navigation.js";
 import { clampRange, labelOf } from "../chart/picture.js";
 import { button, fill, make, note } from "../dom.js";
-import { formatTime, isoTimestamp, span } from "../formats.js";
+import { formatSecond, isoTimestamp, span } from "../formats.js";
 import { csv, fileName, save } from "../save.js";
 import { RECENT_RANGES } from "./ranges.js";
 
-const local = (ms) => formatTime(Math.floor(ms / 1000) * 1000).replace(" ", "T");
+const local = (ms) => formatSecond(ms).replace(" ", "T");
 
 function saveCsv({ times, step, lines, bars }) {
   const names = ["time"];

@@ -5,7 +5,7 @@ import { fixedListing } from "../schema/listing.js";
 import { belowRoot, lastNode, parentPath, unquote } from "../schema/paths.js";
 import { listSeries, newestOf } from "../schema/series.js";
 import { perMs, rows, toMs, toTimestamp, tuples } from "../server.js";
-import { LINES_PER_PAGE, ROWS_MAX, canAverage, durationOf, pageOf, readableSample } from "./points.js";
+import { LINES_PER_PAGE, ROWS_MAX, canAverage, durationOf, pageOf, readableSample, timeCondition } from "./points.js";
 
 const NUMBER_PARTS = { value: "avg", low: "min_value", high: "max_value", count: "count" };
 const LANE_PARTS = { ...NUMBER_PARTS, value: "last_value" };
@@ -78,8 +78,8 @@ export class TreeSource {
     this.averaged = [...byMeasurement].map(([node, members]) => measurementOf(node, members)).filter(Boolean);
   }
 
-  during({ from, to }) {
-    return `time >= ${toTimestamp(from, this.unitsPerMs)} AND time < ${toTimestamp(to, this.unitsPerMs)}`;
+  during(bounds) {
+    return timeCondition("time", bounds, this.unitsPerMs);
   }
 
   async extent(signal, bounds) {
@@ -216,18 +216,18 @@ export class TreeSource {
     return { sql, samples: series.flatMap((entry, index) => this.samples(entry, times, [["value", columns[index]]])) };
   }
 
-  async newest({ series }, signal) {
-    const points = await newestOf(
-      series.map(({ id }) => id),
-      signal,
-    );
-    return new Map([...points].map(([path, { value }]) => [path, value]));
+  newest({ series }, signal) {
+    const paths = series.map(({ id }) => id);
+    return newestOf(paths, signal);
   }
 
-  async lastSeen(signal) {
-    const sql = `SELECT LAST ${this.paths.map(belowRoot).join(", ")} FROM root ORDER BY TIME ASC`;
+  async lastSeen(bounds, signal) {
+    const operands = this.paths.map(belowRoot).join(", ");
+    const sql = `SELECT LAST ${operands} FROM root WHERE ${this.during(bounds)} ORDER BY TIME ASC`;
     const { times, columns, more } = await rows(sql, ROWS_MAX, signal);
-    if (more && !this.hasOneMeasurement) throw new Error("too many series are selected: choose one measurement");
+    // A device would seem silent if its newer series were cut off.
+    if (more && !this.hasOneMeasurement && bounds.to !== undefined)
+      throw new Error("too many series are selected: choose one measurement");
     const deviceOf = (name, time, path) => [
       name,
       { name, time, selection: { paths: this.byDevice.get(name)?.length > 1 ? [`${name}.*`] : [path] } },

@@ -4,7 +4,7 @@ import { linkTo } from "../address.js";
 import { button, empty, make } from "../dom.js";
 import { lastNode, parentPath } from "../schema/paths.js";
 import { listTables } from "../schema/tables.js";
-import { records } from "../server.js";
+import { records, user } from "../server.js";
 
 const SUGGESTIONS_MAX = 6; // of each model
 const SAMPLED_SERIES = 200;
@@ -47,7 +47,7 @@ const firstSteps = () =>
     make(
       "pre",
       {},
-      `curl -u root '${new URL("../write?db=factory", document.baseURI)}' -d 'boilers,unit=b1 temperature=71.5'`,
+      `curl -u ${user()} '${new URL("../write?db=factory", document.baseURI)}' -d 'boilers,unit=b1 temperature=71.5'`,
     ),
     make("p", {}, "An insert into the tree creates its series:"),
     make("pre", {}, FIRST_INSERT),

@@ -4,9 +4,9 @@ import { linkTo } from "../address.js";
 import { showCard } from "../cluster/data.js";
 import { button, empty, fill, make, note } from "../dom.js";
 import { age, countOf, number } from "../formats.js";
+import { keepCurrent } from "../freshness.js";
 import { SYSTEM_DATABASE, quoteName } from "../schema/tables.js";
 import { DENIED, executeUpdate, perMs, records, toMs } from "../server.js";
-import { repeat } from "../ticking.js";
 import { ruleForm } from "./rule_form.js";
 import { closestRule, completed, draftOf, suggestRule } from "./suggestions.js";
 
@@ -17,7 +17,6 @@ const SAMPLE_CHARS_MAX = 200;
 const shortened = (text) => (text.length > SAMPLE_CHARS_MAX ? `${text.slice(0, SAMPLE_CHARS_MAX)}…` : text);
 
 export function showMqtt(view) {
-  const failure = make("p", { class: "wrong", hidden: true });
   const editor = make("div", { hidden: true });
   const rejectedCard = make("section", { class: "card topics" });
   const rulesCard = make("section", { class: "card rules" });
@@ -25,7 +24,7 @@ export function showMqtt(view) {
   let rejections = [];
   let unitsPerMs = 1;
   let dropping = null; // the name of the rule that waits for confirmation
-  fill(view, failure, editor, rejectedCard, rulesCard);
+  fill(view, editor, rejectedCard, rulesCard);
 
   /** Opens the form for a rule, or else for a new one. `message` is the sample, and `ignored` a topic to ignore. */
   function edit(rule, message = { topic: "", sample: "" }, ignored = "") {
@@ -33,7 +32,7 @@ export function showMqtt(view) {
       fill(editor).hidden = true;
       if (!isSaved) return;
       note("The rule is saved, and applies from the next message on.");
-      load();
+      reload();
     };
     const example = { topic: message.topic, sample: completed(message.sample) };
     const draft = rule ? draftOf(rule) : suggestRule(example, rules);
@@ -49,7 +48,7 @@ export function showMqtt(view) {
     if (!isConfirmed) return draw();
     const sql = `DROP MQTT RULE IF EXISTS ${quoteName(name)}`;
     await executeUpdate(sql, SYSTEM_DATABASE).catch((error) => note(error.message, true));
-    await load();
+    reload();
   }
 
   function rejectionCells(message) {
@@ -112,19 +111,23 @@ export function showMqtt(view) {
     try {
       [rules, rejections] = await Promise.all([list("RULES"), list("REJECTIONS")]);
       unitsPerMs = await perMs();
-      failure.hidden = true;
       draw();
     } catch (error) {
-      if (error.name === "AbortError" || !failure.isConnected) return;
-      fill(failure, error.message).hidden = false;
-      if (error.code !== DENIED) return;
+      if (error.code !== DENIED || signal.aborted) throw error;
       stop();
       fill(view, empty("MQTT rules are for administrators", make("p", {}, "This page needs the MAINTAIN privilege.")));
     }
   }
 
+  function reload() {
+    if (!rulesCard.isConnected) return;
+    stop();
+    stop = keepCurrent(load, () => POLL_MS);
+  }
+
   const create = button("New rule", () => edit(null));
-  view.append(make("p", {}, create));
-  const stop = repeat(load, () => POLL_MS);
-  return { leave: stop };
+  const clients = make("a", { href: "#clients", class: "button" }, "Connected and refused devices");
+  view.append(make("p", {}, create, " ", clients));
+  let stop = keepCurrent(load, () => POLL_MS);
+  return { leave: () => stop() };
 }

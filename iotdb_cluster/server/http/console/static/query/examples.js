@@ -1,18 +1,15 @@
 // Example statements for the selected model. Those for tables use the user's own tables.
 
 import { isNumeric } from "../formats.js";
+import { FUTURE_START_SQL } from "../present.js";
 import { SYSTEM_DATABASE, listColumns, listTables } from "../schema/tables.js";
+import { mayMaintain } from "../server.js";
 import { sqlName } from "./vocabulary.js";
 
 const TREE_EXAMPLES = [
   ["List series", "SHOW TIMESERIES root.** LIMIT 100"],
-  ["Show the latest values", "SELECT LAST ** FROM root LIMIT 100"],
+  ["Show the latest values", `SELECT LAST ** FROM root WHERE time < ${FUTURE_START_SQL} LIMIT 100`],
   ["Count series per database", "COUNT TIMESERIES root.** GROUP BY LEVEL = 1"],
-  ["List running queries", "SHOW QUERY PROCESSLIST"],
-];
-const CATALOG_EXAMPLES = [
-  ["List tables", "SHOW TABLES DETAILS"],
-  ["List running queries", "SHOW QUERIES"],
 ];
 
 /** Returns a query for the latest rows of a table, with one field or else all. */
@@ -41,14 +38,17 @@ async function tableExamples(table) {
     ],
     tags.length && [
       "When each device last sent data",
-      `SELECT ${tags.join(", ")}, max(${time}) AS last_seen\n${from}\nGROUP BY ${tags.join(", ")} ORDER BY last_seen`,
+      `SELECT ${tags.join(", ")}, max(${time}) AS last_seen\n${from}\nWHERE ${time} < ${FUTURE_START_SQL}\n` +
+        `GROUP BY ${tags.join(", ")} ORDER BY last_seen`,
     ],
   ].filter(Boolean);
 }
 
 /** Returns [title, SQL] pairs for a table database, or for the tree if it is undefined. */
 export async function examplesOf(database) {
-  if (database === undefined) return TREE_EXAMPLES;
+  const running = (sql) => (mayMaintain() ? [["List running queries", sql]] : []);
+  if (database === undefined) return [...TREE_EXAMPLES, ...running("SHOW QUERY PROCESSLIST")];
   const [table] = database === SYSTEM_DATABASE ? [] : await listTables(database);
-  return [...(table ? await tableExamples(table) : [["List databases", "SHOW DATABASES"]]), ...CATALOG_EXAMPLES];
+  const first = table ? await tableExamples(table) : [["List databases", "SHOW DATABASES"]];
+  return [...first, ["List tables", "SHOW TABLES DETAILS"], ...running("SHOW QUERIES")];
 }

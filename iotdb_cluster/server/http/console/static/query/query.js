@@ -1,7 +1,7 @@
 // The Query view, which runs statements and shows their results.
 
 import { button, dropDown, empty, fill, make, note, refill } from "../dom.js";
-import { countOf, span } from "../formats.js";
+import { countOf, formatSecond, span } from "../formats.js";
 import { Sidebar } from "../schema/sidebar.js";
 import { databaseRowId } from "../schema/table_nodes.js";
 import { SYSTEM_DATABASE, listDatabases, quoteString } from "../schema/tables.js";
@@ -213,7 +213,7 @@ export function showQuery(view, params, updateUrl) {
         (await (hasChanges ? vocabularyOf(last.database) : vocabulary)).columnsOf(last.sql);
       if (result)
         closeResult = await showResult(resultPanel, result, {
-          took: elapsed(),
+          took: `${elapsed()}, at ${formatSecond(Date.now())}`,
           again,
           database: last.database,
           catalogColumns,

@@ -1,7 +1,8 @@
 // Reads the series of the tree model, with their types, units and newest points.
 
 import { isNumeric, readable } from "../formats.js";
-import { perMs, records, rows, scalar, toMs } from "../server.js";
+import { futureStart } from "../present.js";
+import { perMs, records, rows, scalar, toMs, toTimestamp } from "../server.js";
 import { listing } from "./listing.js";
 import { belowRoot } from "./paths.js";
 
@@ -35,11 +36,11 @@ export function listSeries(pattern, { containing, signal } = {}) {
   );
 }
 
-/** Fetches the newest points of series as path -> { time, value }. */
+/** Fetches the newest points of series, except those dated in the future, as path -> { time, value }. */
 export async function newestOf(paths, signal) {
   const unitsPerMs = await perMs();
   const { times, columns } = await rows(
-    `SELECT LAST ${paths.map(belowRoot).join(", ")} FROM root`,
+    `SELECT LAST ${paths.map(belowRoot).join(", ")} FROM root WHERE time < ${toTimestamp(futureStart(), unitsPerMs)}`,
     paths.length,
     signal,
   );

@@ -1,7 +1,8 @@
 // The sidebar of Explore and Query: a search field above the schema of both models, or above the search results.
 
 import { button, fill, icon, make } from "../dom.js";
-import { debounce, repeat } from "../ticking.js";
+import { keepCurrent } from "../freshness.js";
+import { debounce } from "../ticking.js";
 import { fixedListing } from "./listing.js";
 import { addNavigation, appendPages, errorRow } from "./rows.js";
 import { findSeries, isPath, searchSeries, searchTables, searchValues } from "./search.js";
@@ -54,7 +55,8 @@ export class Sidebar {
     fill(parent, make("div", { class: "search" }, icon("search"), this.field, reload), this.status, this.tree);
     addNavigation(this.tree);
 
-    const fillNewRows = debounce(() => this.refreshNewest(".series:has(.age:empty)"));
+    // After a failure, the next poll fills these rows or reports the cause.
+    const fillNewRows = debounce(() => this.refreshNewest(".series:has(.age:empty)").catch(() => {}));
     this.tree.addEventListener("scroll", fillNewRows);
     this.observer = new MutationObserver(() => {
       this.mark(this.colors);
@@ -63,8 +65,8 @@ export class Sidebar {
     });
     this.observer.observe(this.tree, { childList: true, subtree: true });
     const isEmpty = () => !this.field.value && !this.tree.querySelector(".row");
-    this.stopPolling = repeat(
-      () => (isEmpty() ? this.load() : this.refreshNewest(".series")),
+    this.stopPolling = keepCurrent(
+      (signal) => (isEmpty() ? this.load() : this.refreshNewest(".series", signal)),
       () => (isEmpty() ? EMPTY_POLL_MS : NEWEST_MS),
     );
   }
@@ -99,13 +101,13 @@ export class Sidebar {
   }
 
   /** Fetches the newest points of the series that are scrolled into view. */
-  async refreshNewest(selector) {
+  async refreshNewest(selector, signal) {
     const frame = this.tree.getBoundingClientRect();
     const rows = [...this.tree.querySelectorAll(selector)].filter((row) => {
       const { top, bottom } = row.getBoundingClientRect();
       return bottom > frame.top && top < frame.bottom;
     });
-    await showNewest(rows).catch(() => {}); // the values stay until the next poll
+    await showNewest(rows, signal);
   }
 
   /** Marks the selected rows. `colors` maps their ids to CSS colors. */

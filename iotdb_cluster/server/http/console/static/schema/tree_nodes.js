@@ -19,13 +19,14 @@ export function seriesRow({ path, type }, host, name = unquote(lastNode(path))) 
 }
 
 /** Shows the newest point and its age in rows of series. */
-export async function showNewest(rows) {
+export async function showNewest(rows, signal) {
   if (!rows.length) return;
-  const points = await newestOf(rows.map(({ dataset }) => dataset.path));
+  const paths = rows.map(({ dataset }) => dataset.path);
+  const points = await newestOf(paths, signal);
   for (const element of rows) {
     const point = points.get(element.dataset.path);
     element.querySelector(".value").textContent = point ? number(point.value) : "";
-    element.querySelector(".age").textContent = point ? age(point.time) : "no points";
+    element.querySelector(".age").textContent = point ? age(point.time) : "none yet";
   }
 }
 
