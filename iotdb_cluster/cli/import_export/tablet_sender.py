@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Generic, TypeVar
@@ -17,6 +17,7 @@ from iotdb_cluster.cli.import_export.files.batch import (
     ALL_COLUMNS,
     RejectedValues,
     TableTablet,
+    destination_name,
     tag_indexes,
     take_columns,
     take_rows,
@@ -24,7 +25,7 @@ from iotdb_cluster.cli.import_export.files.batch import (
 )
 from iotdb_cluster.cli.import_export.import_session import CONNECTION_ERRORS, ImportSession
 from iotdb_cluster.common.blocks import Tablet
-from iotdb_cluster.common.columns import Column, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch, TextColumn, factorize
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, TABLET_COLUMNS_MAX
 from iotdb_cluster.common.value_types import ClientType
@@ -42,7 +43,10 @@ _OUT_OF_TTL = CURRENT_DIALECT.status.code(CallerError(Status.OUT_OF_TTL, ""))
 _OTHER_ALIGNMENT = CURRENT_DIALECT.status.code(CallerError(Status.ALIGNED_TIMESERIES_ERROR, ""))
 _TYPE_MISMATCH = re.compile(r"is not consistent, registered type (\w+), inserting type \w+")
 _COLUMN_ERRORS = (TableStatus.TYPE_MISMATCH, TableStatus.CATEGORY_MISMATCH, TableStatus.COLUMN_NOT_EXIST)
-_COMMON_ERRORS = (*_COLUMN_ERRORS, _OUT_OF_TTL, CURRENT_DIALECT.status.code(CallerError(Status.NO_PERMISSION, "")))
+_NO_PERMISSION = CURRENT_DIALECT.status.code(CallerError(Status.NO_PERMISSION, ""))
+_DEVICE_DENIED = "No permissions for a row"  # how the rejection by a grant by tag begins
+_COMMON_ERRORS = (*_COLUMN_ERRORS, _OUT_OF_TTL, _NO_PERMISSION)
+DENIED_DEVICES_MAX = 100_000  # that are remembered, so that later tablets need no request for each
 PROBED_ROWS_MAX = 64  # rows of a table that must fail alike before any other error is assumed for all rows
 _Tag = TypeVar("_Tag")
 
@@ -139,6 +143,20 @@ class _TabletGroup(Generic[_Tag]):
         self.rejections.append(RejectedValues(number, column, rows + first_row, reason, kind))
 
 
+def _denies_device(status: Any) -> bool:
+    return status is not None and status.code == _NO_PERMISSION and _DEVICE_DENIED in status.message
+
+
+def _rows_by_device(tablet: Tablet, rows: Int64Array) -> dict[Hashable, Int64Array]:
+    """Group rows of a table by device, keeping their order. A key identifies the device among all tables."""
+    tags = tag_indexes(tablet)
+    table = (destination_name(tablet), *(tablet.shape.measurements[index] for index in tags))
+    cells = [tablet.columns[index][rows].tolist() for index in tags]
+    devices, codes = factorize(list(zip([table] * len(rows), *cells, strict=True)))
+    groups = np.split(rows[np.argsort(codes, kind="stable")], np.bincount(codes).cumsum()[:-1])
+    return dict(zip(devices, groups, strict=True))
+
+
 class TabletSender:
     """Writes to the tree and to tables, and creates a missing database of tables.
 
@@ -148,6 +166,7 @@ class TabletSender:
     def __init__(self, session: ImportSession) -> None:
         self._session = session
         self._other_alignment: set[str] = set()  # devices that refused the alignment of their tablets
+        self._denied_devices: dict[Hashable, Any] = {}  # the status of devices outside the user's grants
         self._in_flight: deque[tuple[_TabletGroup[Any], list[int]]] = deque()
 
     def send(self, groups: Iterable[tuple[_Tag, Sequence[Tablet]]]) -> Iterator[tuple[_Tag, list[RejectedValues]]]:
@@ -305,6 +324,24 @@ class TabletSender:
             status = self._session.write(_method([tablet]), request)
         return status
 
+    def _find_denied_devices(
+        self, tablet: Tablet, devices: list[tuple[Hashable, Int64Array]]
+    ) -> Iterator[tuple[Int64Array, Any]]:
+        """Insert the rows of devices, bisecting the list if one is denied. Yield rejected rows with their status."""
+        rows = np.concatenate([rows for _, rows in devices])
+        rows = rows[np.argsort(tablet.times[rows], kind="stable")]
+        if (status := self._insert(take_rows(tablet, rows))) is None:
+            return
+        if not _denies_device(status):
+            yield from self._find_rejected_rows(tablet, rows)
+        elif len(devices) > 1:
+            yield from self._find_denied_devices(tablet, devices[: len(devices) // 2])
+            yield from self._find_denied_devices(tablet, devices[len(devices) // 2 :])
+        else:
+            if len(self._denied_devices) < DENIED_DEVICES_MAX:
+                self._denied_devices[devices[0][0]] = status
+            yield rows, status
+
     def _find_rejected_rows(self, tablet: Tablet, rows: Int64Array) -> Iterator[tuple[Int64Array, Any]]:
         """Insert `rows`, which are sorted by time, bisecting on failure. Yield the rejected rows with their status."""
 
@@ -319,6 +356,13 @@ class TabletSender:
 
         status: Any = insert(rows) if len(rows) else None
         if status is None:
+            return
+        if _denies_device(status):  # a sample of the rows says nothing about other devices
+            devices = _rows_by_device(tablet, rows)
+            for device in [device for device in devices if device in self._denied_devices]:
+                yield devices.pop(device), self._denied_devices[device]
+            if devices:
+                yield from self._find_denied_devices(tablet, list(devices.items()))
             return
         count = 0
         probes = PROBED_ROWS_MAX if isinstance(tablet, TableTablet) and status.code not in _COMMON_ERRORS else 2
