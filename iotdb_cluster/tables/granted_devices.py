@@ -143,9 +143,7 @@ class GrantedDevices:
             f"{name} IS NULL" if value is None else f"{name} = {abbreviate(value.decode(errors='replace'))!r}"
             for name, value in values.items()
         )
-        text = (
-            f"rows outside your grants are rejected: correct their tags, or add privilege INSERT ON {table.full_name}"
-        )
+        text = f"correct its tags, or add privilege INSERT ON {table.full_name} with a WHERE that covers them"
         return CallerError(Status.NO_PERMISSION, f"No permissions for a row with {tags or 'these tags'}; {text}")
 
 

@@ -15,6 +15,7 @@ from iotdb_cluster.auth.privileges import privilege_of
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.coordinator.access.grant_warnings import role_warning
 from iotdb_cluster.meta import commands
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.runtime.world import Pool
@@ -106,10 +107,12 @@ class AccountStatements:
                 return Completion(f"{revoke.name} still has {privilege} on {display_path(pattern)}{source}.")
         return None
 
-    async def _grant_role(self, statement: st.GrantRoleToUser, deadline: Deadline) -> None:
+    async def _grant_role(self, statement: st.GrantRoleToUser, deadline: Deadline) -> Completion | None:
         await self._change_role(
             commands.GrantRoleToUser(statement.role, statement.user), statement.repeatable, deadline
         )
+        warning = role_warning(self._node.meta.state, statement.role, statement.user)
+        return Completion(warning) if warning else None
 
     async def _revoke_role(self, statement: st.RevokeRoleFromUser, deadline: Deadline) -> None:
         await self._change_role(

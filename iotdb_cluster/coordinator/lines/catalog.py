@@ -48,7 +48,9 @@ def creation_error(
             )
         if access.permits(TablePrivilege.ALTER, scope) or access.permits(TablePrivilege.CREATE, scope):
             return None
-        return CreationDenied(f"the {subject} has a new column. {denial_message(TablePrivilege.ALTER, scope)}")
+        # With ALTER, a limited sender could drop the columns of all devices.
+        advised = TablePrivilege.CREATE if access.limited_privileges(scope) else TablePrivilege.ALTER
+        return CreationDenied(f"the {subject} has a new column. {denial_message(advised, scope)}")
     has_database = node.meta.state.tables.database(scope.database) is not None
     if not creates:
         return unknown_table(*scope) if has_database else unknown_database(scope.database)

@@ -18,6 +18,8 @@ from iotdb_cluster.tables.information_schema import SYSTEM_TABLES, Row, database
 from iotdb_cluster.tables.mqtt.origins import without_origin
 from iotdb_cluster.tables.saved_queries import REPLACE_ADVICE, SESSION_USER, denied_view, expand_view
 
+_NOT_COVERED = ": your grants by tag do not cover it, and one without WHERE would cover all its devices"
+
 
 def denial_message(privilege: str, scope: GrantScope) -> str:
     """Return the error message for a missing table privilege."""
@@ -84,7 +86,8 @@ class TableAccess:
     def require_devices(self, privilege: TablePrivilege, table: Table) -> GrantedDevices:
         """Return `granted_devices`, or raise CallerError if there are none."""
         if not (granted := self.granted_devices(privilege, table)):
-            raise _denied(privilege, GrantScope(table.database, table.name))
+            scope = GrantScope(table.database, table.name)
+            raise _denied(privilege, scope, _NOT_COVERED if privilege in self.limited_privileges(scope) else "")
         return granted
 
     def _is_visible(self, scope: GrantScope) -> bool:
@@ -156,7 +159,7 @@ class TableAccess:
             self.require_devices(TablePrivilege.SELECT, table)
             return restricted(table, follows_session=True)
         if (view := self._covered_view(table)) is None:
-            raise _denied(TablePrivilege.SELECT, scope)
+            raise _denied(TablePrivilege.SELECT, scope, _NOT_COVERED)
         return view
 
     def _expand(self, view: Table) -> Table:

@@ -13,12 +13,13 @@ from iotdb_cluster.cluster.maintenance import freeze_before_drop, freeze_erased_
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.coordinator.access.grant_warnings import grant_warning
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices, read_schema
 from iotdb_cluster.coordinator.schema.ttl_notice import PendingTtlNotice
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
-from iotdb_cluster.coordinator.tables.tag_grants import check_condition, grant_warning, may_grant
+from iotdb_cluster.coordinator.tables.tag_grants import check_condition, may_grant
 from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
 from iotdb_cluster.links.schemas import misdirected_tables
 from iotdb_cluster.meta import commands
@@ -148,7 +149,7 @@ class DefinitionStatements:
                 error.detailed_code = error.detailed_code or detailed_code(error.message)
                 raise
             await meta.settle(deadline)
-        warning = grant_warning(meta.state, grant) if grant.condition else ""
+        warning = await grant_warning(meta.state, grant)
         return Completion(warning) if warning else None
 
 

@@ -54,20 +54,6 @@ def check_condition(state: MetaState, statement: st.Grant) -> None:
         raise semantic_error(f"a grant can only test tags, and '{missing[0]}' is none: {table.full_name} has {tags}")
 
 
-def grant_warning(state: MetaState, statement: st.Grant) -> str:
-    """Return a warning if a condition has no effect, or an empty string."""
-    scope = statement.scope
-    for _, grants in state.auth.table_grants(statement.name, statement.is_role):
-        for privilege in statement.privileges:
-            if grants.allows(privilege, scope):
-                text = f"{statement.name} still has {privilege} on all devices of {scope} through another grant"
-                return f"Warning: {text}. See LIST PRIVILEGES."
-    tables = state.tables.tables(scope.database) if statement.grant and not scope.table else []
-    if tables and all(missing_tags(table, statement.condition) for table in tables):
-        return f"Warning: no table of {scope.database} has the tags {', '.join(tags_of(statement.condition))} yet."
-    return ""
-
-
 def tag_grant_rows(state: MetaState, name: str, is_role: bool) -> Iterator[Row]:
     """Yield the rows of LIST PRIVILEGES.
 

@@ -13,7 +13,7 @@ from msgspec import structs
 from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.blocks import client_shape
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, Values, offsets_of
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, TABLE_COLUMNS_MAX, TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.sparse_columns import column_of_values, is_sparse
@@ -227,6 +227,8 @@ class _Fitter:
                 declared[column.name] = column
                 added += column.name not in self._columns
                 if added and self._cannot_add is not None:
+                    if self._target.table_id and isinstance(self._cannot_add, CreationDenied):
+                        raise CreationDenied(f"'{column.name}' cannot be added: {self._cannot_add.message}")
                     raise self._cannot_add
                 if len(self._columns) + added > TABLE_COLUMNS_MAX:
                     raise limit_exceeded(_TOO_WIDE)

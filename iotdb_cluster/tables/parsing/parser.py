@@ -51,6 +51,8 @@ _OF_ANY_SESSION = re.compile(
     re.IGNORECASE,
 )
 _LINK_KEYWORDS = re.compile(r"\b(?:create|alter)\s++link\b", re.IGNORECASE)
+_GRANT_WITH_CONDITION = re.compile(rf"{SPACE}(?:grant|revoke)\b.*?\bwhere\b", re.IGNORECASE | re.DOTALL)
+_GRANT_EXAMPLE = "GRANT SELECT ON t WHERE site IN ('a', 'b') AND unit = current_user TO USER name"
 _VERIFY = re.compile(rf"{SPACE}verify\b", re.IGNORECASE)
 _EXECUTE = re.compile(rf"{SPACE}(?:(?:explain|analyze|verbose)\b{SPACE}){{0,3}}execute\b", re.IGNORECASE)
 _QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
@@ -120,7 +122,13 @@ def parse_statement(text: str, context: ParseContext, database: str | None) -> T
     if _SHARED_WITH_TREE.match(text):
         return TreeStatement(_QUOTED.sub(_to_backquotes, text))
     source = TableStatementSource(text, context, database)
-    return run_parser(table_parser(), source, TableStatement)
+    try:
+        return run_parser(table_parser(), source, TableStatement)
+    except CallerError as error:
+        if error.code is not Status.SQL_PARSE_ERROR or not _GRANT_WITH_CONDITION.match(text):
+            raise
+        message = f"{error.message}. A grant by tag looks like {_GRANT_EXAMPLE}; see docs/tag-grants.md"
+        raise CallerError(error.code, message, detailed_code=error.detailed_code) from None
 
 
 def parse_condition(text: str, context: ParseContext) -> Condition:

@@ -1,0 +1,89 @@
+"""Likely mistakes with grants by tag get a warning, and no error advises a grant that would lift a limit."""
+
+import pytest
+
+from iotdb_cluster.common.errors import CallerError
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
+from tests.tables.tag_grants.rooms import EVERY_VALUE, NORTH, refusal, values
+
+HOLDERS = ("USER acme", "ROLE staff")
+
+
+@pytest.mark.parametrize("unlimited_holder", HOLDERS)
+@pytest.mark.parametrize("limited_holder", HOLDERS)
+def test_lifted_limit_warns_in_either_order(
+    root: SqlSession, acme: SqlSession, limited_holder: str, unlimited_holder: str
+) -> None:
+    root("CREATE VIEW saved AS SELECT * FROM rooms")
+    for limited, unlimited, source in [
+        ("rooms", "ANY", "rooms"),
+        ("ANY", "rooms", "rooms"),
+        ("rooms", "saved", "saved"),
+    ]:
+        grants = [
+            f"GRANT SELECT ON {limited} WHERE site = 'north' TO {limited_holder}",
+            f"GRANT SELECT ON {unlimited} TO {unlimited_holder}",
+        ]
+        for first, second in (grants, reversed(grants)):
+            assert not root.message(first)
+            assert f"SELECT on all devices of plant.{source}" in root.message(second)
+            assert values(acme, source) == EVERY_VALUE
+            for holder in HOLDERS:
+                root(f"REVOKE ALL ON ANY FROM {holder}")
+
+
+@pytest.mark.parametrize("holders", [HOLDERS, HOLDERS[::-1]])
+def test_role_that_lifts_a_limit_warns(root: SqlSession, holders: tuple[str, str]) -> None:
+    root("REVOKE ROLE staff FROM acme")
+    root(f"GRANT SELECT {NORTH} TO {holders[0]}")
+    root(f"GRANT SELECT ON ANY TO {holders[1]}")
+    assert "acme has SELECT on all devices of plant.*" in root.message("GRANT ROLE staff TO acme")
+    assert not root.message("GRANT ROLE staff TO bolt")
+
+
+def test_unrelated_grants_do_not_warn(root: SqlSession) -> None:
+    east = NORTH.replace("north", "east")
+    for clauses in (f"SELECT {NORTH}", "INSERT ON ANY", "SELECT ON DATABASE other", f"SELECT {east}"):
+        assert not root.message(f"GRANT {clauses} TO USER acme WITH GRANT OPTION")
+    assert not root.message(f"REVOKE GRANT OPTION FOR SELECT {NORTH} FROM USER acme")
+    assert not root.message(f"REVOKE SELECT {NORTH} FROM USER acme")
+
+
+def test_revoke_warns_if_another_grant_has_the_devices(root: SqlSession, acme: SqlSession) -> None:
+    root(f"GRANT SELECT {NORTH} TO USER acme")
+    assert "through a grant on plant.*" in root.message("REVOKE SELECT ON rooms FROM USER acme")
+    root("GRANT SELECT ON ANY WHERE site IN ('north', 'east') TO ROLE staff")
+    assert "through a grant on *.*" in root.message(f"REVOKE SELECT {NORTH} FROM USER acme")
+    assert values(acme) == [1, 2, 5]
+
+
+def test_typing_errors_get_advice(root: SqlSession) -> None:
+    for clauses, advice in {
+        "rooms WHERE unit = 'CURRENT_USER'": "in quotes",
+        "plant WHERE site = 'a'": "write ON DATABASE",
+        "DATABASE plnat WHERE site = 'a'": "plnat does not exist",
+    }.items():
+        assert advice in root.message(f"GRANT SELECT ON {clauses} TO USER acme")
+    for rest in ("TO USER acme WHERE site = 'a'", "WHERE site LIKE 'a%' TO USER acme", "WHERE (site = 'a') TO acme"):
+        assert "docs/tag-grants.md" in refusal(root, f"GRANT SELECT ON rooms {rest}")
+    assert "docs/tag-grants.md" not in refusal(root, "GRANT SELECT ON rooms TO acme")
+
+
+def test_denials_do_not_advise_lifting_the_limit(trial: Trial, root: SqlSession, acme: SqlSession) -> None:
+    root(f"GRANT ALL {NORTH} TO USER acme")
+    root("CREATE TABLE units (unit TAG, v DOUBLE)")
+    root("CREATE VIEW saved AS SELECT * FROM units")
+    for statement in ("TABLE units", "TABLE saved", "INSERT INTO units VALUES (1, 'a', 1)", "DELETE FROM units"):
+        assert "your grants by tag do not cover it" in refusal(acme, statement)
+    assert "a WHERE that covers them" in refusal(acme, "INSERT INTO rooms(time, site, v) VALUES (1, 'south', 1)")
+
+    def write_new_field() -> None:
+        trial.run(acme.service.handler.insert_lines(acme.session, "plant", b"rooms,site=north v=7,rssi=1", 1))
+
+    with pytest.raises(CallerError, match=r"'rssi'.*privilege CREATE ON plant\.rooms"):
+        write_new_field()
+    root("GRANT CREATE ON rooms TO USER acme")
+    write_new_field()
+    assert values(acme) == [1, 2, 7]
+    assert "No permissions" in refusal(acme, "ALTER TABLE rooms DROP COLUMN v")
