@@ -210,7 +210,10 @@ class BackupCommands:
         return self._jobs.progress(request.job or None)
 
     async def _content(self, _: nodetool.GetContents) -> nodetool.Contents:
-        return nodetool.Contents(await self._contents.digests())
+        digests = await self._contents.digests()
+        tables = self._node.meta.state.tables.all_tables()
+        names = {table.storage_path: table.full_name for table in tables if table.storage_path in digests}
+        return nodetool.Contents(digests, names)
 
 
 def _normalize_location(request: nodetool.JobRequest) -> None:

@@ -840,9 +840,10 @@ class RepositoryListing(Struct):
 
 
 class Contents(Struct, rename={"digests": "storage_groups"}):
-    """The digest of each database's content, by path."""
+    """The digest of each database's content, by path. `table_names` has the table that each hidden path stores."""
 
     digests: Mapping[str, str]
+    table_names: Mapping[str, str] = {}
 
 
 class JobRequest(Request[JobProgress], omit_defaults=True):

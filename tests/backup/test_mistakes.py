@@ -105,3 +105,12 @@ def test_a_command_that_stops_following_its_job_says_what_became_of_it() -> None
     lost = run_command("job", running, admin_client.AdminUnreachable("refused"))
     assert lost.exit_code == 1
     assert "start it and run the backup again" in lost.output
+
+
+def test_content_names_tables_unless_the_node_is_older() -> None:
+    with Plant() as plant:
+        plant.write([0])
+        response = plant.send_command(1, "content")
+    assert run_command("content", response).output.split()[1:] == ["root.$1", "plant.m"]
+    del response["table_names"]
+    assert run_command("content", response).output.endswith("  root.$1\n")

@@ -17,7 +17,7 @@ from tests.support.simulated_backups import wait_for_job
 from tests.support.simulated_cluster import Trial
 
 Exchange = tuple[str, dict[str, Any], dict[str, Any]]  # command, arguments, response
-MAPS = ("figures", "machine", "settings", "digests", "storage_groups")  # their keys are data
+MAPS = ("figures", "machine", "settings", "digests", "storage_groups", "table_names")  # their keys are data
 
 
 def shape(value: Any, key: str = "") -> str:

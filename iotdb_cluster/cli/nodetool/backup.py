@@ -213,7 +213,10 @@ def _warning_lines(warnings: Sequence[str]) -> list[str]:
 def content(client: NodetoolClient) -> None:
     """Print a digest of each database's content, for comparing clusters"""
     response = client(nodetool.GetContents(), CONTENT_TIMEOUT_S)
-    client.show([f"{digest}  {path}" for path, digest in sorted(response.digests.items())])
+    names = response.table_names
+    client.show(
+        [f"{digest}  {path}  {names.get(path, '')}".rstrip() for path, digest in sorted(response.digests.items())]
+    )
 
 
 @click.command()
