@@ -103,7 +103,12 @@ def add_console(
         (response,) = await node.overview(session, (request,))
         return response
 
-    reports = {"overview": overview, "checkup": checkup, "account": account, "table-functions": _table_functions}
+    reports: dict[str, Callable[[CallService, Session, None], Awaitable[object]]] = {
+        "overview": overview,
+        "checkup": checkup,
+        "account": account,
+        "table-functions": _table_functions,
+    }
     calls = {name: RestCall(lambda _: None, run, msgspec.json.encode, is_query=True) for name, run in reports.items()}
     calls["clients"] = RestCall(_read_client_search, clients, msgspec.json.encode, is_query=True)
     for name, call in (calls | CONSOLE_CALLS).items():
