@@ -132,7 +132,7 @@ READ_ONLY_MESSAGE = "Current system mode is read-only, does not support non-quer
 class CreationDenied(CallerError):
     """The user may write the data, but may not create the series, database or template column that it needs.
 
-    A continuous query keeps such a write pending, so that it succeeds after a GRANT.
+    Interfaces that cannot return an error keep such a write pending, so that it succeeds after a GRANT.
     """
 
     def __init__(self, message: str) -> None:

@@ -190,7 +190,7 @@ class Interface:
     """One request of one user. It is prepared while the cluster is healthy; `send` may be called repeatedly.
 
     `modules`: the source files that hand this interface's rows to the write service. `has_current_types`: the client
-    can name all ten types. `reports_errors`: it returns an error to the sender, which is not so for
+    can name all ten types. `reports_errors`: it returns an error to the sender, which is not so for MQTT and
     continuous queries. `copies`: the rows come from a query, so a column has one type.
     """
 
@@ -311,6 +311,7 @@ class Mqtt(Interface):
     """Publishes one message per point with Paho and MQTT 5, whose acknowledgements distinguish stored from rejected."""
 
     modules = ("server/mqtt/ingest.py", "server/mqtt/payloads.py")
+    reports_errors = False
 
     def __init__(self, target: Target, points: Sequence[Point], user: str = "root") -> None:
         super().__init__(target, points, user)

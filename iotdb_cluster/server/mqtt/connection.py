@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import cast
 
 from iotdb_cluster.common.addresses import client_host, format_host_ports
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import (
     CLIENT_OUTPUT_BYTES_MAX,
     CLIENT_STALL_MS_MAX,
@@ -467,8 +467,11 @@ class MqttConnection(asyncio.Protocol):
                 continue
             if message.qos:
                 self._acknowledging = False
-            self._stop_reading(Reason.SERVER_BUSY)
-            available = False
+            if not isinstance(error, CreationDenied):
+                self._stop_reading(Reason.SERVER_BUSY)
+                available = False
+            elif message.qos:
+                self._stop_reading(Reason.NOT_AUTHORIZED)
         self._send(b"".join(responses))
         return available
 
@@ -493,7 +496,7 @@ class MqttConnection(asyncio.Protocol):
         if not pool.try_acquire(owner):
             await pool.wait(owner)
         try:
-            errors = await server.ingest.store(client.session, client.id, messages)
+            errors = await server.ingest.store(client.session, client.id, messages, is_bridge=client.is_bridge)
         finally:
             pool.release(owner)
         server.batches_written += 1

@@ -120,11 +120,6 @@ async def _write_by_rules(clients: ClientService, session: Session, messages: Se
     return list(failure.parts) if failure is not None and failure.parts else [failure] * len(messages)
 
 
-def _without_waiting(error: CallerError | None) -> CallerError | None:
-    """Make a denied creation final, because a message that waited for a GRANT would block all that follow it."""
-    return CallerError(error.code, error.message) if isinstance(error, CreationDenied) else error
-
-
 def _sender(session: Session) -> str:
     return f"{session.user} at {session.client}"
 
@@ -165,7 +160,9 @@ class Ingest:
             return nullcontext()
         return clients.client_records.mqtt_connection(session.client, session.user, client_id)
 
-    async def store(self, session: Session, client_id: str, messages: Sequence[Publish]) -> Errors:
+    async def store(
+        self, session: Session, client_id: str, messages: Sequence[Publish], *, is_bridge: bool = False
+    ) -> Errors:
         """Write messages. Return for each None if all its points are stored, else its most severe error."""
         clients = self._node.clients
         by_rule: dict[int, RuleMessage] = {}
@@ -190,7 +187,9 @@ class Ingest:
             if others:
                 results += await self._store_by_format(session, list(others.values()))
         for index, error in zip((*by_rule, *others), results, strict=True):
-            errors[index] = _without_waiting(error)
+            # Keeping one device's message until a GRANT would stop all other devices behind a bridge.
+            blocks_others = is_bridge and isinstance(error, CreationDenied)
+            errors[index] = CallerError(error.code, error.message) if error and blocks_others else error
             self._record(session, client_id, messages[index], by_rule.get(index), errors[index])
         return errors
 
@@ -241,7 +240,7 @@ class Ingest:
             results = [outage] * len(chunk) if outage else await self._write(session, chunk)
             if all(results) and all(outcome_of(error) is WriteOutcome.UNKNOWN for error in results):
                 outage = results[0]
-            errors += map(_without_waiting, results)  # by row, or a denial could hide that another row must be resent
+            errors += results
         if not any(errors):
             return [message.error for message in messages]
         by_row = iter(errors)

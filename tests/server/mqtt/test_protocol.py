@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.common.budget_accounts import unlimited_account
-from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.published_messages import PublishedMessages
@@ -107,32 +107,21 @@ def test_invalid_row_does_not_affect_other_rows_of_message(target: Target, link:
     assert [row[0] for row in rows_of(target.admin, f"SELECT v FROM {device}")] == [1, 3, 4]
 
 
-def test_message_lacking_schema_privilege_is_rejected_and_blocks_no_other(
+def test_message_lacking_schema_privilege_is_unacknowledged_but_others_are_stored(
     target: Target, link: Callable[..., Link]
 ) -> None:
     device = f"root.m.{unique('d')}"
     target.run(f"CREATE TIMESERIES {device}.v DOUBLE")
     user, before = (
         target.user("WRITE_DATA ON root.m.**"),
-        target.metric('iotdb_mqtt_messages_total{outcome="rejected"}'),
+        target.metric('iotdb_mqtt_messages_total{outcome="retryable"}'),
     )
     messages = message(device, 1), message(device, 2, name="fresh"), message(device, 3)
-    assert link(connect(user=user)).acknowledged(*messages) == [0, 1, 2]
+    assert link(connect(user=user)).acknowledged(*messages) == [0]  # PUBACK 3 must not overtake PUBACK 2
     assert count(target, device) == 2
-    assert target.metric('iotdb_mqtt_messages_total{outcome="rejected"}') == before + 1
-    assert f"please add privilege WRITE_SCHEMA on [{device}.fresh]" in target.cluster.log(1)
-
-
-def test_acknowledgement_does_not_overtake_a_message_that_must_be_sent_again(
-    target: Target, link: Callable[..., Link]
-) -> None:
-    sender = link()
-    target.run("SET SYSTEM TO READONLY")
-    try:
-        assert sender.acknowledged(b"{", message(f"root.m.{unique('d')}", 1), b"{") == [0]
-    finally:
-        target.run("SET SYSTEM TO RUNNING")
+    assert target.metric('iotdb_mqtt_messages_total{outcome="retryable"}') == before + 1
     assert "not stored and not acknowledged" in target.cluster.log(1)
+    assert f"please add privilege WRITE_SCHEMA on [{device}.fresh]" in target.cluster.log(1)
 
 
 def test_invalid_message_is_acknowledged_even_without_schema_privilege(
@@ -229,27 +218,6 @@ def test_qos_0_messages_are_stored_after_the_client_has_gone(target: Target) -> 
     assert until(lambda: count(target, device) == 20)
 
 
-def clients_with(insert_published: Callable[..., Any]) -> SimpleNamespace:
-    return SimpleNamespace(
-        handler=SimpleNamespace(insert_published=insert_published, mqtt_rule=lambda _: None),
-        track_call=lambda _method, _session, work: work,
-        report_unexpected=lambda error, _: repr(error),
-        published=PublishedMessages(lambda: 0),
-        rejected_writes=RejectedWrites(lambda: 0),
-    )
-
-
-async def test_denied_row_does_not_hide_one_that_must_be_sent_again() -> None:
-    async def insert_published(*_: object) -> None:
-        parts = CreationDenied("denied"), CallerError(Status.NO_LEADER, "no leader")
-        raise CallerError(Status.MULTIPLE_ERROR, "", parts)
-
-    ingest = Ingest(SimpleNamespace(clients=clients_with(insert_published)), asyncio.ensure_future)
-    payload = b"[%b, %b]" % (message("root.a.d", 1), message("root.b.d", 1))
-    (error,) = await ingest.store(Session(1, "root", "Z", ""), "id", [packets.Publish(1, 1, "t", payload)])
-    assert outcome_of(error) is WriteOutcome.RETRYABLE
-
-
 async def test_an_unexpected_failure_is_not_acknowledged_and_spares_the_other_messages() -> None:
     stored: list[int] = []
 
@@ -258,7 +226,13 @@ async def test_an_unexpected_failure_is_not_acknowledged_and_spares_the_other_me
             raise ZeroDivisionError
         stored.extend(row.time for row in rows)
 
-    clients = clients_with(insert_published)
+    clients = SimpleNamespace(
+        handler=SimpleNamespace(insert_published=insert_published, mqtt_rule=lambda _: None),
+        track_call=lambda _method, _session, work: work,
+        report_unexpected=lambda error, _: repr(error),
+        published=PublishedMessages(lambda: 0),
+        rejected_writes=RejectedWrites(lambda: 0),
+    )
     ingest = Ingest(SimpleNamespace(clients=clients), asyncio.ensure_future)
     messages = [packets.Publish(0, 0, "t", message("root.a.d", time)) for time in range(6)]
     errors = await ingest.store(Session(1, "root", "Z", ""), "id", messages)
