@@ -118,6 +118,7 @@ def outcome_of_code(
 def most_severe(errors: Iterable[CallerError | None]) -> CallerError | None:
     """Return the error to report if a response has space for only one: the first with the greatest outcome.
 
-    Reporting a rejection while other rows timed out would tell the client that those rows are stored.
+    Reporting a rejection while other rows timed out would tell the client that those rows are stored. A denied
+    creation yields to other retryable errors, because some interfaces treat it as a rejection.
     """
-    return max(errors, key=outcome_of, default=None)
+    return max(errors, key=lambda error: (outcome_of(error), not isinstance(error, CreationDenied)), default=None)

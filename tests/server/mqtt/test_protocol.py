@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.common.budget_accounts import unlimited_account
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.published_messages import PublishedMessages
@@ -218,6 +218,28 @@ def test_qos_0_messages_are_stored_after_the_client_has_gone(target: Target) -> 
     assert until(lambda: count(target, device) == 20)
 
 
+def clients_with(insert_published: Callable[..., Any]) -> SimpleNamespace:
+    return SimpleNamespace(
+        handler=SimpleNamespace(insert_published=insert_published, mqtt_rule=lambda _: None),
+        track_call=lambda _method, _session, work: work,
+        report_unexpected=lambda error, _: repr(error),
+        published=PublishedMessages(lambda: 0),
+        rejected_writes=RejectedWrites(lambda: 0),
+    )
+
+
+async def test_denied_row_of_a_bridge_does_not_hide_one_that_must_be_sent_again() -> None:
+    async def insert_published(*_: object) -> None:
+        parts = CreationDenied("denied"), CallerError(Status.NO_LEADER, "no leader")
+        raise CallerError(Status.MULTIPLE_ERROR, "", parts)
+
+    ingest = Ingest(SimpleNamespace(clients=clients_with(insert_published)), asyncio.ensure_future)
+    payload = b"[%b, %b]" % (message("root.a.d", 1), message("root.b.d", 1))
+    messages = [packets.Publish(1, 1, "t", payload)]
+    (error,) = await ingest.store(Session(1, "root", "Z", ""), "id", messages, is_bridge=True)
+    assert outcome_of(error) is WriteOutcome.RETRYABLE
+
+
 async def test_an_unexpected_failure_is_not_acknowledged_and_spares_the_other_messages() -> None:
     stored: list[int] = []
 
@@ -226,13 +248,7 @@ async def test_an_unexpected_failure_is_not_acknowledged_and_spares_the_other_me
             raise ZeroDivisionError
         stored.extend(row.time for row in rows)
 
-    clients = SimpleNamespace(
-        handler=SimpleNamespace(insert_published=insert_published, mqtt_rule=lambda _: None),
-        track_call=lambda _method, _session, work: work,
-        report_unexpected=lambda error, _: repr(error),
-        published=PublishedMessages(lambda: 0),
-        rejected_writes=RejectedWrites(lambda: 0),
-    )
+    clients = clients_with(insert_published)
     ingest = Ingest(SimpleNamespace(clients=clients), asyncio.ensure_future)
     messages = [packets.Publish(0, 0, "t", message("root.a.d", time)) for time in range(6)]
     errors = await ingest.store(Session(1, "root", "Z", ""), "id", messages)
