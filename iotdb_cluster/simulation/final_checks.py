@@ -14,7 +14,7 @@ TASKS_PER_PEER_MAX: Final = 20
 FILES_MAX: Final = 400
 ENDPOINTS_PER_PEER_MAX: Final = 20
 CURSORS_MAX: Final = 50  # cursors that a coordinator has abandoned expire only after minutes
-ROUND_MS_MAX: Final = 50  # for a read round on a healthy network
+ROUND_MS_MAX: Final = 50  # for a read round or a commit on a healthy network
 
 
 def has_leaders(node: ClusterNode, among: Sequence[ClusterNode]) -> bool:
@@ -26,7 +26,7 @@ def has_leaders(node: ClusterNode, among: Sequence[ClusterNode]) -> bool:
 
 def check_no_leaks(simulation: Simulation, name: str, node: ClusterNode, nodes: int) -> None:
     """Raise AssertionError if a node that has been idle for some seconds still holds too many resources."""
-    if any(group.read_rounds for group in node.replicas()):  # periodic maintenance has just begun a barrier
+    if any(group.read_rounds or group.proposals for group in node.replicas()):  # periodic maintenance has just begun
         simulation.run_until(ROUND_MS_MAX)
     bounds: dict[str, tuple[float, float]] = {
         "tasks": (simulation.task_count(name), TASKS_MAX + TASKS_PER_PEER_MAX * (nodes - 1)),
