@@ -42,6 +42,7 @@ def test_each_kind_of_loss_is_repaired_or_refused_with_peers() -> None:
     assert outcomes.keys() == {"served", "refused"}
 
 
+@pytest.mark.timeout(900)  # over 100 restarts of a cluster
 @pytest.mark.parametrize("is_clean", [True, False])
 def test_every_loss_is_repaired_or_refused_with_peers(is_clean: bool) -> None:
     stopped = stopped_cluster(3, is_clean=is_clean)
