@@ -131,7 +131,7 @@ def test_import_dry_run_prints_plan_and_writes_nothing(port: str, connection: Se
     code, output = run_process("import", port, "--dry-run", str(file))
     assert code == 0
     assert "time: date, read in Europe/Berlin" in output
-    assert "2021-03-03T23:00:00Z, 2021-07-13T22:00:00Z" in output
+    assert "2021-03-03T23:00:00Z to 2021-07-13T22:00:00Z" in output
     assert "root.boiler.temp_C DOUBLE: 20.5, 21.0  <- temp (°C)" in output
     assert rows(connection, "select * from root.boiler") == {}
     code, output = run("import", port, str(file), "--device", "root.plant.boiler")
