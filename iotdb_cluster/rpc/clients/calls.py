@@ -113,7 +113,7 @@ class CallContext(Protocol):
         """Bind the current call to a query, so that cancelling the query ends the call."""
         ...
 
-    def record_failure(self, session: Session, method: str, error: CallerError) -> None:
+    def record_failure(self, session: Session, method: str, error: CallerError, statements: Sequence[str] = ()) -> None:
         """Record an error in the metrics and the audit log. A method calls this if it returns an error as a status."""
         ...
 

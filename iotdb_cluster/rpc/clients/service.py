@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 from iotdb_cluster.common.addresses import client_host
@@ -179,8 +179,8 @@ class _Connection(FramedConnection):
     def _is_in_transit(self) -> bool:
         return not self.closed and self._service.world.network.has_unacknowledged_data(self.transport)
 
-    def record_failure(self, session: Session, method: str, error: CallerError) -> None:
-        self._service.record_failure(session, method, error)
+    def record_failure(self, session: Session, method: str, error: CallerError, statements: Sequence[str] = ()) -> None:
+        self._service.record_failure(session, method, error, statements)
 
     async def canonical_zone(self, text: str) -> str:
         return await self._service.canonical_zone(text)
@@ -559,9 +559,8 @@ class ClientService:
             if response is None or isinstance(response, Redirect):  # a successful insert of strings
                 return status_reply(wire, message, response)
         except CallerError as error:
-            self.record_failure(connection.first_session(), message.name, error)
             statements = getattr(request, "statements", None) or [getattr(request, "statement", None) or ""]
-            self.rejected_writes.add_statements(statements, connection.first_session(), error)
+            self.record_failure(connection.first_session(), message.name, error, statements)
             return _failure_reply(wire, message, method, request, status_of(error, connection.dialect(request)))
         except Exception as error:
             self.call_stats.of(message.name).record_failure(Status.INTERNAL_SERVER_ERROR)
@@ -611,12 +610,15 @@ class ClientService:
             return status_reply(wire, message, response, with_part=with_part)
         return reply(wire, message, response)
 
-    def record_failure(self, session: Session | None, method: str, error: CallerError) -> None:
+    def record_failure(
+        self, session: Session | None, method: str, error: CallerError, statements: Sequence[str] = ()
+    ) -> None:
         """Count a failed call, and pass it to `on_failure` if the client has a session."""
         error.drop_tracebacks()
         self.call_stats.of(method).record_failure(error.code)
         if method.startswith("insert"):
             self.rejected_writes.add("Session API", session, error)
+        self.rejected_writes.add_statements(statements, session, error)
         if session is not None:
             self._on_failure(session, method, error)
 

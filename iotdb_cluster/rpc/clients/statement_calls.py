@@ -221,7 +221,7 @@ async def execute_batch(caller: CallContext, req: Any) -> Any:
     check(len(parts) == len(req.statements), "%d results for %d statements", len(parts), len(req.statements))
     if any(part is not None for part in parts):
         error = CallerError(Status.MULTIPLE_ERROR, "some statements failed", parts)
-        caller.record_failure(session, "executeBatchStatement", error)
+        caller.record_failure(session, "executeBatchStatement", error, req.statements)
         return multiple_error_status(parts, session.dialect)
     return status(Status.SUCCESS, "Execute batch statements successfully")
 
