@@ -195,6 +195,18 @@ class DataGroup:
             return corrupt
         return {shard: reason for shard, reason in corrupt.items() if shard not in self.store.missing}
 
+    def drop_obsolete_corrupt_shards(self) -> None:
+        """Drop the corrupt shards that neither the checkpoint nor the replayed log has, since nobody can repair them.
+
+        They come from files that were put back, and have no position by which `open` could recognize them.
+        """
+        if self.applied < self.replay_end:
+            return
+        for shard in list(self.store.corrupt):
+            if shard not in self._state.shards:
+                self.store.drop_shard(shard)
+                self.needs_checkpoint = True
+
     # --- the group's state --------------------------------------------------------------------------------------------
 
     def slot_epoch(self, slot: int) -> int:

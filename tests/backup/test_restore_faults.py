@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from itertools import count
+from posixpath import basename, dirname
 
 import pytest
 
+from iotdb_cluster.simulation.file_loss import put_back, take_image
+from iotdb_cluster.simulation.nodes import small_groups
+from iotdb_cluster.storage.disk.filenames import ABSENT, MANIFEST
 from tests.backup.restore_faults import run_seed
 from tests.backup.scenario import Fleet
 from tests.support.simulated_backups import wait_for_job
@@ -49,3 +53,37 @@ def test_a_power_cut_at_every_disk_call(victim: int, part: int) -> None:
                 assert fleet.job("restore", database="plant")["installed_points"] == len(fleet.model), cut
             fleet.check()
         assert cut > 2 * PARTS
+
+
+def test_old_files_do_not_leave_a_dropped_shard_corrupt() -> None:
+    with small_groups(), Fleet(3, 3) as fleet:
+        fleet.write([0, 1], 24)
+        fleet.sql("FLUSH")
+        fleet.job("backup")
+        fleet.sql("DROP TABLE m")
+        fleet.crash(2)
+        fleet.job("restore", database="plant", table="m")
+        fleet.start_stopped()
+        disk = fleet.disk(2)
+
+        def marked_stores() -> set[str]:
+            paths = {path for path, _ in disk.files("/data/data")}
+            marked = [dirname(path) for path in paths if basename(path) == ABSENT]
+            return {dirname(shard) for shard in marked if f"{shard}/{MANIFEST}" in paths}
+
+        while not (stores := marked_stores()):
+            assert fleet.simulation.now_ms < 60_000
+            fleet.simulation.run_until(5)
+        image = take_image(disk)
+        fleet.check()
+        fleet.sql("DROP TABLE m")
+        fleet.job("restore", database="plant", table="m")
+        fleet.sql("FLUSH")
+        fleet.check()
+
+        fleet.crash(2)
+        for path in sorted(stores):
+            put_back(disk, image, path)
+        fleet.start_stopped()
+        fleet.check()
+        fleet.until(lambda: not marked_stores(), 120_000)

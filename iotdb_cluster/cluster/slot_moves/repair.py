@@ -82,6 +82,7 @@ class ShardRepair:
                 if group is None:
                     continue
                 data.replay_end = min(data.replay_end, group.log.last_index())  # a leader can shorten the log
+                data.drop_obsolete_corrupt_shards()
                 machine.damage.retain(data.store.corrupt)
                 if not data.corrupt_shards():
                     continue
