@@ -144,7 +144,7 @@ class UntypedRowsWriter:
                         device, insert.measurements, options.user, deadline
                     )
                 time_ms = self._node.write_time_ms(now_ms, database.id)
-                # An expired message must not decide the type of a new series.
+                # An expired message must neither decide the type of a new series nor wait for the right to create it.
                 if options.lenient and max(insert.times) < (
                     oldest := self._node.valid_from_by_device(time_ms, database)(device)
                 ):
