@@ -10,9 +10,7 @@ from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.admin.activity import first_query_id
 from iotdb_cluster.meta import ReplicaRole
-from iotdb_cluster.rpc.client_records import (
-    ClientInterface,
-)
+from iotdb_cluster.rpc.client_records import ClientInterface
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import ClientHandler
 

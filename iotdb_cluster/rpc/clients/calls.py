@@ -14,10 +14,7 @@ from typing import Any, Protocol, TypeVar
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SESSIONS_PER_CONNECTION_MAX
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
-from iotdb_cluster.rpc.client_records import (
-    RefusalReason,
-    login_refusal_reason,
-)
+from iotdb_cluster.rpc.client_records import RefusalReason, login_refusal_reason
 from iotdb_cluster.rpc.clients.cursors import LoginState
 from iotdb_cluster.rpc.clients.replies import EXECUTED, NOT_LOGGED_IN, status, unambiguous_error
 from iotdb_cluster.rpc.codec.idl import client

@@ -28,10 +28,7 @@ from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.call_stats import CallStats, MethodStats
-from iotdb_cluster.rpc.client_records import (
-    ClientRecords,
-    RefusalReason,
-)
+from iotdb_cluster.rpc.client_records import ClientRecords, RefusalReason
 from iotdb_cluster.rpc.clients.calls import ClientLimits, PortFull
 from iotdb_cluster.rpc.clients.cursors import LoginState
 from iotdb_cluster.rpc.clients.insert_calls import write

@@ -22,10 +22,7 @@ from iotdb_cluster.common.limits import (
     MQTT_MESSAGES_OPEN_MAX,
 )
 from iotdb_cluster.dialects.write_outcomes import outcome_of
-from iotdb_cluster.rpc.client_records import (
-    PORT_FULL,
-    RefusalReason,
-)
+from iotdb_cluster.rpc.client_records import PORT_FULL, RefusalReason
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.mqtt_clients import Resumption
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES

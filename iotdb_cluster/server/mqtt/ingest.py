@@ -16,9 +16,7 @@ from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX, MQTT_BATCH_R
 from iotdb_cluster.common.mqtt_rules import RuleMessage
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, most_severe, outcome_of
-from iotdb_cluster.rpc.client_records import (
-    RefusalReason,
-)
+from iotdb_cluster.rpc.client_records import RefusalReason
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES

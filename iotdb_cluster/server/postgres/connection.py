@@ -19,10 +19,7 @@ from iotdb_cluster.common.postgres.zones import fixed_zone_name, session_zone
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.node import ClusterNode
-from iotdb_cluster.rpc.client_records import (
-    PORT_FULL,
-    RefusalReason,
-)
+from iotdb_cluster.rpc.client_records import PORT_FULL, RefusalReason
 from iotdb_cluster.rpc.clients.service import REPLACEABLE_IDLE_S, ClientService
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.port_limits import FILE_LIMIT, RESERVED_CONNECTIONS, LimitLog, SessionLimit

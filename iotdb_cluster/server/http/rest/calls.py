@@ -11,9 +11,7 @@ import msgspec
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import most_severe
-from iotdb_cluster.rpc.client_records import (
-    ClientRecords,
-)
+from iotdb_cluster.rpc.client_records import ClientRecords
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import ClientHandler, Completion, InsertKind, Session
 from iotdb_cluster.rpc.rejected_writes import RejectedWrites

@@ -6,9 +6,7 @@ import base64
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.rpc.client_records import (
-    login_refusal_reason,
-)
+from iotdb_cluster.rpc.client_records import login_refusal_reason
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.http.rest.bodies import HttpError
 from iotdb_cluster.server.http.rest.calls import CallService
