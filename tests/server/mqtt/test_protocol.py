@@ -205,8 +205,10 @@ def test_doctor_and_the_log_name_timestamps_in_the_wrong_unit(target: Target, li
     assert link().acknowledged(message(device, 1_700_000_000 * 10**9)) == [0]
     assert count(target, device) == 1
     report = CliRunner().invoke(doctor, ["-p", str(target.cluster.member(1).nodetool_port), "--json"]).output
-    (finding,) = [finding for finding in json.loads(report)["findings"] if device in finding["what"]]
-    assert finding["wrong"]
+    findings = [finding for finding in json.loads(report)["findings"] if device in finding["what"]]
+    advice, problem = sorted(findings, key=lambda finding: finding["wrong"])
+    assert (advice["wrong"], problem["wrong"]) == (False, True)
+    assert "dated in the future" in advice["what"]
     assert until(lambda: "timestamps after the year 2286" in target.cluster.log(1))
 
 
