@@ -1,10 +1,10 @@
 // The Clients view: who is connected to any node, and who was refused and why.
 
 import { showCard } from "./cluster/data.js";
-import { empty, fill, make } from "./dom.js";
+import { fill, make } from "./dom.js";
 import { age, countOf, number } from "./formats.js";
-import { keepCurrent } from "./freshness.js";
-import { DENIED, call } from "./server.js";
+import { keepAdminViewCurrent } from "./freshness.js";
+import { call } from "./server.js";
 import { debounce } from "./ticking.js";
 
 const POLL_MS = 5_000;
@@ -43,10 +43,7 @@ function listOf(nodes, kind, timeField, footnote) {
 
 export function showClients(view) {
   const label = "Find a client, user or address";
-  const restart = debounce(() => {
-    stop();
-    stop = keepCurrent(load, () => POLL_MS);
-  });
+  const restart = debounce(() => polling.restart());
   const field = make("input", { type: "search", placeholder: label, "aria-label": label, on: { input: restart } });
   const missing = make("div", { class: "warn", hidden: true });
   const refusedCard = make("section", { class: "card refused" });
@@ -71,15 +68,9 @@ export function showClients(view) {
   }
 
   async function load(signal) {
-    try {
-      draw(await call("console/clients", { containing: field.value.trim() }, signal));
-    } catch (error) {
-      if (error.code !== DENIED || signal.aborted) throw error;
-      stop();
-      fill(view, empty("This list is for administrators", make("p", {}, "This page needs the MAINTAIN privilege.")));
-    }
+    draw(await call("console/clients", { containing: field.value.trim() }, signal));
   }
 
-  let stop = keepCurrent(load, () => POLL_MS);
-  return { leave: () => (restart.cancel(), stop()) };
+  const polling = keepAdminViewCurrent(view, "This list is for administrators", load, POLL_MS);
+  return { leave: () => (restart.cancel(), polling.stop()) };
 }

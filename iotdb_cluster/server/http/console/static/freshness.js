@@ -1,7 +1,8 @@
 // Refreshes views, and warns across the page while one of them is out of date or the browser's clock is wrong.
 
+import { empty, fill, make } from "./dom.js";
 import { formatSecond, span } from "./formats.js";
-import { clockOffset, withTimeout } from "./server.js";
+import { DENIED, clockOffset, withTimeout } from "./server.js";
 import { repeat } from "./ticking.js";
 
 const LATE_MS = 15_000; // after a refresh was due
@@ -64,4 +65,24 @@ export function keepCurrent(refresh, pause, { isLoaded = false } = {}) {
     polls.delete(poll);
     showWarnings();
   };
+}
+
+/** Refreshes a view that needs MAINTAIN, and replaces it with a notice on a denial. Returns { restart, stop }. */
+export function keepAdminViewCurrent(view, deniedTitle, load, pauseMs) {
+  async function refresh(signal) {
+    try {
+      await load(signal);
+    } catch (error) {
+      if (error.code !== DENIED || signal.aborted) throw error;
+      stop();
+      fill(view, empty(deniedTitle, make("p", {}, "This page needs the MAINTAIN privilege.")));
+    }
+  }
+  const start = () => keepCurrent(refresh, () => pauseMs);
+  let stop = start();
+  function restart() {
+    stop();
+    stop = start();
+  }
+  return { restart, stop: () => stop() };
 }

@@ -4,9 +4,9 @@ import { linkTo } from "./address.js";
 import { showCard } from "./cluster/data.js";
 import { empty, fill, make } from "./dom.js";
 import { age, bytes, countOf, formatSecond, span } from "./formats.js";
-import { keepCurrent } from "./freshness.js";
+import { keepAdminViewCurrent } from "./freshness.js";
 import { SYSTEM_DATABASE } from "./schema/tables.js";
-import { DENIED, perMs, records, toMs } from "./server.js";
+import { perMs, records, toMs } from "./server.js";
 
 const POLL_MS = 3_000;
 const ROWS_MAX = 10_000;
@@ -89,19 +89,13 @@ export function showReplication(view) {
 
   async function load(signal) {
     const list = (subject) => records(`SHOW ${subject}`, ROWS_MAX, signal, SYSTEM_DATABASE);
-    try {
-      const [sites, links] = await Promise.all([list("SITES"), list("LINKS")]);
-      unitsPerMs = await perMs();
-      none.hidden = sites.length + links.length > 0;
-      draw(sitesCard, "Sites that send to this cluster", "Site", sites, siteCells);
-      draw(linksCard, "Links from this cluster", "Table and link", links, linkCells);
-    } catch (error) {
-      if (error.code !== DENIED || signal.aborted) throw error;
-      stop();
-      fill(view, empty("Links are for administrators", make("p", {}, "This page needs the MAINTAIN privilege.")));
-    }
+    const [sites, links] = await Promise.all([list("SITES"), list("LINKS")]);
+    unitsPerMs = await perMs();
+    none.hidden = sites.length + links.length > 0;
+    draw(sitesCard, "Sites that send to this cluster", "Site", sites, siteCells);
+    draw(linksCard, "Links from this cluster", "Table and link", links, linkCells);
   }
 
-  const stop = keepCurrent(load, () => POLL_MS);
-  return { leave: stop };
+  const polling = keepAdminViewCurrent(view, "Links are for administrators", load, POLL_MS);
+  return { leave: polling.stop };
 }

@@ -2,11 +2,11 @@
 
 import { linkTo } from "../address.js";
 import { showCard } from "../cluster/data.js";
-import { button, empty, fill, make, note } from "../dom.js";
+import { button, fill, make, note } from "../dom.js";
 import { age, countOf, number } from "../formats.js";
-import { keepCurrent } from "../freshness.js";
+import { keepAdminViewCurrent } from "../freshness.js";
 import { SYSTEM_DATABASE, quoteName } from "../schema/tables.js";
-import { DENIED, executeUpdate, perMs, records, toMs } from "../server.js";
+import { executeUpdate, perMs, records, toMs } from "../server.js";
 import { ruleForm } from "./rule_form.js";
 import { closestRule, completed, draftOf, suggestRule } from "./suggestions.js";
 
@@ -108,26 +108,18 @@ export function showMqtt(view) {
 
   async function load(signal) {
     const list = (subject) => records(`SHOW MQTT ${subject}`, ROWS_MAX, signal, SYSTEM_DATABASE);
-    try {
-      [rules, rejections] = await Promise.all([list("RULES"), list("REJECTIONS")]);
-      unitsPerMs = await perMs();
-      draw();
-    } catch (error) {
-      if (error.code !== DENIED || signal.aborted) throw error;
-      stop();
-      fill(view, empty("MQTT rules are for administrators", make("p", {}, "This page needs the MAINTAIN privilege.")));
-    }
+    [rules, rejections] = await Promise.all([list("RULES"), list("REJECTIONS")]);
+    unitsPerMs = await perMs();
+    draw();
   }
 
   function reload() {
-    if (!rulesCard.isConnected) return;
-    stop();
-    stop = keepCurrent(load, () => POLL_MS);
+    if (rulesCard.isConnected) polling.restart();
   }
 
   const create = button("New rule", () => edit(null));
   const clients = make("a", { href: "#clients", class: "button" }, "Connected and refused devices");
   view.append(make("p", {}, create, " ", clients));
-  let stop = keepCurrent(load, () => POLL_MS);
-  return { leave: () => stop() };
+  const polling = keepAdminViewCurrent(view, "MQTT rules are for administrators", load, POLL_MS);
+  return { leave: polling.stop };
 }
