@@ -10,6 +10,8 @@ from iotdb_cluster.common.limits import COMPUTED_BYTES_MAX, MIB
 from iotdb_cluster.common.postgres.quoting import LexicalError
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded, outcome_of
 
+DEVICE_DENIED = "No permissions for a row"  # begins the rejection by a grant by tag, which `iotdb import` recognizes
+
 
 class TableStatus(IntEnum):
     """Status codes as 2.0 clients receive them."""

@@ -20,6 +20,7 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.errors import DEVICE_DENIED
 from iotdb_cluster.tables.layout import STORAGE_NODES, SplitPaths, tag_node
 
 REMEMBERED_DEVICES_MIN = tunable(4, tests=(1,))  # fewer devices of a write are checked faster without the cache
@@ -144,7 +145,7 @@ class GrantedDevices:
             for name, value in values.items()
         )
         text = f"correct its tags, or add privilege INSERT ON {table.full_name} with a WHERE that covers them"
-        return CallerError(Status.NO_PERMISSION, f"No permissions for a row with {tags or 'these tags'}; {text}")
+        return CallerError(Status.NO_PERMISSION, f"{DEVICE_DENIED} with {tags or 'these tags'}; {text}")
 
 
 ALL_DEVICES = GrantedDevices(frozenset([frozenset()]))

@@ -33,7 +33,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.clients.results import pack_cells
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.sql.names import display_node, display_path, needs_backquotes
-from iotdb_cluster.tables.errors import TableStatus
+from iotdb_cluster.tables.errors import DEVICE_DENIED, TableStatus
 
 SHARED_REQUEST_BYTES_MAX, SHARED_REQUEST_TABLETS_MAX = 512 * KIB, 2_000  # for requests with several tablets
 TABLET_BYTES_MAX = 2_048 * KIB
@@ -44,7 +44,6 @@ _OTHER_ALIGNMENT = CURRENT_DIALECT.status.code(CallerError(Status.ALIGNED_TIMESE
 _TYPE_MISMATCH = re.compile(r"is not consistent, registered type (\w+), inserting type \w+")
 _COLUMN_ERRORS = (TableStatus.TYPE_MISMATCH, TableStatus.CATEGORY_MISMATCH, TableStatus.COLUMN_NOT_EXIST)
 _NO_PERMISSION = CURRENT_DIALECT.status.code(CallerError(Status.NO_PERMISSION, ""))
-_DEVICE_DENIED = "No permissions for a row"  # how the rejection by a grant by tag begins
 _COMMON_ERRORS = (*_COLUMN_ERRORS, _OUT_OF_TTL, _NO_PERMISSION)
 DENIED_DEVICES_MAX = 100_000  # that are remembered, so that later tablets need no request for each
 PROBED_ROWS_MAX = 64  # rows of a table that must fail alike before any other error is assumed for all rows
@@ -144,7 +143,7 @@ class _TabletGroup(Generic[_Tag]):
 
 
 def _denies_device(status: Any) -> bool:
-    return status is not None and status.code == _NO_PERMISSION and _DEVICE_DENIED in status.message
+    return status is not None and status.code == _NO_PERMISSION and DEVICE_DENIED in status.message
 
 
 def _rows_by_device(tablet: Tablet, rows: Int64Array) -> dict[Hashable, Int64Array]:
