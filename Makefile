@@ -167,7 +167,7 @@ sim-links: env   ## an edge and its center with faults, outages and restores, si
 	$(PY) -m iotdb_cluster.simulation --links --jobs $(JOBS) --seeds $(or $(SEEDS),200) --seed $(START)
 
 sim-outages: env ## nodes that miss more than the log retains, simulated: 200 seeds; SEEDS=m START=n JOBS=2
-	$(PY) -m iotdb_cluster.simulation --outages --jobs $(JOBS) --precision $(PRECISION) --seeds $(or $(SEEDS),200) --seed $(START)
+	$(MAKE) sim OUTAGES=1 SEEDS=$(or $(SEEDS),200)
 
 sim-restores: env   ## restores with deletes, expiry, slot moves and faults, simulated: 200 seeds; SEEDS=m START=n
 	$(PY) -m tests.backup.restore_faults --seeds $(or $(SEEDS),200) --first $(START)
