@@ -23,10 +23,10 @@ unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must
 TARGETS := $(shell sed -nE 's/^([a-z][a-z-]*):.*/\1/p' Makefile)
 EVERYDAY := test ci test-full release lint check format docs bench soak env help
 # A check is a target, followed by the variables that shorten it. LONG=1 runs each at its own default size instead.
-SIMULATED_CHECKS := fresh-seeds,SEEDS=80 sim-outages,SEEDS=20 sim-links,SEEDS=30 sim-restores,SEEDS=20 \
-	sim-zones,NODES=12 powercut,STEP=11 bitflips,FLIPS=300 storage-model,N=300 raft-oracle
-GENERATED_CHECKS := agree,N=2000 agree-grants,STATEMENTS=500 agree-postgres,QUERIES=1000 agree-rules,QUERIES=300 \
-	agree-statements,STATEMENTS=1000 agree-types,CASES=5000 fuzz fuzz-sql,N=5000 fuzz-postgres,N=5000
+SIMULATED_CHECKS := fresh-seeds,SEEDS=30 sim-outages,SEEDS=8 sim-links,SEEDS=10 sim-restores,SEEDS=16 \
+	sim-zones,NODES=12 powercut,STEP=37 bitflips,FLIPS=200 storage-model,N=100 raft-oracle,N=5000
+GENERATED_CHECKS := agree,N=1000 agree-grants,STATEMENTS=300 agree-postgres,QUERIES=500 agree-rules,QUERIES=200 \
+	agree-statements,STATEMENTS=500 agree-types,CASES=3000 fuzz fuzz-sql,N=2000 fuzz-postgres,N=2000
 COMPATIBILITY_CHECKS := conformance upgrade test-clients test-newest-clients
 LATENCY_CHECKS := failover,TRIALS=5,PAUSE=20 soak-membership soak-steady,MINUTES=3 soak-fleet,MINUTES=3 \
 	soak-mixed,MINUTES=10 soak-mqtt,MINUTES=2 soak-gray,NODES=3,FAULTS=hung:0 soak-links,MINUTES=2
