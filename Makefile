@@ -24,7 +24,8 @@ TARGETS := $(shell sed -nE 's/^([a-z][a-z-]*):.*/\1/p' Makefile)
 EVERYDAY := test ci test-full release lint check format docs bench soak env help
 # A check is a target, followed by the variables that shorten it. LONG=1 runs each at its own default size instead.
 SIMULATED_CHECKS := fresh-seeds,SEEDS=30 sim-outages,SEEDS=8 sim-links,SEEDS=10 sim-restores,SEEDS=16 \
-	sim-zones,NODES=12 powercut,STEP=37 bitflips,FLIPS=200 storage-model,N=100 raft-oracle,N=5000
+	sim-corrections,SEEDS=4 sim-zones,NODES=12 powercut,STEP=37 bitflips,FLIPS=200 storage-model,N=100 \
+	raft-oracle,N=5000
 GENERATED_CHECKS := agree,N=1000 agree-grants,STATEMENTS=300 agree-postgres,QUERIES=500 agree-rules,QUERIES=200 \
 	agree-statements,STATEMENTS=500 agree-types,CASES=3000 fuzz fuzz-sql,N=2000 fuzz-postgres,N=2000
 COMPATIBILITY_CHECKS := conformance upgrade test-clients test-newest-clients
@@ -168,6 +169,9 @@ sim-links: env   ## an edge and its center with faults, outages and restores, si
 
 sim-outages: env ## nodes that miss more than the log retains, simulated: 200 seeds; SEEDS=m START=n JOBS=2
 	$(MAKE) sim OUTAGES=1 SEEDS=$(or $(SEEDS),200)
+
+sim-corrections: env ## UPDATE and DELETE under faults, simulated: 200 seeds; SEEDS=m START=n JOBS=2
+	$(MAKE) sim CORRECTIONS=1 SEEDS=$(or $(SEEDS),200)
 
 sim-restores: env   ## restores with deletes, expiry, slot moves and faults, simulated: 200 seeds; SEEDS=m START=n
 	$(PY) -m tests.backup.restore_faults --seeds $(or $(SEEDS),200) --first $(START)

@@ -23,6 +23,8 @@ def test_every_patch_applies_and_its_suite_exists() -> None:
             offenders.append(f"{path.name} must change the product and nothing else")
         if error := runner.git_apply(ROOT, mutant, "--check"):
             offenders.append(f"{path.name} does not apply: {error}")
+        if mutant.ci_suite[: len(runner.PYTEST)] != runner.PYTEST:
+            offenders.append(f"{path.name} needs a CI line with a pytest command")
         tests = [word.partition("::")[0] for word in (*mutant.suite, *mutant.ci_suite) if word.startswith("tests/")]
         offenders += [f"{path.name} names {name}, which does not exist" for name in tests if not (ROOT / name).exists()]
     assert not offenders, "\n".join(offenders)
