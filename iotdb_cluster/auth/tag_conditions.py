@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
-from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.postgres.quoting import quote_name, quote_string
 
 
 class TagTest(NamedTuple):
@@ -28,7 +28,7 @@ class TagTest(NamedTuple):
 
     def __str__(self) -> str:
         name = self.tag if self.tag.isidentifier() else quote_name(self.tag)
-        values = ["'" + value.replace("'", "''") + "'" for value in self.values] + ["current_user"] * self.has_user
+        values = [quote_string(value) for value in self.values] + ["current_user"] * self.has_user
         return f"{name} = {values[0]}" if len(values) == 1 else f"{name} IN ({', '.join(values)})"
 
 

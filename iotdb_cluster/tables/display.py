@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from urllib.parse import unquote
 
+from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.layout import STORAGE_NODES, field_series
@@ -26,7 +27,7 @@ class DisplayNames:
             return "(dropped table)"
         name = ".".join([table.full_name, *(field.name for field in table.fields if nodes[-1] in field_series(field))])
         tags = [
-            "{}='{}'".format(tag.name, _printable(unquote(node[1:])).replace("'", "''"))
+            f"{tag.name}={quote_string(_printable(unquote(node[1:])))}"
             for tag, node in zip(table.tags, nodes[STORAGE_NODES:], strict=False)
             if node.startswith("v")
         ]

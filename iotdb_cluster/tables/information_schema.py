@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, TypeAlias
 
-from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.postgres.quoting import quote_name, quote_string
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Category, Database, Table, TableColumn
@@ -84,7 +84,7 @@ def rows_about(name: str, tables: Iterable[Table]) -> list[Row]:
 
 
 def _comment(text: str | None) -> str:
-    return "" if text is None else " COMMENT '" + text.replace("'", "''") + "'"
+    return "" if text is None else f" COMMENT {quote_string(text)}"
 
 
 def ttl_clause(ttl_ms: int | None, *other_properties: str) -> str:

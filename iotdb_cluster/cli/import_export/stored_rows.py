@@ -16,7 +16,7 @@ from iotdb_cluster.cli.import_export.files.table_plan import ColumnsByName, time
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
 from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.columns import Column
-from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.postgres.quoting import quote_name, quote_string
 from iotdb_cluster.schema import ROOT
 from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.sql.request_names import parse_path
@@ -87,7 +87,7 @@ class StoredTableRows:
         for name in self._tags:
             values, quoted = tags.get(name, ()), quote_name(name)
             if len(values) <= LISTED_TAGS_MAX:
-                listed = ", ".join("'" + value.replace("'", "''") + "'" for value in sorted(values))
+                listed = ", ".join(quote_string(value) for value in sorted(values))
                 choices = [f"{quoted} IN ({listed})"] if values else []
                 if not values or "" in values:
                     choices.append(f"{quoted} IS NULL")

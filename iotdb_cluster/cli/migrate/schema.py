@@ -11,8 +11,9 @@ from iotdb_cluster.cli.client.connection import RequestRefused
 from iotdb_cluster.cli.migrate.inventory import AT_OR_BELOW, list_databases, list_target
 from iotdb_cluster.cli.migrate.servers import MigrationSession, backquoted, first_cell
 from iotdb_cluster.cli.migrate.state import MigrationStateFile
-from iotdb_cluster.cli.migrate.target import MigrationTarget, TargetCall, string_literal
+from iotdb_cluster.cli.migrate.target import MigrationTarget, TargetCall
 from iotdb_cluster.cli.tsfile.paths import internal_node, internal_path, name_of, split_nodes
+from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.codec.idl import client
@@ -128,7 +129,7 @@ class SchemaCopier:
             clauses = [f"ALIAS={backquoted(name_of(alias))}"] if alias else []
             for keyword, items in zip(("TAGS", "ATTRIBUTES"), map(json.loads, pairs), strict=True):
                 if items:
-                    assignments = (f"{string_literal(key)}={string_literal(value)}" for key, value in items.items())
+                    assignments = (f"{quote_string(key)}={quote_string(value)}" for key, value in items.items())
                     clauses.append(f"{keyword}({', '.join(assignments)})")
             path = f"{device}.{name}"
             reason = self._target.execute(

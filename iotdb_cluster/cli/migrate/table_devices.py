@@ -12,8 +12,7 @@ from iotdb_cluster.cli.migrate.servers import MigrationSession
 from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.migrate.sync import EARLIEST, LATEST, SyncOptions
 from iotdb_cluster.cli.migrate.table_schema import MigratedTable
-from iotdb_cluster.cli.migrate.target import string_literal
-from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.postgres.quoting import quote_name, quote_string
 
 TAG_TESTS_PER_STATEMENT = 100
 _CHANGED = (
@@ -69,7 +68,7 @@ class DeviceSync:
                         "--delete clears it"
                     )
                 else:
-                    assignments.append(f"{quote_name(name)} = {'null' if new is None else string_literal(new)}")
+                    assignments.append(f"{quote_name(name)} = {'null' if new is None else quote_string(new)}")
             if assignments:
                 self._execute(f"UPDATE {self._table.sql} SET {', '.join(assignments)}", (row[2] for row in rows))
 
@@ -84,7 +83,7 @@ class DeviceSync:
 
     def _condition(self, tags: str) -> str:
         tests = (
-            f"{quote_name(name)} IS NULL" if value is None else f"{quote_name(name)} = {string_literal(value)}"
+            f"{quote_name(name)} IS NULL" if value is None else f"{quote_name(name)} = {quote_string(value)}"
             for name, value in zip(self._tags, json.loads(tags), strict=True)
         )
         return f"({' AND '.join(tests) or 'true'})"

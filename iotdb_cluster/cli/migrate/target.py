@@ -53,7 +53,3 @@ class MigrationTarget:
                 failed = group
             succeeded &= not any([self.call(call) for call in failed])  # noqa: C419 - all of them must run
         return succeeded
-
-
-def string_literal(text: str) -> str:
-    return "'" + text.replace("'", "''") + "'"

@@ -32,9 +32,14 @@ def quote_name(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
+def quote_string(text: str) -> str:
+    """Write a text as a string literal in single quotes."""
+    return "'" + text.replace("'", "''") + "'"
+
+
 def standard_string(token: str) -> str:
     """Rewrite any string literal with plain quotes. Raises LexicalError for an invalid escape."""
-    return token if token[0] == "'" else "'" + unquote(token).replace("'", "''") + "'"
+    return token if token[0] == "'" else quote_string(unquote(token))
 
 
 def unquote(token: str) -> str:

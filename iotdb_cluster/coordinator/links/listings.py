@@ -9,6 +9,7 @@ from iotdb_cluster.cluster.transport.link_messages import LinkedTableStatus, Tab
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.link_addresses import without_password
 from iotdb_cluster.common.link_records import LinkOptions
+from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.time_ranges import Intervals, unite
 from iotdb_cluster.coordinator.buffered_result import BufferedResult
@@ -50,7 +51,7 @@ def options_text(options: LinkOptions, precision: str) -> str:
         "interval": f"{options.interval_ms}ms" if rest_ms else f"{seconds}s",
         "max_rate": options.max_rate,
         "since": None if options.since == INT64_MIN else time_text(options.since, precision),
-        "ca_file": options.ca_file and "'{}'".format(options.ca_file.replace("'", "''")),
+        "ca_file": options.ca_file and quote_string(options.ca_file),
         "proxy": options.proxy and f"'{without_password(options.proxy)}'",
     }
     return ", ".join(f"{name}={value}" for name, value in values.items() if value is not None)

@@ -5,16 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from iotdb_cluster.common.postgres.queries import BoundParameter
+from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.common.postgres.types import TYPES_BY_OID
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive
 from iotdb_cluster.table_sql.parse.literals import LiteralToken, query_tokens
 from iotdb_cluster.tables.errors import semantic_error
-
-
-def _quoted(text: str) -> str:
-    return "'" + text.replace("'", "''") + "'"
-
 
 # By the name of a parameter's type: the kind of literal that it stands for, and how to write its value as one.
 _LITERALS: dict[str, tuple[str, Callable[[str], str]]] = {
@@ -23,9 +19,9 @@ _LITERALS: dict[str, tuple[str, Callable[[str], str]]] = {
     "int8": ("integer", str),
     "float4": ("float", str),
     "float8": ("decimal", str),
-    "text": ("string", _quoted),
-    "bytea": ("blob", lambda text: f"X{_quoted(text[2:])}"),
-    "date": ("typed", lambda text: f"DATE {_quoted(text)}"),
+    "text": ("string", quote_string),
+    "bytea": ("blob", lambda text: f"X{quote_string(text[2:])}"),
+    "date": ("typed", lambda text: f"DATE {quote_string(text)}"),
     "timestamptz": ("time", str),
     "interval": ("duration", str),
 }
@@ -69,7 +65,7 @@ def _sql_of(parameter: BoundParameter) -> str:
         return "NULL"
     kind, spell = _LITERALS[TYPES_BY_OID[oid].name]
     if kind == "time":
-        return f"TIMESTAMP {_quoted(text)}"
+        return f"TIMESTAMP {quote_string(text)}"
     if kind == "float" or (kind == "decimal" and text in _NOT_FINITE):
         return f"CAST('{_NOT_FINITE.get(text, text)}' AS {'FLOAT' if kind == 'float' else 'DOUBLE'})"
     return spell(text)

@@ -13,6 +13,7 @@ from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition
 from iotdb_cluster.auth.tag_grants import ROW_PRIVILEGES
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.sql.source import SOURCE, abbreviate
 from iotdb_cluster.sql.times import duration_of, integer_of
@@ -114,7 +115,7 @@ class SessionRules:
         return st.ShowTables(current_database() if database is None else fold_name(database), details)
 
     def show_rollups(self, database: Token | None = None) -> st.TableSelect:
-        where = "" if database is None else " WHERE database = '{}'".format(fold_name(database).replace("'", "''"))
+        where = "" if database is None else f" WHERE database = {quote_string(fold_name(database))}"
         return st.TableSelect(f"SELECT * FROM {INFORMATION_SCHEMA}.materialized_views{where}")
 
     def describe(self, table: GrantScope, details: bool) -> st.Describe:
