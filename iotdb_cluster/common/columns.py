@@ -459,6 +459,15 @@ def factorize(keys: Sequence[T]) -> tuple[list[T], Int64Array]:
     return distinct, np.fromiter(map(numbers.__getitem__, keys), np.int64, len(keys))
 
 
+def positions_by_key(keys: Array) -> Iterator[tuple[int, Int64Array]]:
+    """Yield each distinct key with its positions, both in ascending order. Keys are small integers from -1 on."""
+    counts = np.bincount(keys + 1)
+    order = np.argsort(keys.astype(np.int16) if len(counts) < 2**15 else keys, kind="stable")
+    bounds = offsets_of(counts)
+    for index in np.flatnonzero(counts).tolist():
+        yield index - 1, order[bounds[index] : bounds[index + 1]]
+
+
 @dataclass(slots=True)
 class RowBatch:
     """A batch of result rows: n timestamps, and columns of n cells each."""

@@ -25,7 +25,7 @@ from iotdb_cluster.cli.import_export.files.batch import (
 )
 from iotdb_cluster.cli.import_export.import_session import CONNECTION_ERRORS, ImportSession
 from iotdb_cluster.common.blocks import Tablet
-from iotdb_cluster.common.columns import Column, Int64Array, RowBatch, TextColumn, factorize
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch, TextColumn, factorize, positions_by_key
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, TABLET_COLUMNS_MAX
 from iotdb_cluster.common.value_types import ClientType
@@ -152,8 +152,7 @@ def _rows_by_device(tablet: Tablet, rows: Int64Array) -> dict[Hashable, Int64Arr
     table = (destination_name(tablet), *(tablet.shape.measurements[index] for index in tags))
     cells = [tablet.columns[index][rows].tolist() for index in tags]
     devices, codes = factorize(list(zip([table] * len(rows), *cells, strict=True)))
-    groups = np.split(rows[np.argsort(codes, kind="stable")], np.bincount(codes).cumsum()[:-1])
-    return dict(zip(devices, groups, strict=True))
+    return {devices[code]: rows[positions] for code, positions in positions_by_key(codes)}
 
 
 class TabletSender:

@@ -19,6 +19,7 @@ from iotdb_cluster.cli.import_export.files.convert import TABLET_COLUMNS
 from iotdb_cluster.cli.import_export.files.hashes import device_hashes
 from iotdb_cluster.cli.import_export.files.paths import exact_node
 from iotdb_cluster.common.blocks import Tablet, client_shape
+from iotdb_cluster.common.columns import positions_by_key
 from iotdb_cluster.schema import join_path
 
 NODES_CACHED_MAX = 65_536
@@ -36,11 +37,11 @@ def tree_tablets(
 ) -> Iterator[tuple[Tablet, TabletOrigin]]:
     """Split rows by device. `levels` are the names of all tags, in the order of the path."""
     names, values = table.shape.measurements, value_indexes(table)
-    _, first, devices, counts = np.unique(device_hashes(table), True, True, True)
+    _, first, devices = np.unique(device_hashes(table), return_index=True, return_inverse=True)
     tags = {names[index]: table.columns[index][first].tolist() for index in tag_indexes(table)}
     fields = take_columns(table, values)
     shape = client_shape(tuple(map(_node, fields.shape.measurements)), fields.shape.client_types)
-    for device, rows in enumerate(np.split(np.argsort(devices, kind="stable"), counts.cumsum()[:-1])):
+    for device, rows in positions_by_key(devices):
         cells = [tags[name][device] if name in tags else None for name in levels]
         path = device_path(prefix, table.device, [cell and cell.decode() for cell in cells])
         tablet = take_rows(Tablet(path, shape, fields.times, fields.columns), rows)

@@ -12,7 +12,7 @@ from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.blocks import client_shape
-from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, Values, offsets_of
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, Values, offsets_of, positions_by_key
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, TABLE_COLUMNS_MAX, TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
 from iotdb_cluster.common.precision import PER_MS
@@ -74,10 +74,9 @@ def _layouts(lines: Lines) -> Iterator[tuple[list[int], Array]]:
     key_hashes = (key_hashes ^ (key_hashes >> np.uint64(29))) * np.uint64(0x9E3779B97F4A7C15)
     candidates = np.flatnonzero(lines.accepted)
     layouts = np.add.reduceat(key_hashes[by_line], bounds[:-1])[candidates]
-    _, first, counts = np.unique(layouts, return_index=True, return_counts=True)
-    groups = np.split(candidates[np.argsort(layouts, kind="stable")], counts.cumsum()[:-1])
-    for layout in np.argsort(first).tolist():
-        rows = groups[layout]
+    _, first, layout_of_line = np.unique(layouts, return_index=True, return_inverse=True)
+    for _, positions in positions_by_key(first[layout_of_line]):
+        rows = candidates[positions]
         yield by_line[bounds[rows[0]] : bounds[rows[0] + 1]].tolist(), rows
 
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Array, BoolArray, Int64Array, offsets_of
+from iotdb_cluster.common.columns import Array, BoolArray, Int64Array, positions_by_key
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX, KIB, TABLE_NAME_CHARS_MAX
 from iotdb_cluster.common.precision import PER_MS
@@ -117,7 +117,7 @@ class _Chunk:
         kinds, values, valid = self._values()
         if not valid.all():
             invalid = np.flatnonzero(~valid)
-            for name, positions in groups_of(name_indexes[invalid]):
+            for name, positions in positions_by_key(name_indexes[invalid]):
                 text = f"unable to parse: the value of field '{names[name][:100]}' is not {_EXPECTED}"
                 self._reject(pairs[0, invalid[positions]], syntax_error(text))
         times, remainders = self._times(clock)
@@ -135,8 +135,8 @@ class _Chunk:
         measurement_of[~self._accepted] = -1
         codes, local_rows = name_indexes * len(_TYPES) + kinds, np.zeros(len(self._accepted), np.int32)
         is_uniform = len(measurements) == 1 and self._accepted[records[0]].all()
-        pairs_of = {} if is_uniform else dict(groups_of(measurement_of.take(pairs[0])))
-        for index, rows in groups_of(measurement_of):
+        pairs_of = {} if is_uniform else dict(positions_by_key(measurement_of.take(pairs[0])))
+        for index, rows in positions_by_key(measurement_of):
             if index < 0:
                 continue
             selected = slice(None) if is_uniform else pairs_of[index]
@@ -218,7 +218,7 @@ class _Chunk:
             return repeats
         replaced = np.argsort(cells, kind="stable")[repeats]
         tags = replaced[is_field[replaced] == 0]
-        for name, positions in groups_of(name_indexes[tags]):
+        for name, positions in positions_by_key(name_indexes[tags]):
             text = f"the line has several tags named '{names[name]}'"
             self._reject(rows[tags[positions]], table_error(TableStatus.ILLEGAL_NAME, text))
         return replaced
@@ -231,15 +231,6 @@ class _Chunk:
             self._reject(rows[tags[name_indexes[tags] == names.index(TIME_COLUMN)]], error)
         too_long = np.flatnonzero(np.bincount(rows[tags], ends[tags] - equals[tags]) > TAG_BYTES_MAX)
         self._reject(too_long, limit_exceeded(f"the tags exceed {TAG_BYTES_MAX} bytes: store long strings in a field"))
-
-
-def groups_of(keys: Array) -> Iterator[tuple[int, Int64Array]]:
-    """Yield each distinct key, which is at least -1, with its ascending positions."""
-    counts = np.bincount(keys + 1)
-    order = np.argsort(keys.astype(np.int16) if len(counts) < 2**15 else keys, kind="stable")
-    bounds = offsets_of(counts)
-    for index in np.flatnonzero(counts).tolist():
-        yield index - 1, order[bounds[index] : bounds[index + 1]]
 
 
 def _renumber(codes: Array) -> tuple[Array, Array]:

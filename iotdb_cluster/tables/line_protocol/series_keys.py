@@ -9,12 +9,11 @@ from typing import TypeAlias
 import numpy as np
 
 from iotdb_cluster.common.cache import cached
-from iotdb_cluster.common.columns import factorize, pick
+from iotdb_cluster.common.columns import factorize, pick, positions_by_key
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.layout import device_of_tags
 from iotdb_cluster.tables.line_protocol.lines import UNSIGNED_SUFFIX
-from iotdb_cluster.tables.line_protocol.parser import groups_of
 from iotdb_cluster.tables.line_protocol.tokens import IGNORED, split_fields, split_series, split_tags
 from iotdb_cluster.tables.line_protocol.values import distinct_bytes
 
@@ -82,7 +81,7 @@ def _split_plain_lines(text: bytes, measurements_max: int) -> dict[bytes, SplitL
     if len(measurements) > measurements_max or min(measurements) < b"$":
         return None
     groups = {}
-    for number, rows in groups_of(by_key.take(key_indexes)):
+    for number, rows in positions_by_key(by_key.take(key_indexes)):
         group = groups[measurements[number]] = SplitLines()
         group.indexes, group.keys = rows.tolist(), list(pick(keys, key_indexes.take(rows)))
         bounds = zip((spaces.take(rows) + 1).tolist(), ends.take(rows).tolist(), strict=True)
