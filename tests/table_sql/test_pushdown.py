@@ -54,6 +54,9 @@ PLANS = {
     "SELECT d FROM m ORDER BY time DESC LIMIT 2 OFFSET 1": [
         "columns: time, d", "limit: last 3 rows of each device", "early stop: after the newest 3 rows",
     ],
+    "SELECT d FROM m ORDER BY site, time LIMIT 2": [
+        "columns: time, site, d", "limit: first 2 rows of each device", "early stop: after 2 rows in the order of site",
+    ],
     "SELECT d FROM m WHERE i / l < 1 ORDER BY time LIMIT 2": [
         "columns: time, d", "row filter: (i / l < 1)", "early stop: after the oldest 2 rows",
     ],

@@ -126,7 +126,7 @@ def _form_lines(scan: ScanPlan, form: ScanForm, precision: str) -> Iterator[str]
         case EndRows():
             yield _device_limit(form.rows, newest=form.newest)
             if form.order is not None:
-                yield f"early stop: after {form.rows} rows in the order of {form.order.label}"
+                yield f"Pushed early stop: after {form.rows} rows in the order of {form.order.label}"
         case LimitedRows(limit):
             if form.limits_devices:
                 yield _device_limit(limit.rows, newest=limit.newest)
