@@ -16,6 +16,7 @@ from iotdb_cluster.common.limits import INT64_MAX, SLOTS
 from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope, ListBody
 
 Slot: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=SLOTS - 1)]
+# For each run of consecutive slots: the first slot, the last slot, and their slot epoch.
 SlotRuns: TypeAlias = tuple[tuple[Slot, Slot, Annotated[int, msgspec.Meta(ge=1, le=2**32 - 1)]], ...]
 MoveId: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=INT64_MAX)]
 

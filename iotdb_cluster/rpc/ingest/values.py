@@ -132,7 +132,7 @@ def read_tablet(
             offset = after
         columns.append(Column(kind, cells))
     if offset != stop:
-        _read_nulls(frame, offset, stop, size, columns)
+        _apply_nulls(frame, offset, stop, size, columns)
     return Tablet(device, shape, timestamps, columns)
 
 
@@ -171,8 +171,8 @@ def _require_utf8(strings: TextColumn) -> TextColumn:
     return strings
 
 
-def _read_nulls(frame: Buffer, offset: int, stop: int, size: int, columns: list[Column]) -> None:
-    """Read the null bitmaps that 0.13 clients append: one flag per column; after a 1 follow its bits (1 = null)."""
+def _apply_nulls(frame: Buffer, offset: int, stop: int, size: int, columns: list[Column]) -> None:
+    """Apply the null bitmaps that 0.13 clients append: one flag per column; after a 1 follow its bits (1 = null)."""
     width = size // 8 + 1
     for column in columns:
         flag = frame[offset] if offset < stop else -1

@@ -29,7 +29,7 @@ _UNSUPPORTED = (
     ("PIPE", "PIPE PIPEPLUGIN", "export the data, or copy it with a client"),
     ("TOPIC", "TOPIC SUBSCRIPTION", "poll for new points with a query"),
     ("MODEL", "MODEL INFERENCE", "run models in a client"),
-    ("REGION", "REGION DATANODE CONFIGNODE AINODE", "use nodetool to manage nodes and their data"),
+    ("REGION", "REGION DATANODE CONFIGNODE AINODE", "use iotdb nodetool to manage nodes and their data"),
     ("REPAIR_DATA", "DATA", "corrupt data is repaired automatically"),
     ("SET_CONFIGURATION", "CONFIGURATION", "change the property file, then LOAD CONFIGURATION"),
     ("QUOTA", "QUOTA", "this server has no quotas"),
