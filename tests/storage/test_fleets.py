@@ -23,6 +23,7 @@ from iotdb_cluster.storage import (
     scan_devices,
     summarize_shards,
 )
+from iotdb_cluster.storage.read.live_devices import live_devices
 from iotdb_cluster.storage.rows.device_names import DeviceNames, GrowingNames
 from iotdb_cluster.storage.statistics.states import Needs
 from iotdb_cluster.storage.tombstones import Tombstone
@@ -94,6 +95,26 @@ def test_a_device_with_a_long_history_shares_a_group_with_the_others(fleet: Flee
     fleet.write(names(50), 1, ["a"])
     fleet.write(["root.sg.d7"] * 300, np.arange(300), ["a"])
     assert [(group["devices"], group["rows"]) for group in fleet.flushed("table group")] == [(50, 349)]
+
+
+def test_finding_a_device_that_is_ahead_does_not_read_the_rows_of_the_others() -> None:
+    def disk_reads(rows: int) -> int:
+        fleet = Fleet()
+        devices = names(1_000)
+        shape = shape_of(("a",), (DataType.DOUBLE,))
+        column = Column(DataType.DOUBLE, np.ones(len(devices)))
+        times = fleet.rng.integers(0, 1_000, (rows, len(devices))) + 1_000 * np.arange(rows)[:, None]
+        times[-1, 7] = 2_000 * rows
+        fleet.store.write(SHARD, 1, 2, [Tablet(Devices(devices), shape, tick, [column]) for tick in times])
+        store_model.flush(fleet.store)
+        before = fleet.disk.reads
+        with fleet.store.reader(SHARD) as reader:
+            assert list(live_devices([reader], low=3_000 * rows)) == []
+            assert fleet.disk.reads == before
+            assert list(live_devices([reader], low=1_000 * rows)) == [[devices[7]]]
+        return fleet.disk.reads - before
+
+    assert 0 < disk_reads(400) <= disk_reads(100) + 1  # the device's rows may span two pages
 
 
 @pytest.mark.parametrize("version", [4, 5])
