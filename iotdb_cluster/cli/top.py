@@ -46,7 +46,8 @@ class NodeActivity:
     cpu_percent: float = 0.0
     memory_bytes: float = 0.0
     disk_free_bytes: float = 0.0
-    connections: int = 0
+    connections: int = 0  # of the client port
+    clients: int = 0  # connections of the client, MQTT and PostgreSQL ports
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +109,7 @@ def _node_activity(current: nodetool.MemberLoad, previous: nodetool.MemberLoad |
         memory_bytes=new.get("memory_bytes", 0),
         disk_free_bytes=new["disk_free_bytes"],
         connections=int(new["connections"]),
+        clients=int(new.get("clients", new["connections"])),  # 0.6.0 reports only the latter
     )
 
 
@@ -169,7 +171,7 @@ _COLUMNS: tuple[tuple[str, int, Callable[[NodeActivity], str]], ...] = (
     ("CPU %", 6, lambda row: f"{row.cpu_percent:.0f}"),
     ("MEMORY", 7, lambda row: _format_bytes(row.memory_bytes)),
     ("FREE", 7, lambda row: _format_bytes(row.disk_free_bytes)),
-    ("CLIENTS", 8, lambda row: str(row.connections)),
+    ("CLIENTS", 8, lambda row: str(row.clients)),
 )
 ORDERS: dict[str, Callable[[NodeActivity], Any]] = {
     "node": lambda row: row.id,

@@ -29,6 +29,7 @@ from iotdb_cluster.operations.link_health import check_links
 from iotdb_cluster.operations.sickness_report import SicknessReport
 from iotdb_cluster.rpc.published_messages import PublishedMessages
 from iotdb_cluster.rpc.rejected_writes import RejectedWrites
+from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import Glob, split_path
 
@@ -93,8 +94,8 @@ class Checkup:
 
     async def _serve_report(self, _: None, __: Deadline) -> nodetool.CheckupReport:
         node, settings = self._node, self._node.settings
-        sync_ms, (_done, unfinished) = await asyncio.gather(
-            self._sync_ms(), asyncio.wait([self._future_devices.refresh()], timeout=MEASUREMENT_MS_MAX / 1000)
+        sync_ms, is_searched = await asyncio.gather(
+            self._sync_ms(), completes_within(self._future_devices.refresh(), MEASUREMENT_MS_MAX)
         )
         others = [member.id for member in node.meta.state.nodes if member.id != node.id]
         problems = {other: problem for other in others if (problem := self._peers.problem(other)) is not None}
@@ -112,7 +113,7 @@ class Checkup:
                 *self._rejected.findings(),
                 *self._clients.findings(),
                 *self._future_devices.findings(),
-                *([_SEARCH_UNFINISHED] if unfinished else []),
+                *([] if is_searched else [_SEARCH_UNFINISHED]),
                 *node.line_counters.findings(node.world.clock.monotonic_ms()),
                 *_mqtt_findings(node, self._published),
                 *_rule_findings(node, self._published),

@@ -6,14 +6,12 @@ import asyncio
 import logging
 import math
 from collections.abc import Iterator
-from itertools import takewhile
 from typing import NamedTuple
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, SystemFault
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import Pool
@@ -48,23 +46,24 @@ class FutureDevices:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._matches: list[_Matches] = []
-        self._task: asyncio.Task[None] | None = None
         self._began_ms = -math.inf
         self._is_due = asyncio.Event()
+        self._is_done = asyncio.Event()
 
     async def run(self) -> None:
-        """Run the searches that `count` requests."""
+        """Run the requested searches, one at a time."""
         while True:
             await self._is_due.wait()
-            await self.refresh()
-            self._is_due.clear()
-
-    def refresh(self) -> asyncio.Task[None]:
-        """Start a search unless one is running, and return its task."""
-        if self._task is None or self._task.done():
             self._began_ms = self._node.world.clock.monotonic_ms()
-            self._task = self._node.tasks.start(self._search())
-        return self._task
+            await self._search()
+            self._is_due.clear()
+            self._is_done.set()
+
+    async def refresh(self) -> None:
+        """Request a search unless one is running, and wait for it. It continues if the caller is cancelled."""
+        self._is_done.clear()
+        self._is_due.set()
+        await self._is_done.wait()
 
     def count(self) -> int:
         """Return the number of devices that the last search found, and request another one if that is due."""
@@ -96,15 +95,11 @@ class FutureDevices:
     async def _search_database(self, database_id: int, low: int) -> set[str]:
         node = self._node
         partition = low // node.partition_interval
-
-        def is_current(shard: ShardId) -> bool:
-            return key_partition(shard.shard_key) >= partition
-
         shards = [
             (group_id, shard)
             for group_id, machine in node.machines.items()
             if group_id in node.driver.groups and node.driver.groups[group_id].leads
-            for shard in takewhile(is_current, reversed(machine.data.store.shards_of(database_id)[-SHARDS_MAX:]))
+            for shard in reversed(machine.data.store.shards_from(database_id, partition)[-SHARDS_MAX:])
         ]
         devices: set[str] = set()
         for group_id, shard in shards:

@@ -186,6 +186,11 @@ class Store:
         shards = self._by_partition.get(database_id, [])
         return [shard_id for _, shard_id in shards[: bisect_left(shards, (partition + 1,))]]
 
+    def shards_from(self, database_id: int, partition: int) -> list[ShardId]:
+        """Return the ids of a database's open shards in this time partition and in later ones, in that order."""
+        shards = self._by_partition.get(database_id, [])
+        return [shard_id for _, shard_id in shards[bisect_left(shards, (partition,)) :]]
+
     def _register(self, shard: Shard) -> None:
         """Add an open shard, or replace the one with its id."""
         if shard.id not in self._shards:

@@ -114,6 +114,7 @@ def test_top_shows_nodes_as_json_and_in_terminal(cluster: Processes) -> None:
     port = str(cluster.member(1).nodetool_port)
     reported = json.loads(run_iotdb("top", "-p", port, "--json").stdout)
     assert [row["state"] for row in reported["nodes"]] == ["on", "on"]
+    assert all(row["clients"] >= row["connections"] for row in reported["nodes"])
     assert reported["leaderless"] == []
     pid, terminal = pty.fork()
     if not pid:

@@ -3,13 +3,15 @@
 import asyncio
 from collections.abc import Iterator
 from contextlib import ExitStack
+from unittest import mock
 
 import pytest
 
 from iotdb_cluster.common.findings import LocatedFinding
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.levels import LEVEL, PREVIOUS_LEVEL, features_at
-from iotdb_cluster.operations import client_listing, future_devices
+from iotdb_cluster.operations import checkup, client_listing, future_devices
 from tests.support.doctor import findings
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -52,6 +54,30 @@ def test_future_points_are_reported_until_they_are_deleted(trial: Trial, monkeyp
     assert reported(trial, "in the future") == []
 
 
+def test_the_search_for_future_points_opens_no_shard_of_the_past() -> None:
+    with Trial(1, nodes=1, replication=1, partition_interval_ms=DAY_MS) as trial:
+        node = trial.nodes[1].context
+        for partitions in (*range(-20, 0), 2):
+            time = node.world.clock.wall_ms() + partitions * node.partition_interval
+            trial.execute(f"INSERT INTO root.cold.room(timestamp, temp) VALUES ({time}, 2)")
+        with mock.patch.object(future_devices, "live_devices", wraps=future_devices.live_devices) as search:
+            assert len(reported(trial, "in the future")) == 1
+        assert search.call_count == 1
+
+
+def test_a_slow_search_outlasts_one_checkup_and_serves_the_next() -> None:
+    async def search_slowly() -> None:
+        await asyncio.sleep(1.5 * checkup.MEASUREMENT_MS_MAX / 1000)
+
+    with (
+        Trial(1, nodes=1, replication=1) as trial,
+        mock.patch.object(future_devices, "next_turn", side_effect=search_slowly) as search,  # once per database
+    ):
+        trial.execute("INSERT INTO root.cold.room(timestamp, temp) VALUES (1, 2)")
+        assert [len(reported(trial, "in the future")) for _ in range(2)] == [1, 0]
+        assert search.call_count == 1
+
+
 def test_a_refusal_is_a_problem_while_the_client_keeps_trying(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client_listing, "LOCKED_OUT_MS", 5_000)
     records = SqlSession(trial, 2).service.client_records
@@ -75,7 +101,8 @@ def test_a_search_finds_the_clients_that_another_node_does_not_list(trial: Trial
             stack.enter_context(records.mqtt_connection("host:1", "root", f"room{number:03}"))
         assert connected("mqtt") == (client_listing.LISTED_CLIENTS_MAX, 500)
         assert connected("ROOM49") == (10, 10)
-        assert trial.send_command(1, "load")["nodes"][1]["figures"]["connections"] == 500
+        figures = trial.send_command(1, "load")["nodes"][1]["figures"]
+        assert (figures["connections"], figures["clients"]) == (0, 500)
     assert connected("mqtt") == (0, 0)
 
 

@@ -61,7 +61,7 @@ export function showNodes(parent, { nodes, lasting }) {
           ]
         : "–",
       disk(member, lasting),
-      figures.connections ?? "–",
+      figures.clients ?? figures.connections ?? "–",
       figures.uptime_seconds === undefined ? "–" : span(figures.uptime_seconds),
     ];
     return make(
