@@ -23,6 +23,10 @@ def test_the_first_backup_says_that_it_created_the_repository(outputs: dict[str,
     assert "created" not in outputs["A damaged backup"]
 
 
+def test_deleted_rows_are_copied_back(outputs: dict[str, str]) -> None:
+    assert re.findall(r"(\d+) rows (\w+)", outputs["A wrong DELETE or DROP"]) == [("3", "deleted"), ("3", "written")]
+
+
 def test_a_wrong_ttl_is_listed_and_corrected(outputs: dict[str, str]) -> None:
     output = outputs["A wrong TTL"]
     assert "(100 ms) are hidden now, and will be erased in 24 h" in output

@@ -57,7 +57,7 @@ def creation_error(
     scope = scope if has_database else GrantScope(scope.database)
     if access.permits(TablePrivilege.CREATE, scope):
         return None
-    return CreationDenied(denial_message(TablePrivilege.CREATE, scope))
+    return CreationDenied(f"{denial_message(TablePrivilege.CREATE, scope)}, or create the table, which does not exist")
 
 
 class LineCatalog:

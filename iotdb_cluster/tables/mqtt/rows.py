@@ -220,7 +220,9 @@ class MessageRows:
             if column.name in self.new_columns:
                 continue
             if (error := self._cannot_add or self._exceeded_limit(layout.rule, column, origin)) is not None:
-                text = f"the column '{column.name}' cannot be added: {error.message}"
+                text = error.message
+                if self.table is not None or self._cannot_add is None:  # otherwise the error is about the table
+                    text = f"the column '{column.name}' cannot be added: {text}"
                 self.reject(number, CallerError(error.code, text, detailed_code=error.detailed_code))
                 return
             is_field = column.category is Category.FIELD

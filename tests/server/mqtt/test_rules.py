@@ -347,7 +347,9 @@ def test_message_has_only_the_privileges_of_its_sender(trial: Trial) -> None:
     site = Site(trial)
     assert "INSERT" in site.publish("a", {"v": 1}, user="sender")[0]
     site.sql("GRANT INSERT ON DATABASE plant TO USER sender")
-    assert "CREATE" in site.publish("a", {"v": 2}, user="sender")[0]
+    (error,) = site.publish("a", {"v": 2}, user="sender")
+    assert f"CREATE ON plant.{site.name}, or create the table" in error
+    assert "column" not in error
     site.publish("a", {"v": 3})
     assert "ALTER" in site.publish("a", {"v": 4, "w": 4}, user="sender")[0]
     assert site.rows() == [{"v": 3}, {"v": 4}]

@@ -87,3 +87,10 @@ def test_denials_do_not_advise_lifting_the_limit(trial: Trial, root: SqlSession,
     write_new_field()
     assert values(acme) == [1, 2, 7]
     assert "No permissions" in refusal(acme, "ALTER TABLE rooms DROP COLUMN v")
+
+
+def test_a_write_to_a_dropped_table_says_that_it_is_missing(trial: Trial, root: SqlSession, acme: SqlSession) -> None:
+    root(f"GRANT INSERT {NORTH} TO USER acme")
+    root("DROP TABLE rooms")
+    with pytest.raises(CallerError, match="create the table, which does not exist"):
+        trial.run(acme.service.handler.insert_lines(acme.session, "plant", b"rooms,site=north v=7", 1))
