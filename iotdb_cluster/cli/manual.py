@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from difflib import get_close_matches
 from pathlib import Path
 
 import click
@@ -41,8 +42,11 @@ def docs(page: str | None, search: str | None) -> None:
     if page is not None:
         page = page.partition("#")[0].removeprefix("docs/").removesuffix(".md")
         if page not in pages:
+            similar = [name for name in pages if page.lower() in name] or get_close_matches(page, pages)
+            suggestion = f" (similar: {', '.join(similar)})" if similar else ""
             raise click.ClickException(
-                f"there is no page {page}; `iotdb docs` lists the pages, and `iotdb docs --search TEXT` searches them"
+                f"there is no page {page}{suggestion}; "
+                "`iotdb docs` lists the pages, and `iotdb docs --search TEXT` searches them"
             )
     selected = {name: text.splitlines() for name, text in pages.items() if (name == page if page else "/" not in name)}
     if search is not None:

@@ -24,7 +24,7 @@ from iotdb_cluster.sql.rules.schema import SchemaRules, TemplateRules
 from iotdb_cluster.sql.rules.select import ExpressionRules, GroupRules, SelectRules
 from iotdb_cluster.sql.rules.show import ShowRules
 from iotdb_cluster.sql.rules.system import AccountRules, SystemRules
-from iotdb_cluster.sql.source import ParseSource, with_hint
+from iotdb_cluster.sql.source import ParseSource, tree_hint, with_hint
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.sql.v012 import lexer as legacy_lexer
 from iotdb_cluster.sql.v012.select import V012SelectRules
@@ -102,7 +102,7 @@ def _parse(source: ParseSource) -> Statement:
     try:
         return run_parser(legacy_parser() if legacy else current_parser(), source, Statement)
     except CallerError as error:
-        raise with_hint(error, source.text) from None
+        raise with_hint(error, tree_hint(source)) from None
 
 
 def parse_expression(text: str) -> Expression:

@@ -19,7 +19,8 @@ USE_TABLE_SESSION = (
 )
 _TABLE_STATEMENT = re.compile(
     r"\s*(?:show\s+(?:tables|create|current_database)|(?:create|drop|alter|truncate)\s+table|use|desc|describe|with"
-    r"|(?:create(?:\s+or\s+replace)?|alter|drop|refresh|show)\s+materialized)\b",
+    r"|(?:create(?:\s+or\s+replace)?|alter|drop|refresh|show)\s+materialized"
+    r"|(?:grant|revoke)\b[^']*?\bon\s++(?!root\b)\"?\w+)\b",
     re.IGNORECASE,
 )
 _TABLE_NAME = re.compile(
@@ -28,19 +29,43 @@ _TABLE_NAME = re.compile(
 )
 _QUOTED_TIME = re.compile(r"""(?:\btime(?:stamp)?\s*+[<>=!]++|[\[(])\s*+['"]\d{4}[-/.]\d\d?[-/.]\d""", re.IGNORECASE)
 
+_QUOTED_ACCOUNT = 'Quote a name with punctuation: "room-1" in a table session, `room-1` in the tree.'
+_ACCOUNT_HINTS = {  # by the beginning of a statement
+    r"create\s+user": f"Write CREATE USER name 'password'. {_QUOTED_ACCOUNT}",
+    r"alter\s+user": f"Write ALTER USER name SET PASSWORD 'password'. {_QUOTED_ACCOUNT}",
+    r"(?:create|drop)\s+(?:user|role)": _QUOTED_ACCOUNT,
+    r"(?:grant|revoke)\s+(?:role|\w+\s+(?:to|from))": (
+        f"For a role, write GRANT ROLE role TO name or REVOKE ROLE role FROM name. {_QUOTED_ACCOUNT}"
+    ),
+    r"(?:show|list)\s+(?:users?|roles?|grants|privileges)": (
+        "Write LIST USER, LIST ROLE or LIST PRIVILEGES OF USER name."
+    ),
+}
+
 _SHOWN_CHARS_MAX = 100
 
 
-def with_hint(error: CallerError, text: str) -> CallerError:
-    """Return the error of parsing `text`, with advice if it is a syntax error and the text has a common mistake."""
-    if error.code is not Status.SQL_PARSE_ERROR:
-        return error
-    text = text[:EXAMINED_CHARS_MAX]
+def account_hint(text: str) -> str | None:
+    """Return the right form of a malformed statement about users or roles, or None for other statements."""
+    for beginning, hint in _ACCOUNT_HINTS.items():
+        if re.match(rf"\s*{beginning}\b", text[:EXAMINED_CHARS_MAX], re.IGNORECASE):
+            return hint
+    return None
+
+
+def tree_hint(source: ParseSource) -> str | None:
+    """Return advice for a malformed statement of the tree, if it has a common mistake."""
+    text = source.text[:EXAMINED_CHARS_MAX]
     if _TABLE_STATEMENT.match(text) or _TABLE_NAME.match(text):
-        hint = USE_TABLE_SESSION
-    elif _QUOTED_TIME.search(text):
-        hint = QUOTED_DATE
-    else:
+        return USE_TABLE_SESSION
+    if _QUOTED_TIME.search(text):
+        return QUOTED_DATE
+    return None if source.grammar.legacy_keywords else account_hint(text)
+
+
+def with_hint(error: CallerError, hint: str | None) -> CallerError:
+    """Return an error with the advice appended, if it is a syntax error."""
+    if hint is None or error.code is not Status.SQL_PARSE_ERROR:
         return error
     return CallerError(error.code, f"{error.message}. {hint}", detailed_code=error.detailed_code)
 

@@ -23,6 +23,12 @@ def test_pages_are_listed_and_searched() -> None:
     assert re.search(r"there is no page .* --search", run_iotdb("docs", "bakup").stderr)
 
 
+def test_a_guessed_name_leads_to_the_page_or_command() -> None:
+    assert "similar: device-alerts" in run_iotdb("docs", "alerts").stderr
+    assert "similar: backup" in run_iotdb("docs", "bakup").stderr
+    assert "`iotdb nodetool restore`" in run_iotdb("restore", "--table", "rooms").stderr
+
+
 def test_the_list_has_every_page_and_starts_with_the_tutorial() -> None:
     listing = run_iotdb("docs").stdout
     assert listing.startswith("Getting started\n  tutorial ")

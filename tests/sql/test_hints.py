@@ -50,6 +50,8 @@ def test_time_filter_accepts_utc_z_suffix(trial: Trial) -> None:
         ("SELECT * FROM telegraf.cpu", 700, "--database"),
         ("select v from cpu where host = 'a'", 700, "--database"),
         ("INSERT INTO cpu VALUES (1, 2)", 700, "--database"),
+        ("GRANT SELECT ON DATABASE cold WHERE site = 'north' TO USER acme", 700, "--database"),
+        ("REVOKE ALL ON cold.rooms FROM USER acme", 700, "--database"),
         ("SHOW TABLES", 700, "--database"),
         ("CREATE TABLE t (v INT32)", 700, "--database"),
         ("CREATE DATABASE telegraf", 700, "--database"),
@@ -66,3 +68,30 @@ def test_common_sql_mistakes_get_status_code_and_hint(trial: Trial, statement: s
     with pytest.raises(CallerError, match=advice):
         sql(statement)
     assert sql.code(statement) == code
+
+
+@pytest.mark.parametrize("tables", [False, True])
+def test_malformed_statements_about_accounts_show_the_right_form(trial: Trial, tables: bool) -> None:
+    sql = SqlSession(trial, tables=tables)
+    for statement, advice in {
+        "CREATE USER north-1 'secret-1843'": "Quote a name",
+        "CREATE ROLE cold-rooms": "Quote a name",
+        "CREATE USER anna WITH PASSWORD 'secret-1843'": "CREATE USER name 'password'",
+        "ALTER USER anna PASSWORD 'secret-1843'": "SET PASSWORD",
+        "GRANT devices TO anna": "GRANT ROLE role TO name",
+        "revoke role devices from user anna": "REVOKE ROLE role FROM name",
+        "SHOW USERS": "LIST USER",
+        "SHOW GRANTS FOR anna": "LIST PRIVILEGES OF USER",
+    }.items():
+        with pytest.raises(CallerError, match=advice) as raised:
+            sql(statement)
+        assert "secret" not in raised.value.message
+
+
+@pytest.mark.parametrize(
+    ("dialect", "statement"),
+    [("0.12", "GRANT devices TO"), ("0.13", "LIST PRIVILEGES"), ("current", "GRANT READ ON  root.** TO anna")],
+)
+def test_no_hint_advises_another_dialect_or_model(dialect: str, statement: str) -> None:
+    with pytest.raises(CallerError, match=r"expecting [^.]*(\.\.\.\})?$"):
+        parse(statement, ParseContext(ZoneInfo("UTC")), DIALECTS_BY_NAME[dialect])

@@ -51,7 +51,7 @@ def check_condition(state: MetaState, statement: st.Grant) -> None:
         raise semantic_error(f"'{table.full_name}' is a view with a query and has no devices: {advice}")
     if missing := missing_tags(table, statement.condition):
         tags = ", ".join(tag.name for tag in table.tags) or "none"
-        raise semantic_error(f"a grant can only test tags, and '{missing[0]}' is none: {table.full_name} has {tags}")
+        raise semantic_error(f"a grant can only test tags, not '{missing[0]}': {table.full_name} has {tags}")
 
 
 def tag_grant_rows(state: MetaState, name: str, is_role: bool) -> Iterator[Row]:

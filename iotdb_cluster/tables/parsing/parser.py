@@ -10,7 +10,7 @@ from lark import Lark
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.sql.lalr import TreeBuilder, build_parser, run_parser
 from iotdb_cluster.sql.names import unquote
-from iotdb_cluster.sql.source import abbreviate
+from iotdb_cluster.sql.source import abbreviate, account_hint, with_hint
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.parsing.definitions import DefinitionRules
@@ -52,7 +52,10 @@ _OF_ANY_SESSION = re.compile(
 )
 _LINK_KEYWORDS = re.compile(r"\b(?:create|alter)\s++link\b", re.IGNORECASE)
 _GRANT_WITH_CONDITION = re.compile(rf"{SPACE}(?:grant|revoke)\b.*?\bwhere\b", re.IGNORECASE | re.DOTALL)
-_GRANT_EXAMPLE = "GRANT SELECT ON t WHERE site IN ('a', 'b') AND unit = current_user TO USER name"
+_TAG_GRANT_HINT = (
+    "A grant by tag looks like GRANT SELECT ON t WHERE site IN ('a', 'b') AND unit = current_user TO USER name; "
+    "see docs/tag-grants.md"
+)
 _VERIFY = re.compile(rf"{SPACE}verify\b", re.IGNORECASE)
 _EXECUTE = re.compile(rf"{SPACE}(?:(?:explain|analyze|verbose)\b{SPACE}){{0,3}}execute\b", re.IGNORECASE)
 _QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
@@ -125,10 +128,7 @@ def parse_statement(text: str, context: ParseContext, database: str | None) -> T
     try:
         return run_parser(table_parser(), source, TableStatement)
     except CallerError as error:
-        if error.code is not Status.SQL_PARSE_ERROR or not _GRANT_WITH_CONDITION.match(text):
-            raise
-        message = f"{error.message}. A grant by tag looks like {_GRANT_EXAMPLE}; see docs/tag-grants.md"
-        raise CallerError(error.code, message, detailed_code=error.detailed_code) from None
+        raise with_hint(error, _TAG_GRANT_HINT if _GRANT_WITH_CONDITION.match(text) else account_hint(text)) from None
 
 
 def parse_condition(text: str, context: ParseContext) -> Condition:
