@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import posixpath
 import re
@@ -50,6 +51,8 @@ from iotdb_cluster.storage.shared.files import SharedFiles
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
 from iotdb_cluster.storage.tombstones import ALL_SERIES, Tombstone
 from iotdb_cluster.storage.types import NO_POSITION, ExpectedShard, FileInfo, Position, ShardId, StoreOptions
+
+logger = logging.getLogger(__name__)
 
 
 class Store:
@@ -346,12 +349,14 @@ class Store:
             raise
         self._remove_manifests(dropped)
 
+    def _remove_manifest(self, shard: Shard) -> None:
+        with shard.lock:  # a shard that is corrupt, or new, has no manifest open
+            (shard.manifest or Manifest(self.files, shard.directory, shard.state)).remove()
+
     def _remove_manifests(self, dropped: list[Shard]) -> None:
         while dropped:
-            shard = dropped[-1]
             try:
-                with shard.lock:  # a shard that is corrupt, or new, has no manifest open
-                    (shard.manifest or Manifest(self.files, shard.directory, shard.state)).remove()
+                self._remove_manifest(dropped[-1])
             except SystemFault:
                 with self._lock:
                     self._dropped[:0] = dropped
@@ -487,14 +492,17 @@ class Store:
         with old.lock:
             if old.dropped:
                 raise CorruptData(f"shard {shard_id} was dropped during its repair")
-            replace_atomically(self.files, f"{directory}/{MANIFEST}", f"{directory}/{MANIFEST_NEW}", manifest)
             try:
+                replace_atomically(self.files, f"{directory}/{MANIFEST}", f"{directory}/{MANIFEST_NEW}", manifest)
                 new = self._loader.load(shard_id, directory)
             except SystemFault:
                 Manifest(self.files, directory, ManifestState()).remove()
                 raise
-            (old.manifest or Manifest(self.files, old.directory, old.state)).remove()
-        self.shared.forget([old.name])
+        try:
+            self.shared.forget([old.name])
+            self._remove_manifest(old)
+        except SystemFault as error:  # the old manifest may be gone, so that another salvage would find no points
+            logger.warning("the corrupt files of shard %s will be removed later: %s", shard_id, error)
         return RepairedShard(new, old)
 
     def finish_repair(self, repaired: RepairedShard) -> None:
@@ -532,7 +540,7 @@ class Store:
         self._register(new)
         self.repairs_finished += 1
         with self._lock:
-            self._garbage_shards.append(old)
+            self._dropped.append(old)  # `open_repaired` may have failed to remove it from the manifests
 
     def verify_manifest(self, shard_id: ShardId) -> int:
         """Check a shard's own manifest on disk, if it has one, and return its size. Raises SystemFault. Blocks."""

@@ -169,6 +169,7 @@ class Manifest:
         with disk_faults(self._records.path):
             if self._files.exists(self._records.path):
                 self._files.remove(self._records.path)
+            if self._files.exists(self._directory):  # an earlier attempt may have failed after the removal
                 self._files.sync_directory(self._directory)
 
     def close(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
+from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
 
 from iotdb_cluster.common.errors import SystemFault
@@ -183,11 +184,14 @@ class _FileJob:
             if shard.dropped:
                 return False
             state = shard.state_with(added, removed, flushed)
-            if shard.manifest is None:
-                shard.manifest = Manifest.create(self._store.files, shard.directory, state)
-                self._store.shared.supersede(shard.name)
-            else:
-                shard.manifest.edit(state, list(removed), list(added))
+            manifest = shard.manifest or Manifest(self._store.files, shard.directory, shard.state)
+            # Even a failed attempt can leave the file, which would hide later changes in the shared manifest. A shard
+            # that was moved here makes none, and needs the log for as long as it has no manifest.
+            if shard.adopted_index is None:
+                shard.manifest = manifest
+            manifest.edit(state, list(removed), list(added))
+            shard.manifest = manifest
+            self._store.shared.supersede(shard.name)
             shard.state = state
             return True
 
@@ -319,7 +323,7 @@ class CompactionJob(SteppedJob, _FileJob):
             written = yield from self._write(
                 self._level,
                 COMPACTED_PAGE_ROWS,
-                self._merge,
+                partial(rewrite, readers=[self._reader]),
                 min(info.low for info in infos),
                 max(info.high for info in infos),
                 folded_after_merge(self._reader.snapshot.tombstones, infos),
@@ -330,12 +334,6 @@ class CompactionJob(SteppedJob, _FileJob):
                 self._new = ChunkFile(self._store.files, written[1], self._store.cache)
                 self._written = written[1].bytes
             self._done = True
-
-    def _merge(self, writer: ChunkWriter) -> Iterator[None]:
-        reader = self._reader
-        if reader is None:
-            return
-        yield from rewrite(writer, [reader])
 
     def finish(self) -> None:
         """Replace the input files with the new one, or discard the work if the job is incomplete.

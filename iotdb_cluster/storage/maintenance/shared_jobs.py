@@ -10,7 +10,6 @@ from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import chain
 from typing import TypeAlias
 
 import numpy as np
@@ -44,7 +43,7 @@ from iotdb_cluster.storage.maintenance.rewrite import rewrite
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.shards.shard import SealedMemtable, Shard, folded_after_merge
-from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
+from iotdb_cluster.storage.shared.parts import ShardFile
 from iotdb_cluster.storage.types import FileInfo, Position, ShardId
 
 SHARED_DATABASES_MIN = 16  # databases with small shards from which a flush shares its syncs among them
@@ -78,6 +77,7 @@ class _ManifestChange:
     """An atomic change to a shard's manifest: added files, removed files and a flushed memtable."""
 
     shard: Shard
+    result: SealedMemtable | _Member  # gets its `file` and `done` once the change is durable
     added: dict[int, FileInfo] = field(default_factory=dict)
     removed: list[int] = field(default_factory=list)
     flushed: Memtable | None = None
@@ -107,38 +107,38 @@ def _holding_all(locks: Sequence[threading.Lock]) -> Iterator[None]:
             lock.release()
 
 
-def _publish(store: JobStore, changes: Sequence[_ManifestChange]) -> list[dict[int, FilePart] | None]:
-    """Durably apply changes to the manifests. Return each shard's new parts, or None if it was dropped."""
+def _publish(store: JobStore, changes: Sequence[_ManifestChange]) -> None:
+    """Durably apply changes to the manifests, and set the result of each one that is durable. Skips dropped shards.
+
+    A SystemFault can leave some of them applied. The job must complete those, or a retry would list their rows twice.
+    """
     with store.shared.publishing, _holding_all([change.shard.lock for change in changes]):
-        states: list[ManifestState | None] = []
-        for change in changes:
-            if change.shard.dropped:
-                states.append(None)
-            else:
-                states.append(change.shard.state_with(change.added, change.removed, change.flushed))
+        changes = [change for change in changes if not change.shard.dropped]
+        states = [change.shard.state_with(change.added, change.removed, change.flushed) for change in changes]
+        # A change that fails may still reach the disk, so its open part keeps the file until the next start.
+        new_parts = [
+            next((store.shared.open_part(change.shard.id, info) for info in change.added.values()), None)
+            for change in changes
+        ]
         shared_states = {
             change.shard.name: state
             for change, state in zip(changes, states, strict=True)
-            if state is not None and _needs_no_directory(change.shard, state)
+            if _needs_no_directory(change.shard, state)
         }
         if shared_states:
             store.shared.publish(shared_states)
-        new_parts: list[dict[int, FilePart] | None] = []
-        for change, state in zip(changes, states, strict=True):
-            if state is None:
-                new_parts.append(None)
-                continue
-            if change.shard.manifest is not None:
-                if change.shard.name in shared_states:
-                    change.shard.manifest.remove()  # it takes precedence, with its old files, until it is removed
-                    change.shard.manifest = None
+        for change, state, part in zip(changes, states, new_parts, strict=True):
+            shard = change.shard
+            if shard.manifest is not None:
+                if shard.name in shared_states:
+                    shard.manifest.remove()  # it takes precedence, with its old files, until it is removed
+                    shard.manifest = None
                 else:
-                    change.shard.manifest.edit(state, change.removed, list(change.added))
-            change.shard.state = state
-            new_parts.append(
-                {number: store.shared.open_part(change.shard.id, info) for number, info in change.added.items()}
-            )
-        return new_parts
+                    shard.manifest.edit(state, change.removed, list(change.added))
+                    store.shared.supersede(shard.name)
+            shard.state = state
+            change.result.file = part
+            change.result.done = True
 
 
 def _needs_no_directory(shard: Shard, state: ManifestState) -> bool:
@@ -203,11 +203,7 @@ class SharedFlushJob:
                 [(shard, sealed) for shard, sealed in members if not sealed.done and not shard.dropped]
                 for members in self._files
             ]
-            changes = self._write_files(list(filter(None, files)))
-            for (_, sealed), parts in zip(chain(*files), _publish(self._store, changes), strict=True):
-                if parts is not None:
-                    sealed.file = next(iter(parts.values()), None)
-                    sealed.done = True
+            _publish(self._store, self._write_files(list(filter(None, files))))
 
     def _write_files(self, files: Sequence[_FileMembers]) -> list[_ManifestChange]:
         """Durably write all files or none, and return the change of each shard."""
@@ -237,8 +233,8 @@ class SharedFlushJob:
         shards = list(zip((shard for shard, _ in members), _memtable_extents(memtables, times), strict=True))
         added = _part_infos(number, written, shards)
         return [
-            _ManifestChange(shard, parts, flushed=memtable)
-            for (shard, _), parts, memtable in zip(shards, added, memtables, strict=True)
+            _ManifestChange(shard, sealed, parts, flushed=sealed.memtable)
+            for (shard, sealed), parts in zip(members, added, strict=True)
         ]
 
     def finish(self) -> None:
@@ -282,7 +278,8 @@ class _Member:
     files: Sequence[ShardFile]
     reader: ShardReader | None
     extent: _PartExtent
-    parts: dict[int, FilePart] | None = None  # the result; None until it is published, or if the shard was dropped
+    done: bool = False  # the result is published
+    file: ShardFile | None = None  # the result; None if no points remained
 
     @classmethod
     def of(cls, shard: Shard, chosen: CompactionInput, reader: ShardReader | None) -> _Member:
@@ -341,9 +338,8 @@ class SharedCompactionJob(SteppedJob):
         for member, parts in zip(self._members, added, strict=True):
             infos = {file.info for file in member.files}
             removed = [number for number, info in member.shard.state.files.items() if info in infos]
-            changes.append(_ManifestChange(member.shard, parts, removed))
-        for member, new_parts in zip(self._members, _publish(store, changes), strict=True):
-            member.parts = new_parts
+            changes.append(_ManifestChange(member.shard, member, parts, removed))
+        _publish(store, changes)
         self._written = 0 if written is None else written.bytes
 
     def _merge(self, writer: ChunkWriter) -> Iterator[None]:
@@ -373,12 +369,10 @@ class SharedCompactionJob(SteppedJob):
         for member in self._members:
             shard = member.shard
             shard.compacting = False
-            if member.parts is not None:
-                new = next(iter(member.parts.values()), None)
-                if not shard.dropped:
-                    self._store.compaction_finished(shard, member.files, new)
-                elif new is not None:
-                    self._store.release_file(new)
+            if member.done and not shard.dropped:
+                self._store.compaction_finished(shard, member.files, member.file)
+            elif member.file is not None:
+                self._store.release_file(member.file)
             if member.reader is not None:
                 member.reader.close()
             shard.job_count -= 1

@@ -49,7 +49,7 @@ class SharedFiles:
         self.publishing = threading.Lock()
         self.corruption = ""  # why the manifest cannot be read; shards without a directory are unknown then
         self.states: dict[str, ManifestState] = {}  # by the names of the shards' directories, which need not exist
-        self._recorded: set[str] = set()  # shards that have a state, possibly outdated, in the manifest on disk
+        self._recorded: set[str] = set()  # shards that may have a state, even an outdated one, in the manifest on disk
         self._files = files
         self._cache = cache
         self._has_directory = False  # whether this process has made the directory durable
@@ -116,6 +116,7 @@ class SharedFiles:
 
     def publish(self, changes: Mapping[str, ManifestState | None]) -> None:
         """Durably record new shard states; None removes a shard. After a SystemFault the old states still apply."""
+        self._recorded.update(changes)  # first, because a write that fails may still reach the disk
         if self._records.needs_rewrite:
             states = {**self.states, **changes}
             make_directory(self._files, self.directory)
@@ -124,7 +125,6 @@ class SharedFiles:
             self._recorded = set(kept)
         else:
             self._records.append(_encode_record("edit", changes))
-            self._recorded.update(changes)
         for name, state in changes.items():
             if state is None:
                 self.states.pop(name, None)
@@ -148,7 +148,7 @@ class SharedFiles:
         self.states.pop(name, None)
 
     def has_entry(self, name: str) -> bool:
-        """Return whether the shared manifest on disk has an entry for a shard, so that removing it needs a write."""
+        """Return whether the shared manifest on disk may list a shard, so that removing it needs a write."""
         return name in self._recorded
 
     def forget(self, names: Iterable[str]) -> None:
