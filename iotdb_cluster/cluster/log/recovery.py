@@ -285,14 +285,12 @@ def make_durable(log_scan: LogScan) -> None:
 def replay(log_scan: LogScan, view: Callable[[int], ReplicaLog], remove: Callable[[int], None]) -> None:
     """Apply the scanned records to the replicas' logs, in order. Raises CorruptData if entries are missing."""
     seen: set[int] = set()  # replicas for which entries or a snapshot were replayed
-    broken: set[int] = set()  # replicas with a gap in their entries, caused by an accepted loss
     replicas: dict[int, ReplicaLog] = {}
     for batch in log_scan.chain:
         for record in batch.records or ():
             replica = record.replica
             if isinstance(record, RemoveRecord):
                 seen.discard(replica)
-                broken.discard(replica)
                 replicas.pop(replica, None)
                 remove(replica)
                 continue
@@ -300,13 +298,12 @@ def replay(log_scan: LogScan, view: Callable[[int], ReplicaLog], remove: Callabl
             if log is None:
                 log = replicas[replica] = view(replica)
             if isinstance(record, ScannedAppend):
-                _replay_run(log, record, seen, broken, bool(log_scan.lost), batch)
+                _replay_run(log, record, seen, bool(log_scan.lost), batch)
                 continue
             if isinstance(record, AppendRecord):
                 raise CorruptData(f"{batch}: an append record was decoded with its payloads")
             if isinstance(record, InstallRecord):
                 seen.add(replica)
-                broken.discard(replica)
             log.apply(record)
     for replica, log in sorted(replicas.items()):
         held = log.first_held
@@ -316,14 +313,12 @@ def replay(log_scan: LogScan, view: Callable[[int], ReplicaLog], remove: Callabl
                     f"{log_scan.chain[0]}: replica {replica} has entries starting at {held}, "
                     f"but none directly after its compaction index {log.compacted[0]}"
                 )
-            log.lose_from(0)
+            log.forget_entries()
         if log_scan.lost:
-            log.lose_from(log.last_index() + 1)
+            log.reconcile_hard_state()
 
 
-def _replay_run(
-    log: ReplicaLog, run: ScannedAppend, seen: set[int], broken: set[int], lossy: bool, batch: ScannedBatch
-) -> None:
+def _replay_run(log: ReplicaLog, run: ScannedAppend, seen: set[int], lossy: bool, batch: ScannedBatch) -> None:
     last = log.last_index()
     if run.first > last + 1:
         # If these are the replica's first entries in the scan, the earlier ones were in released segments.
@@ -332,11 +327,8 @@ def _replay_run(
                 f"{batch}: replica {log.replica} has a gap in its log: entries end at {last} and resume at {run.first}"
             )
         if log.replica in seen:
-            broken.add(log.replica)
-            return
+            return  # the entries after an accepted loss are unusable
         log.start_after(run.first - 1)
-    elif log.replica in broken:
-        broken.discard(log.replica)
     seen.add(log.replica)
     log.append(run.first, run.entry_count, run.starts, run.changes, run.location)
 

@@ -360,13 +360,8 @@ class ReplicaLog:
         self.forget_entries()
         self._last = index
 
-    def lose_from(self, index: int) -> None:
-        """Drop the entries from `index` on after an accepted loss, and lower the commit index accordingly."""
-        if index <= self._compacted_index + 1:
-            self.forget_entries()
-        elif index <= self._last:
-            self._truncate_from(index)
-            self._last = index - 1
+    def reconcile_hard_state(self) -> None:
+        """Make the commit index and the term agree with the entries that are left after an accepted loss."""
         self.hard_state = self.hard_state._replace(commit=min(self.hard_state.commit, self._last))
         if self._last > self._compacted_index and self.term(self._last) > self.hard_state.term:
             # The record of this term was lost, and with it the replica's vote.
@@ -378,8 +373,6 @@ class ReplicaLog:
         return self._firsts[self._head] if self._head < len(self._firsts) else 0
 
     def _truncate_from(self, index: int) -> None:
-        if index > self._last:
-            return
         self._reserved_run = None
         firsts = self._firsts
         while len(firsts) > self._head and firsts[-1] >= index:
