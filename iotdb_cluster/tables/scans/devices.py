@@ -78,12 +78,12 @@ def _prefixes(
     for tag in table.tags:
         if tag.name not in tags or len(prefixes) * len(tags[tag.name]) > limit:
             break
-        nodes = [node_of(value) for value in sorted(set(tags[tag.name]))]
+        nodes = [node_of(value) for value in set(tags[tag.name])]
         if None in nodes:
             break
         paths = (f"{prefix}.{node}" for prefix in prefixes for node in nodes)
         prefixes, depth = [path for path in paths if len(path) <= DEVICE_CHARS_MAX], depth + 1
-    return prefixes, depth
+    return sorted(prefixes), depth  # as in a full listing; escapes can change the order of the values
 
 
 def table_devices(

@@ -47,6 +47,13 @@ def test_counts_errors_and_plans_reveal_no_other_device(root: SqlSession, acme: 
     assert "Pages" not in limited
 
 
+def test_devices_are_listed_in_the_order_of_an_unlimited_user(root: SqlSession, acme: SqlSession) -> None:
+    sites = ["", "*", "a", "a b", "a-1", "a1", "aZ", "a_", "Z", "é"]
+    root("INSERT INTO rooms(time, site, unit, v) VALUES " + ", ".join(f"(1, '{site}', 'u', 0)" for site in sites))
+    root(f"GRANT SELECT ON rooms WHERE site IN {tuple(sites)} TO USER acme")
+    assert acme("SHOW DEVICES FROM rooms") == [row for row in root("SHOW DEVICES FROM rooms") if row[0] in sites]
+
+
 def test_sizes_and_other_users_statements_stay_hidden(root: SqlSession, acme: SqlSession) -> None:
     root(OWN_UNIT)
     root("FLUSH")
