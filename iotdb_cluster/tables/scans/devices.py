@@ -83,7 +83,9 @@ def _prefixes(
             break
         paths = (f"{prefix}.{node}" for prefix in prefixes for node in nodes)
         prefixes, depth = [path for path in paths if len(path) <= DEVICE_CHARS_MAX], depth + 1
-    return sorted(prefixes), depth  # as in a full listing; escapes can change the order of the values
+    # A full listing is sorted by path, in which `a-1.x` precedes `a.x`.
+    separator = "." if depth < len(table.tags) else ""
+    return sorted(prefixes, key=lambda prefix: prefix + separator), depth
 
 
 def table_devices(
