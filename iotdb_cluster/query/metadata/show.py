@@ -15,7 +15,7 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import INT64_MIN, QUERY_IDS_PER_NODE
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, QUERY_IDS_PER_NODE
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.common.value_types import DataType
@@ -74,7 +74,7 @@ def _display_path(context: QueryContext, path: str) -> str:
 
 
 def _page_end(statement: st.ShowTimeseries | st.ShowDevices | st.ShowChildPaths) -> int | None:
-    return None if statement.limit is None else statement.offset + statement.limit
+    return None if statement.limit is None else min(statement.offset + statement.limit, INT64_MAX)
 
 
 def _page(items: Sequence[T], statement: st.ShowTimeseries | st.ShowDevices | st.ShowChildPaths) -> Sequence[T]:
