@@ -288,7 +288,8 @@ def test_a_write_in_flight_inside_the_center_is_compared_again(pair: LinkedClust
 # --- outages and rollbacks --------------------------------------------------------------------------------------------
 
 
-def test_rows_that_expire_during_an_outage_still_arrive(pair: LinkedClusters) -> None:
+@pytest.mark.parametrize("restarts", [False, True])
+def test_rows_that_expire_during_an_outage_still_arrive(pair: LinkedClusters, restarts: bool) -> None:
     pair.edge(f"ALTER TABLE meters SET PROPERTIES ttl={HOUR_MS}")
     pair.wan.is_cut = True
     insert(pair.edge, [now := pair.now_ms])
@@ -296,6 +297,8 @@ def test_rows_that_expire_during_an_outage_still_arrive(pair: LinkedClusters) ->
     pair.advance_clocks(21 * DAY_MS)
     pair.wait(50_000)
     assert edge_rows(pair) == []
+    if restarts:  # otherwise the link may still have the rows in memory
+        pair.edge.restart()
     pair.wan.is_cut = False
     pair.flush()
     assert [row[0] for row in center_rows(pair)[20:]] == [now, now]
