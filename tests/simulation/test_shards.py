@@ -282,21 +282,23 @@ def test_shards_in_one_store_share_no_file_and_no_cached_result(monkeypatch: pyt
         assert cluster.select(sql)[0][f"count({device}.v)"] == 0
         cluster.write([(device, 0)])
         assert cluster.select(sql)[0][f"count({device}.v)"] == 1
+
+        def check_shared_files() -> None:
+            files = cluster.nodes["node1"].context.machines[1].data.store.all_files()
+            shared = {(info.path, key_bucket(shard.shard_key)) for shard, info in files if info.part_of}
+            assert len(shared) == len({path for path, _ in shared}) >= 3
+
         for _ in range(2):
             cluster.fill(range(4))
             cluster.check()
             cluster.execute("FLUSH")
+            check_shared_files()
         cluster.execute("DELETE FROM root.f.d03.v WHERE time < 2500")
         cluster.points = {k: v for k, v in cluster.points.items() if k[0] != "root.f.d03" or k[1] >= 2_500}
         cluster.execute("FULL MERGE")
         cluster.simulation.run(asyncio.sleep(10))
         cluster.check()
-        files = [
-            (key_bucket(shard.shard_key), info)
-            for shard, info in cluster.nodes["node1"].context.machines[1].data.store.all_files()
-        ]
-        shared = {(info.path, bucket) for bucket, info in files if info.part_of}
-        assert len(shared) == len({path for path, _ in shared}) >= 3
+        check_shared_files()
 
 
 def test_ttl_removes_expired_points_from_all_shards() -> None:

@@ -119,6 +119,16 @@ def test_the_columns_of_a_device_are_searched_together_after_a_deletion(earliest
     assert 0 < scans.call_count <= 1 + len(KEYS).bit_length()
 
 
+@pytest.mark.parametrize("earliest", [False, True])
+def test_ends_of_rare_columns_are_found_in_any_page(earliest: bool) -> None:
+    bus = Bus(1)
+    bus.write(DEVICES, 100)
+    with patch("iotdb_cluster.storage.maintenance.jobs.PAGE_ROWS", 40):
+        bus.flush()
+    with bus.store.reader(SHARD) as reader:
+        check_ends(reader, bus.points, DEVICES, INT64_MIN, INT64_MAX, earliest)
+
+
 def test_compaction_decodes_each_sparse_page_once() -> None:
     bus = Bus(1)
     for _ in range(2):
