@@ -34,7 +34,7 @@ from iotdb_cluster.raft import (
 )
 
 _SHRINK_RUNS = 2_048  # evictions of one `shrink`, which runs on the event loop
-_TRIM_RUNS = 1024  # number of compacted runs at the front before the arrays are trimmed
+TRIM_RUNS = 1024  # number of compacted runs at the front before the arrays are trimmed
 _EVICTED_RUNS_MAX = 10_000  # runs evicted per call, which blocks the loop for a millisecond
 
 Position: TypeAlias = int  # segment number << 32 | offset of the record's content
@@ -393,7 +393,7 @@ class ReplicaLog:
         self._cache.drop(self._positions[self._head : head])
         self._head = max(self._head, head)
         self._reserved_run = None
-        if self._head > _TRIM_RUNS and self._head * 2 > len(self._firsts):
+        if self._head > TRIM_RUNS and self._head * 2 > len(self._firsts):
             for values in (self._firsts, self._positions, self._lengths, self._crcs):
                 del values[: self._head]
             self._head = 0

@@ -32,6 +32,7 @@ TESTED_ELSEWHERE |= {*(ROOT / "docs").glob("postgres*.md"), ROOT / "docs" / "tab
 TESTED_ELSEWHERE.add(ROOT / "docs" / "influxdb-timescaledb.md")  # in tests/cli/moving, beside the real servers
 TESTED_ELSEWHERE.add(ROOT / "docs" / "mqtt.md")  # its queries need its messages: tests/server/mqtt/test_recipes.py
 TESTED_ELSEWHERE.add(ROOT / "docs" / "replication.md")  # it needs three servers: tests/cli/test_replication_guide.py
+TESTED_ELSEWHERE.add(ROOT / "docs" / "recovery.md")  # its SQL needs its restores: tests/cli/test_recovery_guide.py
 PAGES = [ROOT / "README.md", *sorted(set((ROOT / "docs").glob("*.md")) - TESTED_ELSEWHERE)]
 BLOCK = re.compile(r"^( *)```(\w*)\n(.*?)^\1```", re.MULTILINE | re.DOTALL)
 SQL_START = re.compile(r"\s*(SELECT|INSERT|CREATE|ALTER|DELETE|DROP|SHOW|COUNT|SET|UNSET|GRANT|REVOKE|LIST|EXPLAIN) ")

@@ -62,7 +62,7 @@ def test_log_continues_before_an_accepted_loss(make_bench: Callable[..., LogHarn
 def test_entries_keep_their_indexes_when_compacted_runs_are_trimmed(
     make_bench: Callable[..., LogHarness], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replica_log, "_TRIM_RUNS", 2)
+    monkeypatch.setattr(replica_log, "TRIM_RUNS", 2)
     bench = make_bench(cache_bytes_max=1)
     records = [append(1, index, b"x" * index, b"x" * (index + 1)) for index in range(1, 20, 2)]
     bench.write(bench.open(), [records, [CompactRecord(1, 15, 1)], [append(1, 20, b"new", term=2)]])
