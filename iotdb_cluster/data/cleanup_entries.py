@@ -6,7 +6,7 @@ All of them carry the number of their cleanup, which makes them idempotent. See 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import ClassVar, TypeAlias
+from typing import ClassVar, NamedTuple
 
 import mmh3
 import numpy as np
@@ -16,7 +16,14 @@ from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope, T
 from iotdb_cluster.data.moves import Slot
 
 HASH = np.dtype("<i4")
-ShardAddress: TypeAlias = tuple[Time, Slot, Count]  # key, slot and slot epoch
+
+
+class ShardAddress(NamedTuple):
+    """The key of a shard within its database, and the slot that the shard is in."""
+
+    key: Time
+    slot: Slot
+    slot_epoch: Count
 
 
 def hash_devices(devices: Sequence[str]) -> Array:

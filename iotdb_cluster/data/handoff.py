@@ -27,8 +27,8 @@ from iotdb_cluster.data.moves import (
     ImportPart,
     MoveReady,
     OwnSlots,
+    SlotRun,
     SlotRuns,
-    runs_of,
     slots_in,
 )
 from iotdb_cluster.data.outcomes import NotReady
@@ -373,7 +373,7 @@ class Handoff:
                     slots = self.stage(int(name)).note()
                 except CorruptData:  # like a missing note, this only lets the stage be removed once its move has ended
                     slots = None
-                slots_by_move[int(name)] = runs_of(()) if slots is None else tuple(tuple(run) for run in slots)
+                slots_by_move[int(name)] = tuple(SlotRun(*run) for run in slots or ())
         return slots_by_move
 
     def remove_stage(self, move: int) -> None:

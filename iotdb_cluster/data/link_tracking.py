@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Annotated, Any, ClassVar, Final, TypeAlias, assert_never
+from typing import Annotated, Any, ClassVar, Final, NamedTuple, TypeAlias, assert_never
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -46,8 +46,19 @@ CELL_MS: Final = 60_000  # inserts are recorded as whole cells of this width
 TRACKER_SELECTION_BYTES_MAX = 2 * MIB
 GROUP_SELECTION_BYTES_MAX = 8 * MIB
 DELETED_DEVICES_BYTES_MAX: Final = 128 * KIB  # per tracker; beyond that, the oldest deletes are forgotten
-ClaimId: TypeAlias = tuple[int, int, int]  # the node, start number and sequence of a claim's request id
 TrackerKey: TypeAlias = tuple[int, int]  # the ids of a link and a table
+
+
+class ClaimId(NamedTuple):
+    """The fields of a request id that identify the claim which the request has made."""
+
+    node: int
+    start: int
+    sequence: int
+
+    @classmethod
+    def of(cls, request: RequestId) -> ClaimId:
+        return cls(request.node, request.start, request.sequence)
 
 
 class TrackedTable(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -368,7 +379,7 @@ class GroupLinks:
                 self._start(LinkTracker(body.link, table, body.cell, body.meta_index), stored_ids)
             self._reindex()
         trackers = {table.table: self.trackers[body.link, table.table] for table in body.tables}
-        claim = request.node, request.start, request.sequence
+        claim = ClaimId.of(request)
         previous = tuple(sorted({tracker.claim for tracker in trackers.values() if tracker.claim}))
         pending = {table: tracker.pending for table, tracker in trackers.items() if tracker.pending}
         self._selected_bytes = None
@@ -384,7 +395,7 @@ class GroupLinks:
         """Return the result of a repeated claim. It must take no further changes, which its release would discard."""
         trackers = (self.trackers.get((body.link, table.table)) for table in body.tables)
         claimed = {tracker.source.table: tracker.claimed for tracker in trackers if tracker and tracker.claimed}
-        return GroupClaim(index, (request.node, request.start, request.sequence), claimed, claimed, ())
+        return GroupClaim(index, ClaimId.of(request), claimed, claimed, ())
 
     def tracks(self, link: int, table: TrackedTable) -> bool:
         """Return whether there is a tracker for this version of a table."""

@@ -1,13 +1,12 @@
 """The bodies of entries about slot moves; `docs/design/slot-moves.md` describes the protocol.
 
-A *run* is (first slot, last slot, epoch), both ends included. In entries about a move the epoch is the one under which
-the target will own the slots.
+In these entries, the epoch of a `SlotRun` is the one under which the target will own the slots.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Annotated, Any, ClassVar, TypeAlias
+from typing import Annotated, Any, ClassVar, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -16,20 +15,29 @@ from iotdb_cluster.common.limits import INT64_MAX, SLOTS
 from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope, ListBody
 
 Slot: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=SLOTS - 1)]
-# For each run of consecutive slots: the first slot, the last slot, and their slot epoch.
-SlotRuns: TypeAlias = tuple[tuple[Slot, Slot, Annotated[int, msgspec.Meta(ge=1, le=2**32 - 1)]], ...]
 MoveId: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=INT64_MAX)]
+
+
+class SlotRun(NamedTuple):
+    """Consecutive slots that have the same slot epoch. Both ends are included."""
+
+    first: Slot
+    last: Slot
+    epoch: Annotated[int, msgspec.Meta(ge=1, le=2**32 - 1)]
+
+
+SlotRuns: TypeAlias = tuple[SlotRun, ...]
 
 
 def runs_of(epochs: Iterable[tuple[int, int]]) -> SlotRuns:
     """Compress (slot, epoch) pairs into runs of consecutive slots with equal epochs."""
-    runs: list[tuple[int, int, int]] = []
+    runs: list[list[int]] = []
     for slot, epoch in sorted(epochs):
-        if runs and runs[-1][1] == slot - 1 and runs[-1][2] == epoch:
-            runs[-1] = (runs[-1][0], slot, epoch)
+        if runs and runs[-1][1:] == [slot - 1, epoch]:
+            runs[-1][1] = slot
         else:
-            runs.append((slot, slot, epoch))
-    return tuple(runs)
+            runs.append([slot, slot, epoch])
+    return tuple(SlotRun(*run) for run in runs)
 
 
 def slots_in(runs: SlotRuns) -> dict[int, int]:

@@ -24,6 +24,7 @@ from iotdb_cluster.data.cleanup_entries import (
     EndCleanup,
     MarkShards,
     RemoveDevices,
+    ShardAddress,
     contains_each,
     hash_devices,
 )
@@ -145,7 +146,7 @@ class DatabaseCleanup:
         if (cleanup := state.cleanup) is None:
             return 0
         for request in self._requests(chain.from_iterable(map(state.shards_of, cleanup.partitions))):
-            shards = tuple(request.shards)
+            shards = _addresses(request)
             await self.propose(request.group, MarkShards(cleanup.number, shards))
             try:
                 empty = await self._find_empty_shards(request, STEP_TIMEOUT_MS)
@@ -199,7 +200,7 @@ class DatabaseCleanup:
         floor, lock_deadline = self.state.epoch, node.deadline(DEVICE_LOCK_SHARE * node.settings.write_timeout_ms)
         async for requests in paced_batches(self._requests(self.state.directory), LOCKED_STEPS_IN_FLIGHT):
             await gather_all(
-                self.propose(request.group, MarkShards(begin.number, tuple(request.shards), floor))
+                self.propose(request.group, MarkShards(begin.number, _addresses(request), floor))
                 for request in requests
             )
         newest_first = sorted(self.state.directory, key=key_partition, reverse=True)
@@ -216,3 +217,7 @@ class DatabaseCleanup:
             removed += sum(await gather_all(map(remove, together)))
         await self.finish()
         return removed
+
+
+def _addresses(request: ShardsRequest) -> tuple[ShardAddress, ...]:
+    return tuple(ShardAddress(*shard) for shard in request.shards)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from types import NoneType
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -18,14 +18,13 @@ from iotdb_cluster.common.nodetool import CheckupReport, NodeClients, Removal, R
 from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.data.correction_entries import PartialCorrection
+from iotdb_cluster.data.moves import SlotRun
 from iotdb_cluster.data.schema_outcomes import SetLookup
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.rpc.published_messages import RejectedTopic, RuleCounts
 from iotdb_cluster.rpc.rejected_writes import RejectedKind
-
-SlotRun: TypeAlias = tuple[int, int, int]  # a range of slots that have one epoch: first, last, epoch
 
 
 class GroupRequest(PeerMessage, frozen=True):
