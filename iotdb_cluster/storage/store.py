@@ -76,6 +76,7 @@ class Store:
         self.compaction_paused: set[ShardId] = set()  # shards that are being copied, for which no compaction starts
         self.kept_for_snapshot: set[ShardId] = set()  # not compacted: a staged snapshot would retain their old files
         self._shards: dict[ShardId, Shard] = {}
+        self._sealing: set[ShardId] = set()  # open shards, among them all that have sealed memtables
         self._spills = SpillDirectory(files, directory)
         self._bytes = 0
         self._pinned = 0
@@ -201,12 +202,15 @@ class Store:
                 self._by_partition.setdefault(shard.id.database_id, []), (key_partition(shard.id.shard_key), shard.id)
             )
         self._shards[shard.id] = shard
+        if shard.sealed:
+            self._sealing.add(shard.id)
         shard.backlog = self.compaction.backlog
         shard.report_outdated()
         shard.mark_changed()
 
     def _unregister(self, shard_id: ShardId) -> None:
         del self._shards[shard_id]
+        self._sealing.discard(shard_id)
         shards = self._by_partition[shard_id.database_id]
         del shards[bisect_left(shards, (key_partition(shard_id.shard_key), shard_id))]
         if not shards:
@@ -350,8 +354,8 @@ class Store:
         self._remove_manifests(dropped)
 
     def _remove_manifest(self, shard: Shard) -> None:
-        with shard.lock:  # a shard that is corrupt, or new, has no manifest open
-            (shard.manifest or Manifest(self.files, shard.directory, shard.state)).remove()
+        with shard.lock:
+            shard.own_manifest(self.files).remove()
 
     def _remove_manifests(self, dropped: list[Shard]) -> None:
         while dropped:
@@ -423,7 +427,7 @@ class Store:
         for shard in map(self._shard, sorted(shards)):
             check(shard.id not in self._repairing, "shard %s is spilled during its repair", shard.id)
             if not shard.active.is_empty:
-                shard.seal()
+                self._seal_active(shard)
             if shard.sealed:
                 begin = max(shard.flushed, shard.required)
                 shard.spill = shard.spill or self._spills.new_spill(shard.id, shard.generation, begin)
@@ -464,7 +468,7 @@ class Store:
         """
         shard = self._shard(shard_id)
         if not shard.active.is_empty:
-            shard.seal()
+            self._seal_active(shard)
         self._repairing[shard_id] = shard
         return self._new_directory(shard_id, shard.log_generation)
 
@@ -681,7 +685,8 @@ class Store:
 
     def sealed_count(self) -> int:
         """Return the number of sealed memtables that are being flushed or waiting for a flush."""
-        return sum(len(shard.sealed) for shard in self._unflushed())
+        self._sealing = {shard_id for shard_id in self._sealing if self._shards[shard_id].sealed}
+        return sum(len(self._shards[shard_id].sealed) for shard_id in self._sealing)
 
     def shard_memory(self, shard_id: ShardId) -> int:
         return sum(memtable.bytes for memtable in self._shard(shard_id).memtables())
@@ -733,7 +738,7 @@ class Store:
             if shard_id in self.corrupt:
                 continue
             if not shard.active.is_empty or shard.is_new:
-                shard.seal()
+                self._seal_active(shard)
             for sealed in shard.sealed:
                 if sealed.has_job:
                     continue
@@ -742,6 +747,10 @@ class Store:
                 else:
                     jobs.append(FlushJob(self, shard, sealed))
         return [*jobs, *sparse_flush_jobs(self, list(sparse.values()), self.shared_shards_min)]
+
+    def _seal_active(self, shard: Shard) -> None:
+        shard.seal()
+        self._sealing.add(shard.id)
 
     def _may_share(self, shard: Shard, sealed: SealedMemtable) -> bool:
         """Return whether a memtable may be flushed to a shared file: it is small and has no deletions to apply."""

@@ -48,3 +48,16 @@ def test_expiry_does_not_keep_newer_shards_out_of_shared_files():
     flush(store)
     assert [shard for shard in SHARDS if store.uses_shared_files(shard)] == SHARDS[2:]
     assert [file.first_time for shard in SHARDS[:3] for file in store.files_of(shard)] == [107, 205]
+
+
+def test_sealed_memtables_are_counted_without_visiting_other_shards():
+    store = filled_store(SimulatedDisk(), 0)
+    assert store.sealed_count() == 0
+    first, *_ = store.seal(SHARDS[:4])
+    assert store.sealed_count() == 4
+    first.run()
+    first.finish()
+    store.drop_shard(SHARDS[1])
+    for shard in SHARDS[4:]:
+        del store._shard(shard).sealed  # so that a visit fails
+    assert store.sealed_count() == 2

@@ -17,7 +17,6 @@ from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.codecs.numbers import BIT_PACKING_LEVEL
 from iotdb_cluster.storage.disk.durable import disk_faults, make_directory
 from iotdb_cluster.storage.disk.filenames import chunk_name
-from iotdb_cluster.storage.disk.manifest import Manifest
 from iotdb_cluster.storage.maintenance.rewrite import rewrite
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.reader import ShardReader
@@ -184,7 +183,7 @@ class _FileJob:
             if shard.dropped:
                 return False
             state = shard.state_with(added, removed, flushed)
-            manifest = shard.manifest or Manifest(self._store.files, shard.directory, shard.state)
+            manifest = shard.own_manifest(self._store.files)
             # Even a failed attempt can leave the file, which would hide later changes in the shared manifest. A shard
             # that was moved here makes none, and needs the log for as long as it has no manifest.
             if shard.adopted_index is None:

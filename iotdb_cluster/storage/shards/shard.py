@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.disk.filenames import GENERATION_SHIFT, directory_number
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
 from iotdb_cluster.storage.memory.memtable import Memtable
@@ -123,6 +124,10 @@ class Shard:
         self.active = Memtable(key_partition(self.id.shard_key))
         self.sealed: list[SealedMemtable] = []
         self.tombstones: list[Tombstone] = list(state.tombstones)
+
+    def own_manifest(self, files: FileSystem) -> Manifest:
+        """Return the manifest in the shard's directory. A new or corrupt shard has none open, and may lack the file."""
+        return self.manifest or Manifest(files, self.directory, self.state)
 
     def state_with(
         self, added: Mapping[int, FileInfo], removed: Collection[int] = (), flushed: Memtable | None = None
