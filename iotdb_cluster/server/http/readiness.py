@@ -44,18 +44,28 @@ class ReadinessProbe:
         return web.json_response({"ready": True})
 
     async def _run_check(self) -> None:
-        timeout_ms = self._patience_ms(RESPONSE_MS_MAX)
         try:
-            async with asyncio.timeout(timeout_ms / 1000):
-                reason = await self._unready_reason()
-        except TimeoutError:
-            reason = _late(timeout_ms)
+            reason = await self._reason_or_timeout()
         except RuntimeError:  # its loop is closed
             reason = "the node has stopped"
         if reason != (self._reason or ""):
             logger.info("/ready %s", f"fails: {reason}" if reason else "succeeds again")
         self._reason = reason
         self._checked_s = asyncio.get_running_loop().time()
+
+    async def _reason_or_timeout(self) -> str:
+        check = asyncio.ensure_future(self._unready_reason())
+        waited_ms = 0.0
+        try:
+            # A sudden load shows in the round trips only after the check has begun.
+            while (timeout_ms := self._patience_ms(RESPONSE_MS_MAX)) > waited_ms:
+                await asyncio.wait([check], timeout=(timeout_ms - waited_ms) / 1000)
+                if check.done():
+                    return check.result()
+                waited_ms = timeout_ms
+        finally:
+            check.cancel()
+        return _late(waited_ms)
 
 
 def _late(timeout_ms: float) -> str:

@@ -44,3 +44,24 @@ def test_a_slow_cluster_stays_ready_and_a_hung_node_does_not(
             await asyncio.sleep(1)
 
     run_virtual(main, debug=False)
+
+
+def test_a_node_stays_ready_if_the_cluster_becomes_slow_during_a_check() -> None:
+    durations_s = iter([0, 5, 100])
+    extension_ms = 0
+
+    async def check() -> str:
+        nonlocal extension_ms
+        if duration_s := next(durations_s):
+            await asyncio.sleep(1)
+            extension_ms = 4_000
+            await asyncio.sleep(duration_s - 1)
+        return ""
+
+    async def main() -> None:
+        probe = ReadinessProbe(check, lambda timeout_ms: timeout_ms + extension_ms)
+        for body in (READY, READY, READY, READY, late(7000)):
+            assert json.loads((await probe.respond(None)).text) == body
+            await asyncio.sleep(1)
+
+    run_virtual(main, debug=False)
