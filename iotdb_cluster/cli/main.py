@@ -45,7 +45,6 @@ SCRIPTS = {  # only for the scripts, whose defaults differ from those of the sub
     "stop-cluster": "local_cluster.commands:stop_cluster",
     "stop-node": "local_cluster.stop:stop",
 }
-_NODETOOL_GUESSES = ("status", "backup", "backups", "verify", "prune", "restore")  # often tried without `nodetool`
 COMPLETION_VARIABLE = "_IOTDB_COMPLETE"  # the environment variable with which a shell requests completions
 
 
@@ -84,7 +83,7 @@ class _LazyGroup(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in self.list_commands(ctx):
             return _load_command(cmd_name, ctx.resilient_parsing)
-        if cmd_name in _NODETOOL_GUESSES and not ctx.resilient_parsing:
+        if not ctx.resilient_parsing and cmd_name in import_module(f"{CLI_PACKAGE}.nodetool.commands").main.commands:
             ctx.fail(f"No such command {cmd_name!r}. Use `{COMMAND} nodetool {cmd_name}`.")
         return None
 

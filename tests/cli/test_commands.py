@@ -91,3 +91,10 @@ def test_bash_completion_suggests_commands_and_options() -> None:
     assert completed("iotdb node -seed") == {"-seed_nodes"}
     assert completed("iotdb nodetool stat") == {"status"}
     assert re.search(r"_IOTDB_COMPLETE=bash_complete", run("iotdb", "completion", "bash").stdout)
+
+
+@pytest.mark.parametrize(("name", "is_of_nodetool"), [("status", True), ("ring", True), ("rings", False)])
+def test_a_command_of_nodetool_is_suggested_if_it_is_given_alone(name: str, is_of_nodetool: bool) -> None:
+    process = run_iotdb(name)
+    assert process.returncode == 1
+    assert (f"Use `iotdb nodetool {name}`" in process.stderr) == is_of_nodetool
