@@ -10,6 +10,7 @@ from msgspec import UNSET, structs
 from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
 from iotdb_cluster.common.mqtt_rules import DEVICE_COLUMNS_DEFAULT, TABLE_COLUMNS_BY_RULES_MAX, MqttRule
+from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import TIME_COLUMN
 from iotdb_cluster.tables.errors import semantic_error
@@ -116,5 +117,5 @@ def options_text(rule: MqttRule) -> str:
     fields = ", ".join(rule.fields)
     ignored = ", ".join(rule.ignored or ())
     values = rule.list_path or "", rule.time, rule.time_unit, rule.time_zone, tags, fields, ignored, max_columns
-    escaped = [value.replace("'", "''") for value in values]
-    return ", ".join(f"{option}='{value}'" for option, value in zip(_OPTIONS, escaped, strict=True) if value)
+    options = zip(_OPTIONS, values, strict=True)
+    return ", ".join(f"{option}={quote_string(value)}" for option, value in options if value)
