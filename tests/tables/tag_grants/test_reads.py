@@ -54,6 +54,14 @@ def test_devices_are_listed_in_the_order_of_an_unlimited_user(root: SqlSession, 
     assert acme("SHOW DEVICES FROM rooms") == [row for row in root("SHOW DEVICES FROM rooms") if row[0] in sites]
 
 
+def test_pages_list_each_granted_device_once_if_trailing_tags_are_null(root: SqlSession, acme: SqlSession) -> None:
+    root("INSERT INTO rooms(time, site, v) VALUES (1, 'a', 0), (1, 'a-1', 0), (1, 'a-2', 0)")
+    root("INSERT INTO rooms(time, site, unit, v) VALUES (1, 'a', 'u', 0), (1, 'a-1', 'u', 0)")
+    root("GRANT SELECT ON rooms WHERE site IN ('a', 'a-1') TO USER acme")
+    devices = [row[:2] for offset in range(5) for row in acme(f"SHOW DEVICES FROM rooms OFFSET {offset} LIMIT 1")]
+    assert sorted(devices, key=str) == [("a", "u"), ("a", None), ("a-1", "u"), ("a-1", None)]
+
+
 def test_sizes_and_other_users_statements_stay_hidden(root: SqlSession, acme: SqlSession) -> None:
     root(OWN_UNIT)
     root("FLUSH")
