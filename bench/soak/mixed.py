@@ -66,6 +66,8 @@ def workload(ports: list[mixed_ports.NodePorts], seed: int) -> Iterator[tuple[st
     nodes = [each.node for each in ports]
     seeds = random.Random(seed)
     expected = clients.prepare(nodes[0], seed)
+    for node in nodes:  # a load balancer sends no requests before its first probe has succeeded
+        next(clients.probes(node))
     for number in range(COLLECTORS):
         collector = clients.Collector(f"c{number}", random.Random(seeds.random()))
         yield "collector_writes", partial(collector.write, nodes[number % NODES])

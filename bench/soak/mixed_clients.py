@@ -29,7 +29,7 @@ WEEK_MS = 604_800_000
 COLLECTOR_DEVICES = 100
 CHURN_DEVICES = 500  # per second
 STRAY_LINES_FIRST, STRAY_LINES = 10_000, 20
-STRAY_RETRIES_MAX = 5
+STRAY_RETRIES_MAX = 10  # each attempt gets further; two slow cores need more than five
 STALLED_UPLOADS = 40  # per node
 ABANDONED_RESULTS = 15  # per session
 METERS, READINGS = 100, 3_000
@@ -152,15 +152,15 @@ def wrong_clocks(node: LoopbackNode, rng: random.Random) -> Client:
     """Send the collectors' table lines from 1970 and from the next 190 years. A current line among them is stored."""
     with closing(Web(node)) as web:
         for count in itertools.chain([STRAY_LINES_FIRST], itertools.repeat(STRAY_LINES)):
-            current = now_ms()
-            times = [5, *(current + rng.randrange(WEEK_MS, 10_000 * WEEK_MS) for _ in range(count)), current]
+            strays = [5, *(now_ms() + rng.randrange(WEEK_MS, 10_000 * WEEK_MS) for _ in range(count))]
+            for _ in range(1 + (STRAY_RETRIES_MAX if count == STRAY_LINES_FIRST else 0)):
+                current = now_ms()  # that of an earlier attempt could expire before it is read
+                lines = "\n".join(f"cpu,collector=broken v=1i {t}" for t in (*strays, current))
+                status, body = web.call(WRITE_PATH, lines)
+                if status != 503:  # opening that many partitions can take longer than the write timeout
+                    break
+                print(f"{count} stray lines were not written: {body[:100]!r}", flush=True)
             query = f"SELECT v FROM cpu WHERE collector = 'broken' AND time = {current}"
-            lines = "\n".join(f"cpu,collector=broken v=1i {t}" for t in times)
-            status, body = web.call(WRITE_PATH, lines)
-            for _ in range(STRAY_RETRIES_MAX if count == STRAY_LINES_FIRST else 0):
-                if status == 503:  # opening that many partitions can take longer than the write timeout
-                    print(f"repeating {count} stray lines after {body[:100]!r}", flush=True)
-                    status, body = web.call(WRITE_PATH, lines)
             if status not in (400, 422):
                 raise RequestFailed(f"lines with wrong times: {status} {body[:300]!r} instead of a partial write")
             expect(query, web.sql(query), [[1]])

@@ -34,6 +34,8 @@ REST_ROWS = 2_000
 MQTT_DEVICES = 20
 UNREAD_RESULTS = 4
 PREPARED_MAX = 200  # statements of 256 KiB
+PINGREQ = packet(0xC0, b"")
+PINGRESP = packet(0xD0, b"")
 
 
 class NodePorts(NamedTuple):
@@ -145,13 +147,14 @@ class Protocol(NamedTuple):
     stalled_bytes: int  # each port's stalled clients together send more than client_buffer_memory_mb
     oversized_bytes: int
     refusal: bytes  # how the response to an oversized request begins; empty if the connection is just closed
+    skips_oversized: bool = False  # the node reads and discards such a request, and stays connected
 
 
 PROTOCOLS = (
     Protocol("thrift", _thrift, lambda size: size.to_bytes(4), 12, 12 * MIB, GIB, b""),
     Protocol("web_writes", _web, _http_head, 36, 4 * MIB, 64 * MIB, b"HTTP/1.1 413"),
     Protocol("influx_writes", _influx, _http_head, 36, 4 * MIB, 64 * MIB, b"HTTP/1.1 413"),
-    Protocol("mqtt", _mqtt, _mqtt_head, 150, 960 * KIB, 2 * MIB - 1, b""),
+    Protocol("mqtt", _mqtt, _mqtt_head, 150, 960 * KIB, 2 * MIB - 1, PINGRESP, skips_oversized=True),
     Protocol("postgres", _postgres, lambda size: b"Q" + size.to_bytes(4), 40, 3_584 * KIB, 64 * MIB, b"E"),
 )
 
@@ -197,11 +200,13 @@ def _send_available(unsent: dict[socket.socket, memoryview]) -> Iterator[tuple[s
 
 
 def oversized_requests(ports: NodePorts) -> Client:
-    """Announce a request above the limit of each port, which must refuse it without waiting for the rest."""
+    """Announce a request above the limit of each port, which must refuse it at once or, for MQTT, skip it."""
     for protocol in itertools.cycle(PROTOCOLS):
         with ExitStack() as stack:
             connection = protocol.connect(ports, stack)
             connection.sendall(protocol.head(protocol.oversized_bytes))
+            if protocol.skips_oversized:
+                connection.sendall(b" " * (protocol.oversized_bytes - len(string(DATABASE))) + PINGREQ)
             response = b""
             with suppress(ConnectionResetError):
                 response = connection.recv(100)
