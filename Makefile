@@ -30,7 +30,7 @@ GENERATED_CHECKS := agree,N=1000 agree-grants,STATEMENTS=300 agree-postgres,QUER
 	agree-statements,STATEMENTS=500 agree-types,CASES=3000 fuzz fuzz-sql,N=2000 fuzz-postgres,N=2000
 COMPATIBILITY_CHECKS := conformance upgrade test-clients test-newest-clients
 LATENCY_CHECKS := failover,TRIALS=5,PAUSE=20 soak-membership soak-steady,MINUTES=7 soak-fleet,MINUTES=3 \
-	soak-mixed,MINUTES=10 soak-mqtt,MINUTES=2 soak-gray,NODES=3,FAULTS=hung:0 soak-links,MINUTES=2
+	soak-mixed,MINUTES=15 soak-mqtt,MINUTES=2 soak-gray,NODES=3,FAULTS=hung:0 soak-links,MINUTES=2
 RELEASE_CHECKS := mutants $(SIMULATED_CHECKS) $(GENERATED_CHECKS) $(COMPATIBILITY_CHECKS) $(LATENCY_CHECKS)
 .PHONY: $(TARGETS)
 names = $(sort $(patsubst $(1)-%,%,$(filter $(1)-%,$(TARGETS))))

@@ -44,8 +44,9 @@ SAMPLE_S = 2
 OVER_BUDGET_SAMPLES = 2  # in a row; a single one may be taken just before the node shrinks its caches
 RELEASE_S_MAX = 90  # after the last client has left
 FAILURES_MAX = 30  # the run ends early after this many
-# Rows expire after two minutes and are cleaned up about once a minute. A shorter run is still filling up.
-GROWTH_MINUTES_MIN = 10
+# Rows expire after two minutes, and a busy node removes their shards up to three minutes later. In a shorter run, it is
+# still filling up during the second third.
+GROWTH_MINUTES_MIN = 15
 # What each measurement may grow by in addition. The devices swing by the 30,000 that one cleanup removes, whereas a
 # leak would add 200,000 in a third of 20 minutes.
 ALLOWANCES = {
