@@ -21,22 +21,32 @@ pytestmark = pytest.mark.slow
 HERE = Path(__file__).parent
 # The 0.13 transcripts run last, because they leave a template behind.
 FILES = sorted((HERE / "since_0_13").glob("*.transcript"), reverse=True)
+GENERATED_FILES = [path for path in FILES if path.name.startswith("fuzz")]
 TABLE_FILES = sorted((HERE / "tables").glob("*.transcript"))
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("nodes", "words"), [(1, ["--flush", "10"]), (3, [])], ids=["1-node-flushed", "3-nodes"])
+@pytest.mark.parametrize(
+    ("nodes", "words", "files"),
+    [
+        pytest.param(
+            1, ["--flush", "10"], [path for path in FILES if path not in GENERATED_FILES], id="1-node-flushed"
+        ),
+        pytest.param(1, ["--flush", "10"], GENERATED_FILES, id="1-node-flushed-generated"),
+        pytest.param(3, [], FILES, id="3-nodes"),
+    ],
+)
 def test_responses_match_iotdb_0_13_and_2_0_transcripts(
-    new_cluster: Callable[..., Processes], nodes: int, words: list[str]
+    new_cluster: Callable[..., Processes], nodes: int, words: list[str], files: list[Path]
 ) -> None:
     with new_cluster(nodes=nodes) as cluster:
         address = f"127.0.0.1:{','.join(map(str, cluster.ports))}"
         process = subprocess.run(
-            [newest_python(), "-m", "tests.support.replay", *words, address, *map(str, FILES)],
+            [newest_python(), "-m", "tests.support.replay", *words, address, *map(str, files)],
             cwd=ROOT, capture_output=True, text=True, timeout=500, check=False,
         )  # fmt: skip
         assert process.returncode == 0, process.stdout + process.stderr
-        assert process.stdout.count(".transcript: ") == len(FILES)
+        assert process.stdout.count(".transcript: ") == len(files) > 0
         assert cluster.complaints() == []
 
 

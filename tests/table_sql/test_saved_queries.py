@@ -35,6 +35,7 @@ def as_in_table_session(rows):
     return [tuple(map(cell, row)) for row in rows]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("generator", [Queries, CombinedQueries, SeriesQueries])
 def test_parts_of_random_queries_can_be_views(generator):
     rng = random.Random(1)

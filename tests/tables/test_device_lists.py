@@ -111,6 +111,7 @@ def test_a_long_list_is_searched_for_the_values_of_a_later_tag(
     assert devices_listed_for("k007") == 2
 
 
+@pytest.mark.slow
 def test_queries_over_all_devices_share_lookups_while_devices_arrive(
     sql: SqlSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -83,6 +83,7 @@ def tallied(monkeypatch):
     return attempts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_generated_queries_agree_with_and_without_tallies(seed, tallied, monkeypatch):
     rng = random.Random(seed)
@@ -96,6 +97,7 @@ def test_generated_queries_agree_with_and_without_tallies(seed, tallied, monkeyp
     assert sum(classes is not None for _, classes in tallied) >= 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dialect", ["query", "postgres_query"])
 def test_each_kind_of_key_condition_and_aggregate_is_tallied(dialect, tallied):
     query = getattr(random_table(random.Random(1), has_extremes=False), dialect)

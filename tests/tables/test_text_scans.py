@@ -103,6 +103,7 @@ def write_history(sql, rng, seed):
     return {(k, time): (s, x) for time, k, s, x in rows if k != "k5" or time >= 333 * MINUTE}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_generated_queries_of_strings_agree_with_python(sql, seed):
     rng = random.Random(seed)

@@ -294,6 +294,7 @@ def damaged_images(current: DiskImage, older: DiskImage) -> Iterator[tuple[str, 
     yield "data deleted", {path: data for path, data in current.items() if not path.startswith("/data/data/")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_lost_file_is_repaired_or_refused_with_advice(nodes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(meta_replica, "CHECKPOINT_ENTRIES", 2)

@@ -268,6 +268,7 @@ def batch_codes(status: Any) -> list[int]:
     return [part.code for part in status.subStatus]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "owner", "method", "done"),
     [

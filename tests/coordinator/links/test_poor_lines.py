@@ -93,6 +93,7 @@ def test_a_backlog_arrives_within_three_times_what_the_line_allows(
     catch_up(pair, 3 * size / pair.wan.bytes_per_s + 60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_live", [False, True])
 @pytest.mark.parametrize(("connection_ms", "body_bytes_max"), [(2_500, math.inf), (math.inf, 5_000)])
 def test_requests_shrink_until_they_arrive(
@@ -189,6 +190,7 @@ def test_changes_that_were_claimed_during_an_outage_arrive(pair: LinkedClusters)
     assert_equal(pair, 10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("obstacle", ["proxy", "slow center", "older center"])
 def test_all_tables_arrive_if_their_requests_cannot_be_sent_together(pair: LinkedClusters, obstacle: str) -> None:
     tables = [f"t{number}" for number in range(8)]

@@ -128,6 +128,7 @@ def test_materialized_views_and_views_over_the_tree_arrive_as_tables(pair: Linke
     assert len(center_rows(pair, "kw", "legacy")) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_center_smaller", [False, True])
 def test_large_ranges_are_divided_by_time_and_devices(pair: LinkedClusters, is_center_smaller: bool) -> None:
     limit = (site_tables if is_center_smaller else comparison), "SLICE_BYTES_MAX", 4_000
@@ -141,6 +142,7 @@ def test_large_ranges_are_divided_by_time_and_devices(pair: LinkedClusters, is_c
     assert any(request.piece.parts > 1 for request in pair.requests() if isinstance(request, messages.Compare))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("range_bytes", [comparison.JOINED_RANGE_BYTES, 10])
 def test_scattered_changes_share_requests_but_not_the_times_between_them(
     pair: LinkedClusters, range_bytes: int
