@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.cluster.maintenance.cleanup import SEARCHES_MAX
 from iotdb_cluster.cluster.maintenance.cleanup_steps import DatabaseCleanup
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.data.bodies import EntryBody
@@ -201,3 +202,33 @@ def run_with_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("seed", [1, 2])
 def test_rows_survive_cleanups_with_crashes(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     run_with_faults(seed, monkeypatch)
+
+
+@pytest.mark.parametrize("slow_tables", [SEARCHES_MAX - 1, SEARCHES_MAX + 1])
+def test_slow_searches_are_limited_and_do_not_hold_up_other_tables(
+    slow_tables: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    retire_partitions = DatabaseCleanup.retire_partitions
+    waiting = []
+    released = asyncio.Event()
+
+    async def slow_if_large(self: DatabaseCleanup) -> int:
+        if len(self.state.directory) > 1:
+            waiting.append(self)
+            await released.wait()
+        return await retire_partitions(self)
+
+    monkeypatch.setattr(DatabaseCleanup, "retire_partitions", slow_if_large)
+    with Trial(1, nodes=1, replication=1) as trial:
+        sql = create_table(trial, 3_000)
+        for table in range(slow_tables):
+            sql(f"CREATE TABLE large{table} (v DOUBLE)")
+            sql(f"INSERT INTO large{table} VALUES (0, 1), ({PARTITION_MS}, 1)")
+        sql("INSERT INTO m VALUES (now(), 'plain', null, 1)")
+        trial.simulation.run_until(90_000)
+        assert len(waiting) == min(slow_tables, SEARCHES_MAX)
+        if slow_tables > SEARCHES_MAX:
+            released.set()
+            trial.simulation.run_until(120_000)
+            assert len(waiting) == slow_tables
+        assert sql("SHOW DEVICES FROM m") == []

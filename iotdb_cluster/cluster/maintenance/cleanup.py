@@ -16,6 +16,7 @@ from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 from iotdb_cluster.data.cleanup_entries import contains_each
 from iotdb_cluster.meta import DatabaseRecord, TtlRules
+from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.runtime.turns import TurnBudget
 
 logger = logging.getLogger(__name__)
@@ -23,6 +24,7 @@ logger = logging.getLogger(__name__)
 RESUME_MS = 1_000  # interval between checks for interrupted cleanups
 FULL_SEARCH_MS = HOUR_MS  # failed writes can leave empty shards and devices without any deletion
 DATABASES_PER_TURN = 500
+SEARCHES_MAX = 3  # at a time; they overlap only if one outlasts the cleanup interval
 PAUSE_FACTOR = 10  # fruitless searches of a database take at most about a tenth of the time
 LOCKED_DEVICES_MAX = 100_000  # devices that one cleanup locks
 # A removal makes coordinators resolve all devices again, so a smaller share waits for the next full search.
@@ -54,7 +56,7 @@ class MetadataCleanup:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._progress: dict[_Database, _SearchState] = {}
-        self._searching: _Database | None = None
+        self._searches: dict[_Database, asyncio.Task[None]] = {}
         self.retired_partitions = self.removed_devices = 0
 
     def _databases(self, *, locked_only: bool = False) -> list[_Database]:
@@ -79,7 +81,7 @@ class MetadataCleanup:
         while True:
             await asyncio.sleep(RESUME_MS / 1000)
             for key in self._databases(locked_only=True):
-                if key == self._searching or self._is_recovering:
+                if (key in self._searches and not self._searches[key].done()) or self._is_recovering:
                     continue
                 try:
                     retired = await DatabaseCleanup(self._node, *key).finish()
@@ -90,9 +92,16 @@ class MetadataCleanup:
 
     async def run(self) -> None:
         """Clean up the databases in which points were deleted, until cancelled."""
+        try:
+            await self._schedule_searches()
+        finally:
+            await cancel_and_wait(*self._searches.values())
+
+    async def _schedule_searches(self) -> None:
         node = self._node
         while True:
             await asyncio.sleep(node.settings.cleanup_interval_ms / 1000)
+            self._collect_searches()
             first_full_ms = node.world.clock.monotonic_ms() + FULL_SEARCH_MS
             self._progress = {key: self._progress.get(key) or _SearchState(first_full_ms) for key in self._databases()}
             if not self._progress:
@@ -113,7 +122,7 @@ class MetadataCleanup:
     async def _search_if_due(self, key: _Database, progress: _SearchState, deletions: list[LastDeletions]) -> None:
         node, meta = self._node, self._node.meta.state
         database, now_ms = meta.database(key[1]), node.world.clock.monotonic_ms()
-        if database is None or database.dropping or database.staged:
+        if key in self._searches or database is None or database.dropping or database.staged:
             return
         if meta.restoring or meta.moves or self._is_recovering:
             return
@@ -123,9 +132,26 @@ class MetadataCleanup:
         grace_ended = progress.empty_devices is not None and now_ms >= progress.removable_ms
         if now_ms < progress.not_before_ms or not (inputs != progress.inputs or is_full or grace_ended):
             return
+        search = self._searches[key] = asyncio.create_task(self._search(key, database, progress, inputs, is_full))
+        # A database with thousands of shards can take minutes, and must not hold up the others.
+        await asyncio.wait([search], timeout=node.settings.cleanup_interval_ms / 1000)
+        if len(self._searches) >= SEARCHES_MAX:
+            await asyncio.wait(self._searches.values(), return_when=asyncio.FIRST_COMPLETED)
+        self._collect_searches()
+
+    def _collect_searches(self) -> None:
+        """Forget the searches that have ended, and raise any unexpected error of theirs."""
+        for key in [key for key, search in self._searches.items() if search.done()]:
+            self._searches.pop(key).result()
+
+    async def _search(
+        self, key: _Database, database: DatabaseRecord, progress: _SearchState, inputs: object, is_full: bool
+    ) -> None:
+        node = self._node
+        now_ms = node.world.clock.monotonic_ms()
         if inputs != progress.inputs:
             progress.live_devices = NO_HASHES
-        steps, self._searching = DatabaseCleanup(node, *key), key
+        steps = DatabaseCleanup(node, *key)
         try:
             retired = await steps.finish() + await steps.retire_partitions()
             self.retired_partitions += retired
@@ -133,8 +159,6 @@ class MetadataCleanup:
         except CallerError as error:
             logger.info("the cleanup of %s will be retried: %s", database.path, error.message)
             return
-        finally:
-            self._searching = None
         progress.inputs = None if steps.is_incomplete else inputs
         if is_full:
             progress.full_search_ms = now_ms + FULL_SEARCH_MS
