@@ -9,6 +9,7 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store, StoreOptions
+from iotdb_cluster.storage.shards.shard import Shard
 
 SHARDS = [ShardId(1, partition) for partition in range(20)]
 
@@ -50,7 +51,7 @@ def test_expiry_does_not_keep_newer_shards_out_of_shared_files():
     assert [file.first_time for shard in SHARDS[:3] for file in store.files_of(shard)] == [107, 205]
 
 
-def test_sealed_memtables_are_counted_without_visiting_other_shards():
+def test_sealed_memtables_are_counted_without_visiting_other_shards(monkeypatch):
     store = filled_store(SimulatedDisk(), 0)
     assert store.sealed_count() == 0
     first, *_ = store.seal(SHARDS[:4])
@@ -58,6 +59,12 @@ def test_sealed_memtables_are_counted_without_visiting_other_shards():
     first.run()
     first.finish()
     store.drop_shard(SHARDS[1])
-    for shard in SHARDS[4:]:
-        del store._shard(shard).sealed  # so that a visit fails
+    visited = set()
+
+    def sealed(shard: Shard) -> list:
+        visited.add(shard.id)
+        return vars(shard)["sealed"]
+
+    monkeypatch.setattr(Shard, "sealed", property(sealed), raising=False)
     assert store.sealed_count() == 2
+    assert visited <= set(SHARDS[:4])

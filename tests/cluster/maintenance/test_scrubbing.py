@@ -118,7 +118,8 @@ def test_flipped_bit_on_a_single_node_is_reported_until_the_file_is_put_back() -
         trial.restart_all()
         assert (doctor(trial, "scrubbing"), metric(trial, "scrub_unrepaired")) == ([finding], 1)
         replace_file(trial.disk(1), path, intact)
-        trial.until(lambda: not metric(trial, "scrub_unrepaired"), 70_000)
+        trial.until(lambda: not scrubber(trial).progress.unrepaired, 70_000)
+        assert metric(trial, "scrub_unrepaired") == 0
         assert values(trial) == VALUES
 
 
