@@ -70,7 +70,7 @@ env:             ## create the virtual environments for the tests
 			--requirement requirements/newest-client.txt && \
 		cp requirements/newest-client.txt $(CLIENT_VENV)/.installed; }
 
-test: env        ## the fast tests and a smoke test on three nodes: 2 minutes
+test: env        ## the fast tests and a smoke test on three nodes: 2 to 5 minutes
 	.ci/with-tools test $(PYTEST) -n 2 --tier test
 
 ci: env          ## what CI runs: lint, test, and each property of the slow tests once
