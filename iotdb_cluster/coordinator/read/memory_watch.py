@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB, NODE_QUERY_MEMORY_BYTES
 from iotdb_cluster.coordinator.read.active_query import ActiveQuery
-from iotdb_cluster.coordinator.read.query_queue import QueryQueue
+from iotdb_cluster.coordinator.read.query_queue import STANDARD_GRANT_BYTES, QueryQueue
 from iotdb_cluster.query.budget import DROP_BYTES, NODE_KEY, PROCESS_KEY, TENTATIVE_BYTES, MemoryShortage
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.read.memory_watch")
@@ -158,4 +158,11 @@ class MemoryWatch:
         if is_cause:
             query.cancel(CallerError(Status.QUERY_PROCESS_ERROR, f"{text}: select less data, or raise {key}"))
         else:
-            query.cancel(MemoryShortage(f"{text}: retry later", key, self._queue.grant_bytes_max))
+            query.cancel(MemoryShortage(f"{text}: retry later", key, self._needed_bytes(query, key)))
+
+    def _needed_bytes(self, query: ActiveQuery, key: str) -> int:
+        """Estimate the memory that a cancelled query needed. It queues for twice as much."""
+        if key == NODE_KEY:  # some query far exceeds its estimate, and running this one alone shows which
+            return self._queue.grant_bytes_max
+        # Uploads or a flush may have filled the process, and the largest grant would make all other queries wait.
+        return max(STANDARD_GRANT_BYTES, query.used_bytes, self._queue.granted_bytes(query))

@@ -91,6 +91,9 @@ class QueryQueue:
         grant.size = grant.standard_bytes
         return grant.size
 
+    def granted_bytes(self, query: ActiveQuery) -> int:
+        return self._granted[query].size if query in self._granted else 0
+
     def is_in_reserve(self, query: ActiveQuery) -> bool:
         return query in self._granted and self._granted[query].is_reserve
 

@@ -124,6 +124,27 @@ async def test_largest_query_is_cancelled_when_the_node_nears_its_memory_limit()
 
 
 @simulated
+@pytest.mark.parametrize(("used_mb", "needed_mb"), [((10, 20, 5), 48), ((10, 60, 5), 60), ((20, 10, 5), 192)])
+async def test_a_query_that_is_cancelled_on_a_full_node_needs_only_what_it_had(used_mb, needed_mb):
+    node = Node()
+    node.resident_mb = 700
+    for size in used_mb:
+        await node.start(used_mb=size)
+    assert await node.granted_mb() == [192, 48, 24]
+    (cancelled,) = await node.grow_to(850)
+    assert cancelled.failure.needed_bytes == needed_mb * MIB
+
+
+@simulated
+async def test_a_query_that_may_have_outgrown_the_budget_needs_the_largest_grant():
+    node = Node(64 * GIB)
+    for size in (10, 20):
+        await node.start(used_mb=size)
+    (cancelled,) = await node.grow_to(2_000)
+    assert cancelled.failure.needed_bytes == 256 * MIB
+
+
+@simulated
 async def test_small_queries_run_on_a_node_that_is_full_for_other_reasons():
     node = Node()
     node.resident_mb = 900
