@@ -30,6 +30,8 @@ ROUND_MS = 60_000  # between checks whether a pass is due; the first one leaves 
 RECHECK_MS = 600_000  # between attempts to repair what is still damaged
 STORE_MS = 10_000  # a restart repeats about this much of a pass
 SHARDS_PER_COMPARISON = 32
+COMPARISON_PAUSE_FACTOR = 9  # comparisons take about a tenth of the time, so a busy cluster runs fewer of them
+COMPARISON_PAUSE_MS_MAX = 30_000
 OVERDUE_INTERVALS = 2
 UNREPAIRED_MAX = 1_000
 FINDINGS_MAX = 20
@@ -121,7 +123,11 @@ class Scrubber:
         return shards[bisect_right(shards, last_item, key=lambda shard: ScrubItem(group_id, *shard)) :]
 
     async def _scrub_shards(self, group_id: int, shards: Sequence[ShardId]) -> None:
+        clock = self._node.world.clock
+        began_ms = clock.monotonic_ms()
         await self._comparison.compare_unconfirmed(group_id, shards)
+        pause_ms = COMPARISON_PAUSE_FACTOR * (clock.monotonic_ms() - began_ms)
+        await asyncio.sleep(min(pause_ms, COMPARISON_PAUSE_MS_MAX) / 1000)
         for shard in shards:
             await self._advance(ScrubItem(group_id, *shard))
             await self._recheck_if_due()

@@ -1,5 +1,6 @@
 """Scrubbing finds damage in files that nobody reads, repairs what it can, and reports the rest."""
 
+import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -8,6 +9,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.maintenance.scrubber import Scrubber
+from iotdb_cluster.cluster.replicas import ReplicaComparison
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import KIB, LOG_BLOCK_BYTES
@@ -197,3 +199,18 @@ def test_record_file_on_a_real_disk_is_verified_against_what_was_written(tmp_pat
     path.write_bytes(older)
     with pytest.raises(CorruptData, match="outdated"):
         loaded.verify()
+
+
+@pytest.mark.parametrize(("comparison_s", "period_s"), [(0.5, 5), (5, 35)])
+def test_slow_comparisons_are_spread_out(comparison_s: float, period_s: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    starts = []
+
+    async def compare_slowly(*_: Any) -> None:
+        starts.append(asyncio.get_running_loop().time())
+        await asyncio.sleep(comparison_s)
+
+    with filled(1) as trial:
+        monkeypatch.setattr("iotdb_cluster.cluster.maintenance.scrubber.SHARDS_PER_COMPARISON", 1)
+        monkeypatch.setattr(ReplicaComparison, "compare_unconfirmed", compare_slowly)
+        trial.simulation.run_until(1_000 * period_s + 2 * INTERVAL_MS)
+        assert starts[1] - starts[0] == pytest.approx(period_s, abs=0.2)
