@@ -9,6 +9,7 @@ import pytest
 
 from iotdb_cluster.cluster.maintenance.cleanup import SEARCHES_MAX
 from iotdb_cluster.cluster.maintenance.cleanup_steps import DatabaseCleanup
+from iotdb_cluster.cluster.replicas import ReplicaComparison
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
@@ -232,3 +233,29 @@ def test_slow_searches_are_limited_and_do_not_hold_up_other_tables(
             trial.simulation.run_until(120_000)
             assert len(waiting) == slow_tables
         assert sql("SHOW DEVICES FROM m") == []
+
+
+def test_a_shard_that_is_filled_during_the_search_is_not_suspected_of_a_loss(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked = asyncio.Event()
+    written = asyncio.Event()
+    suspects = []
+    ask_followers = ReplicaComparison.ask_followers
+
+    async def ask_after_write(*arguments: Any) -> Any:
+        asked.set()
+        await written.wait()
+        return await ask_followers(*arguments)
+
+    with Trial(1, nodes=2, replication=2, cleanup_interval_ms=200, expired_device_removal="none") as trial:
+        sql = create_table(trial, CENTURY_MS)
+        assert send(trial, 1, lines([("a", 1)])) == []
+        monkeypatch.setattr(ReplicaComparison, "ask_followers", ask_after_write)
+        monkeypatch.setattr(ReplicaComparison, "suspect", lambda _self, _group, shards: suspects.extend(shards))
+        sql("DELETE FROM m")
+        trial.until(asked.is_set)
+        assert send(trial, 1, lines([("a", 2)])) == []
+        trial.simulation.run_until(1_000)
+        written.set()
+        trial.simulation.run_until(1_000)
+        assert suspects == []
+        assert sql("SELECT k, time FROM m") == [("a", 2)]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, compress
 from typing import NamedTuple
@@ -170,21 +171,28 @@ class DatabaseCleanup:
                 hashes = hashes[~await node.world.workers.run(contains_each, np.frombuffer(live, HASH), hashes)]
         return hashes
 
+    def _latest_partitions_first(self) -> list[int]:
+        """Return the partitions from the current one backward, and then those that wrong clocks have opened ahead."""
+        partitions = self.state.partitions()
+        current = self._node.world.clock.wall_ms() // self._node.settings.partition_interval_ms
+        begun = bisect_right(partitions, current)
+        return [*reversed(partitions[:begun]), *partitions[begun:]]
+
     async def expired_devices(self, policy: RemovalPolicy, known_live: Array, count_min: float) -> DeviceCensus:
         """Search for removable devices without points, among those whose hash is not in the sorted `known_live`.
 
-        The newest partitions usually have most devices, so they come first. The search ends without expired devices as
+        The latest partitions usually have most devices, so they come first. The search ends without expired devices as
         soon as fewer than `count_min` are left.
         """
         workers = self._node.world.workers
         removable = await workers.run(policy.hashes, self.state.tree.snapshot(), pool=Pool.LONG)
         unseen = removable[~await workers.run(contains_each, known_live, removable)]
-        partitions = self.state.partitions()
+        partitions = self._latest_partitions_first()
         step = FIRST_PARTITIONS
         while partitions and len(unseen) >= count_min:
-            keys = chain.from_iterable(map(self.state.shards_of, reversed(partitions[-step:])))
+            keys = chain.from_iterable(map(self.state.shards_of, partitions[:step]))
             unseen = await self._without_points(unseen, keys, lambda: CENSUS_TIMEOUT_MS)
-            partitions = partitions[:-step]
+            partitions = partitions[step:]
             step *= PARTITIONS_GROWTH
         live = removable[~await workers.run(contains_each, unseen, removable)]
         return DeviceCensus(live, unseen if len(unseen) >= count_min else NO_HASHES)

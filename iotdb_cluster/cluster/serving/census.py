@@ -102,7 +102,9 @@ class CensusServing:
         census = ReplicaCensus(request.group, request.database_id, shards, position)
         responses = await self._comparison.ask_followers(group, REPLICA_EMPTY_SHARDS, census, deadline)
         agreed = set(empty).intersection(*responses)
-        self._comparison.suspect(group.id, (ShardId(request.database_id, key) for key in empty if key not in agreed))
+        if agreed != empty_keys:  # usually an insert has just filled the shards that it had opened, here too
+            disputed = set(await self._read(census, partial(_empty_keys, census))) - agreed
+            self._comparison.suspect(group.id, (ShardId(request.database_id, key) for key in disputed))
         return sorted(agreed)
 
     async def _live_hashes(self, request: ShardsRequest, deadline: Deadline) -> Buffer:

@@ -102,6 +102,18 @@ def test_search_for_expired_devices_reads_old_shards_only_if_needed(days: int, m
         assert history.sql("SHOW DEVICES FROM meters") == [("a",)]
 
 
+def test_search_for_expired_devices_reads_future_shards_only_if_needed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cleanup, "FULL_SEARCH_MS", 0)
+    with History(4) as history:
+        now = history.times[0]
+        strays = [f"({now + day * DAY_MS}, 'a', 1)" for day in range(2, 22)]
+        history.sql(f"INSERT INTO meters VALUES ({now}, 'b', 1), {','.join(strays)}")
+        assert history.searched_shards() == 2
+        history.sql(f"INSERT INTO meters VALUES ({now + 21 * DAY_MS}, 'ahead', 1)")
+        assert history.searched_shards() == 24
+        assert history.sql("SHOW DEVICES FROM meters") == [("a",), ("ahead",), ("b",)]
+
+
 @pytest.mark.parametrize("flushes", [2, 8])
 def test_restart_neither_replays_nor_syncs_finished_shards(flushes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compaction_policy, "TIER_BYTES", 1)  # small shards would move into a shared file
