@@ -130,6 +130,7 @@ def run_suite(tree: Path, suite: Command, timeout_s: float = SUITE_TIMEOUT_S) ->
         suite = (*PYTEST, *PYTEST_OPTIONS, *suite[len(PYTEST) :])
     environment = {**os.environ, "PYTHONPATH": str(tree), TREE_VARIABLE: str(tree)}
     environment.pop("PYTHONDONTWRITEBYTECODE", None)  # later suites reuse the bytecode
+    environment.pop("CI", None)  # a skipped test would fail, and seem to have found the bug
     with tempfile.TemporaryFile(mode="w+", errors="replace") as output:
         process = subprocess.Popen(
             [sys.executable, *suite[1:]],

@@ -79,6 +79,15 @@ def test_a_mutant_is_found_only_if_its_bug_fails_the_suite(tree: Path, jobs: int
     assert (tree / "product.py").read_text() == PRODUCT
 
 
+def test_a_skipped_test_does_not_find_a_bug(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CI", "true")
+    (tree / "conftest.py").write_text((ROOT / "tests" / "support" / "required_tools.py").read_text())
+    (tree / "suite.py").write_text("import pytest\ndef test_one(): pytest.skip('a tool is missing')\n")
+    path = make_mutant(tree.parent / "bug.patch", "return 2").path
+    path.write_text(path.read_text().replace("python suite.py", "python -m pytest suite.py"))
+    assert runner.run_mutant(tree, runner.load_mutant(path)).outcome == "NOT FOUND"
+
+
 def test_the_suite_for_ci_must_also_find_the_bug(tree: Path) -> None:
     path = make_mutant(tree.parent / "bug.patch", "return 2").path
     path.write_text(path.read_text().replace("suite.py\n", "suite.py\nCI: python -c 'import product'\n"))
