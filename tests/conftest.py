@@ -37,6 +37,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    gc.set_threshold(*GC_THRESHOLDS)
     config.pluginmanager.register(required_tools)
     config.pluginmanager.register(Tiers())
     # A suite started in the background ignores Ctrl-C, and its child processes would too.
@@ -52,7 +53,6 @@ def pytest_sessionstart() -> None:
 def pytest_collection_finish() -> None:
     """Keep the garbage collector from scanning thousands of test items and modules again and again."""
     gc.freeze()
-    gc.set_threshold(*GC_THRESHOLDS)
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -79,7 +79,7 @@ class DamagedCluster(Trial):
         """Start all nodes with --accept-loss, and return what `doctor` then says about the loss."""
         self.changes["accept_loss"] = True
         self.restart_all()
-        self.until(lambda: None not in point_counts(self, self.group, self.shard).values(), 120_000)
+        self.poll(lambda: None not in point_counts(self, self.group, self.shard).values(), 120_000)
         (finding,) = doctor(self, "salvaged")
         self.changes["accept_loss"] = False
         return finding.what
@@ -147,7 +147,7 @@ def test_power_cuts_lose_nothing_while_changes_are_spilled_or_salvaged(accepts_l
             cluster.simulation.run_until(cluster.random.randrange(400))
             cluster.restart_all()
         if accepts_loss:
-            cluster.until(lambda: None not in point_counts(cluster, cluster.group, cluster.shard).values())
+            cluster.poll(lambda: None not in point_counts(cluster, cluster.group, cluster.shard).values())
         else:
             cluster.put_files_back()
         cluster.check_rows()
@@ -171,7 +171,7 @@ def test_nothing_is_given_up_while_the_intact_replica_is_down(needs_snapshot: bo
         cluster.restart(3)
         cluster.until_serving()
         complete = dict.fromkeys((1, 2, 3), 2 * len(cluster.rows))
-        cluster.until(lambda: point_counts(cluster, cluster.group, cluster.shard) == complete, 120_000)
+        cluster.poll(lambda: point_counts(cluster, cluster.group, cluster.shard) == complete, 120_000)
         cluster.check_rows()
 
 

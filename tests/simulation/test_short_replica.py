@@ -129,7 +129,7 @@ def test_repair_does_not_copy_a_short_replica() -> None:
         leader = trial.leader(group)
         lose_files(trial, leader, group, shard)
         trial.machines(leader % 3 + 1)[group].data.store.mark_corrupt(shard, "a flipped bit")
-        trial.until(lambda: point_counts(trial, group, shard) == dict.fromkeys((1, 2, 3), POINTS), 20_000)
+        trial.poll(lambda: point_counts(trial, group, shard) == dict.fromkeys((1, 2, 3), POINTS), 20_000)
 
 
 def test_snapshot_of_a_short_leader_does_not_replace_a_lagging_replica() -> None:
@@ -148,7 +148,7 @@ def test_snapshot_of_a_short_leader_does_not_replace_a_lagging_replica() -> None
         assert point_counts(trial, group, shard)[lagging] == POINTS
         assert doctor(trial, "replicas differ", leader)
         trial.crash(leader)
-        trial.until(lambda: set(point_counts(trial, group, shard).values()) == {POINTS + 100})
+        trial.poll(lambda: set(point_counts(trial, group, shard).values()) == {POINTS + 100})
 
 
 def test_correction_does_not_use_the_rows_of_a_short_replica() -> None:
@@ -157,7 +157,7 @@ def test_correction_does_not_use_the_rows_of_a_short_replica() -> None:
             lose_files(trial, short, group, shard)
             SqlSession(trial, short)("UPDATE m SET v = v + 10")
             sql("FLUSH")
-            trial.until(lambda: set(point_counts(trial, group, shard).values()) == {POINTS})
+            trial.poll(lambda: set(point_counts(trial, group, shard).values()) == {POINTS})
         assert sorted(sql("SELECT k, time, v FROM m")) == sorted((tag, time, v + 30) for tag, time, v in ROWS)
 
 

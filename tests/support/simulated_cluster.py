@@ -33,6 +33,7 @@ from iotdb_cluster.simulation.nodes import (
 )
 from iotdb_cluster.simulation.world import Simulation
 
+POLL_S = 0.1
 DEVICES = 3
 
 
@@ -124,6 +125,15 @@ class Trial:
 
     def until(self, condition: Callable[[], bool], limit_ms: float = 60_000) -> None:
         self.simulation.run_until(condition, limit_ms)
+
+    def poll(self, condition: Callable[[], bool], limit_ms: float = 60_000) -> None:
+        """Run until a lasting condition holds that is too costly to test after every event, as `until` does."""
+
+        async def wait() -> None:
+            while not condition():  # noqa: ASYNC110 - no event announces the change
+                await asyncio.sleep(POLL_S)
+
+        self.run(wait(), limit_ms)
 
     def until_serving(self) -> None:
         self.run(until_serving(self.world, map(node_name, self.numbers)))

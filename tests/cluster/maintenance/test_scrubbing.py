@@ -158,7 +158,7 @@ def test_scrubbing_repairs_a_follower_that_silently_lacks_points() -> None:
         group, shard = shard_of(trial, "root.a", 0)
         follower = trial.leader(group) % 3 + 1
         lose_files(trial, follower, group, shard)
-        trial.until(lambda: set(point_counts(trial, group, shard).values()) == {len(OWN)}, 10_000)
+        trial.poll(lambda: set(point_counts(trial, group, shard).values()) == {len(OWN)}, 10_000)
 
 
 def test_pass_continues_after_restarts_and_is_overdue_until_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
