@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from itertools import count
+from itertools import count, pairwise
 from typing import Any
 
 import pytest
@@ -259,3 +259,22 @@ def test_a_shard_that_is_filled_during_the_search_is_not_suspected_of_a_loss(mon
         trial.simulation.run_until(1_000)
         assert suspects == []
         assert sql("SELECT k, time FROM m") == [("a", 2)]
+
+
+def test_only_repeated_slow_searches_postpone_the_next_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    # The seconds that each search takes, and the partitions that it retires.
+    searches = [(0, 0), (20, 0), (3, 1), (4, 0), (3, 0), (0, 0)]
+    starts = []
+
+    async def search(self: DatabaseCleanup) -> int:
+        seconds, retired = searches[len(starts)]
+        starts.append(asyncio.get_running_loop().time())
+        await asyncio.sleep(seconds)
+        self.is_incomplete = True
+        return retired
+
+    monkeypatch.setattr(DatabaseCleanup, "retire_partitions", search)
+    with Trial(1, nodes=1, replication=1, cleanup_interval_ms=200) as trial:
+        SqlSession(trial, tables=False)("INSERT INTO root.a.d (time, s) VALUES (1, 1)")
+        trial.until(lambda: len(starts) == len(searches), 300_000)
+    assert [later - earlier for earlier, later in pairwise(starts)] == pytest.approx([0, 20, 3, 4, 30], abs=0.5)

@@ -25,7 +25,7 @@ RESUME_MS = 1_000  # interval between checks for interrupted cleanups
 FULL_SEARCH_MS = HOUR_MS  # failed writes can leave empty shards and devices without any deletion
 DATABASES_PER_TURN = 500
 SEARCHES_MAX = 3  # at a time; they overlap only if one outlasts the cleanup interval
-PAUSE_FACTOR = 10  # fruitless searches of a database take at most about a tenth of the time
+PAUSE_FACTOR = 10  # repeated fruitless searches of a database take about a tenth of the time
 LOCKED_DEVICES_MAX = 100_000  # devices that one cleanup locks
 # A removal makes coordinators resolve all devices again, so a smaller share waits for the next full search.
 EXPIRED_SHARE_MIN = 0.01
@@ -40,6 +40,7 @@ class _SearchState:
 
     full_search_ms: float  # when the next full search is due
     not_before_ms: float = 0.0
+    fruitless_ms: float = 0.0  # the duration of the last search, if it removed nothing
     inputs: object = None  # the deletions and settings that the last complete search has seen
     # Hashes of the devices that had points under `inputs`. They keep them until a deletion, which changes `inputs`.
     live_devices: Array = field(default_factory=NO_HASHES.copy)
@@ -164,8 +165,12 @@ class MetadataCleanup:
             progress.full_search_ms = now_ms + FULL_SEARCH_MS
         if retired or removed:
             logger.info("%s: retired %d empty partitions and removed %d devices", database.path, retired, removed)
+            progress.fruitless_ms = 0.0
         else:
-            progress.not_before_ms = now_ms + PAUSE_FACTOR * (node.world.clock.monotonic_ms() - now_ms)
+            duration_ms = node.world.clock.monotonic_ms() - now_ms
+            # A single slow search may only have waited for busy workers.
+            progress.not_before_ms = now_ms + PAUSE_FACTOR * min(duration_ms, progress.fruitless_ms)
+            progress.fruitless_ms = duration_ms
 
     async def _remove_devices(
         self, steps: DatabaseCleanup, database: DatabaseRecord, progress: _SearchState, is_full: bool
