@@ -185,7 +185,7 @@ soak-membership: env ## nodes join, leave and die under load: MINUTES=1 at rando
 failover: env    ## write downtime when a node is killed or paused: TRIALS=100 kills, PAUSE=60 seconds; HOSTS=1: whole hosts
 	$(PY) -m tests.cluster.failover --trials $(TRIALS) --pause-s $(PAUSE) --seed $(SEED) $(if $(HOSTS),--hosts)
 
-upgrade: env     ## a rolling upgrade of six nodes from 0.2.0 through 0.6.0, under queries, materialized views and backups
+upgrade: env     ## a rolling upgrade of six nodes from 0.2.0 through 0.7.0, under queries, materialized views and backups
 	$(PY) -m pytest -q tests/released/upgrade_six_nodes.py
 
 mutants: env     ## mutation tests: each patch must fail the suite that it names; ONLY="name ...", JOBS=n, SKIP_BASELINE=1

@@ -221,14 +221,13 @@ class Capturer:
         shared = self._shared.share(files, release, verify, idle_ms_max=COPY_IDLE_MS_MAX)
         self._last_copies[request] = shared.copy
         corrections = _merge_corrections(earlier, corrections_of(data))
-        shard_maps = shard_maps_of(data) if self._node.meta.state.features.restored_files else {}
         return BackedUpGroup(
             copy=shared.copy,
             files=shared.files,
             index=copy.index,
             term=copy.term,
             corrections=corrections,
-            shard_maps=shard_maps,
+            shard_maps=shard_maps_of(data),
         )
 
     def _on_release(self) -> None:

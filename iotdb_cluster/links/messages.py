@@ -21,6 +21,7 @@ from iotdb_cluster.tables.catalog import Category
 
 VERSION_1: Final = 1  # of release 0.6.0; `Hello` and its response always have it
 VERSION_2: Final = 2  # of release 0.7.0
+HIGHEST_VERSION: Final = VERSION_2  # a request can reach any node, so a later version needs a feature flag
 VERSION: Final = VERSION_2  # the highest that this release speaks
 BATCHES_MAX: Final = 256
 BUNDLED_REQUESTS_MAX: Final = 64

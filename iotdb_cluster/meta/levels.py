@@ -11,10 +11,13 @@ Every release supports a level. The level of a cluster is the highest one that a
 8. Release 0.6.0: comparisons of replicas, log positions in messages, receipts of corrections, zones in fragments,
    text patterns in fragments, filters of pages, sparse columns in inserts, MQTT sessions, links, sites, saved
    queries and searches for devices.
-9. Release 0.7.0: the flags of that level in `FEATURE_LEVELS`.
+9. Release 0.7.0: summaries in chunk files, tallies, grants by tag, the cluster's identity, version 2 of link messages,
+   restores of files, partial snapshots, spills of corrupt shards and receipts of batches.
+10. Release 0.8.0: the flags of that level in `FEATURE_LEVELS`.
 
 `FEATURE_LEVELS` gives each flag its level. A flag at or below `PREVIOUS_LEVEL` is true in every running cluster, and
-remains only if it changes how a meta command is applied, because old logs must replay to the same state.
+remains for one of two reasons. It changes how a meta command is applied, and old logs must replay to the same state.
+Or it holds back a background task, which starts before a full restart has raised the level.
 """
 
 from __future__ import annotations
@@ -22,8 +25,8 @@ from __future__ import annotations
 from functools import cache
 from typing import Final, NamedTuple
 
-LEVEL = 9  # the level of this release
-PREVIOUS_LEVEL = 8  # the level of the oldest release that can run alongside this one
+LEVEL = 10  # the level of this release
+PREVIOUS_LEVEL = 9  # the level of the oldest release that can run alongside this one
 
 
 class Features(NamedTuple):
@@ -35,21 +38,11 @@ class Features(NamedTuple):
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
     suspect_windows: bool  # a materialized view records the windows that 0.6.0 may have miscomputed
     link_selections: bool  # links record what their statements select, and centers hold deletes without such a record
-    link_messages_2: bool  # links and sites can use version 2 of their messages
-    link_completeness: bool  # both ends of a link record that the center may have lost rows
     column_bindings: bool  # a center records the columns of each site, and counts their renames
     repeatable_revokes: bool  # revoking a grouped privilege that is not granted succeeds
     cluster_id: bool  # the meta group stores a random identity of the cluster
-    whole_database_reads: bool  # an aggregation can read all devices of a database without naming them
-    fragment_tallies: bool  # a grouped fragment can have a second query, over classes of similar rows
-    node_listings: bool  # nodes list their client connections and the sizes of their partitions
-    client_listings: bool  # a node lists its connected and refused clients
-    kept_shards: bool  # the receiver of a snapshot keeps its unchanged shards
     shard_spills: bool  # the changes to a corrupt shard can leave the log, and replicas salvage it together
-    batch_receipts: bool  # a receipt records the progress of its batch, from which a resend continues
     file_summaries: bool  # chunk files have version 5, with summaries and a device directory in blocks
-    restored_files: bool  # a restore installs the files of shards, and backups record the buckets of devices
-    tag_grants: bool  # a grant on tables can have a condition on tags
 
 
 FEATURE_LEVELS: Final = {
@@ -59,21 +52,11 @@ FEATURE_LEVELS: Final = {
     "line_sources": 6,
     "suspect_windows": 9,
     "link_selections": 9,
-    "link_messages_2": 9,
-    "link_completeness": 9,
     "column_bindings": 9,
     "repeatable_revokes": 9,
     "cluster_id": 9,
-    "whole_database_reads": 9,
-    "fragment_tallies": 9,
-    "node_listings": 9,
-    "client_listings": 9,
-    "kept_shards": 9,
     "shard_spills": 9,
-    "batch_receipts": 9,
     "file_summaries": 9,
-    "restored_files": 9,
-    "tag_grants": 9,
 }
 
 

@@ -54,8 +54,6 @@ class ClientListing:
 
     async def _ask(self, member: NodeRecord, request: messages.ClientsRequest) -> nodetool.MemberClients:
         node = self._node
-        if not node.meta.state.features_of(member.id).client_listings:
-            return nodetool.MemberClients(member.id, failure="it has not been upgraded to 0.7.0 yet")
         try:
             clients = await node.send(member.id, messages.CLIENTS, request, node.calls.patience_ms(COLLECT_TIMEOUT_MS))
         except CallerError as error:

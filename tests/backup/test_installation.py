@@ -131,16 +131,6 @@ def test_points_of_undeclared_series_are_not_installed() -> None:
         fleet.check()
 
 
-def test_a_cluster_that_is_not_upgraded_gets_rows() -> None:
-    with Fleet(**BUCKETS) as fleet:
-        fleet.write([0])
-        back_up_and_drop(fleet)
-        with patch.object(MetaState, "features", fleet.state().features._replace(restored_files=False)):
-            assert inserted(fleet.job("restore", database="plant")) == {InsertReason.NOT_UPGRADED: 10}
-        assert [database.hashed_path for database in fleet.state().databases(hidden=True)] == [""]
-        fleet.check()
-
-
 def test_a_resumed_restore_reads_only_the_missing_shards() -> None:
     with Fleet() as fleet, patch.object(installation, "CONCURRENT_BYTES_MAX", 1):
         fleet.write(range(5))

@@ -9,8 +9,6 @@ import pytest
 
 from iotdb_cluster.common.findings import LocatedFinding
 from iotdb_cluster.common.time_units import DAY_MS
-from iotdb_cluster.meta import MetaState
-from iotdb_cluster.meta.levels import LEVEL, PREVIOUS_LEVEL, features_at
 from iotdb_cluster.operations import checkup, client_listing, future_devices
 from tests.support.doctor import findings
 from tests.support.simulated_cluster import Trial
@@ -106,12 +104,7 @@ def test_a_search_finds_the_clients_that_another_node_does_not_list(trial: Trial
     assert connected("mqtt") == (0, 0)
 
 
-def test_older_and_stopped_nodes_are_named_as_missing(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
-    with monkeypatch.context() as patch:
-        patch.setattr(MetaState, "features_of", lambda _, node: features_at(LEVEL if node == 1 else PREVIOUS_LEVEL))
-        first, second = trial.send_command(1, "clients")["nodes"]
-    assert first["clients"] is not None
-    assert "not been upgraded" in second["failure"]
+def test_stopped_nodes_are_named_as_missing(trial: Trial) -> None:
     trial.crash(2)
     first, second = trial.send_command(1, "clients")["nodes"]
     assert first["clients"] is not None

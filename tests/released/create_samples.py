@@ -16,7 +16,8 @@ a `nodetool backup` of the same cluster. That of 742e3cc2 also has tables, with 
 in `tables.csv`. That of 70a8ba32 adds materialized views and retention policies (`views.sql`, `views.csv`), and
 `repository.tar.xz`, a snapshot of the same cluster. That of 568a9a51 adds corrected rows, a widened column, a counter's
 view and an MQTT rule (`corrections.sql`, `corrections.csv`). That of e0fcb400 adds saved queries, sparse signals, a
-site and a link (`saved.sql`, `saved.csv`). A new release needs entries in `READERS` and `FILES` of `test_samples.py`.
+site and a link (`saved.sql`, `saved.csv`). That of 2b7c3579 adds grants by tag and files with summaries (`grants.sql`,
+and `grants-USER.csv` for two users). A new release needs entries in `READERS` and `FILES` of `test_samples.py`.
 
 A second argument `us` or `ns` creates `us.tar.xz` and `us.csv`, or the same for `ns`: one node with that precision.
 

@@ -1,4 +1,4 @@
-"""Fragment messages, meta logs and backup repositories, against the bytes that release 0.6.0 produced."""
+"""Fragment messages, meta logs and backup repositories, against the bytes that release 0.7.0 produced."""
 
 from ast import literal_eval
 from collections.abc import Iterator
@@ -15,7 +15,6 @@ from iotdb_cluster.backup.repository.stores import RetryPolicy
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.query import codec
-from iotdb_cluster.table_sql.optimize.rules import RULES_WITHOUT_TALLIES
 from iotdb_cluster.tables.scans.fragments import Fragment, FragmentResponse, deserialize_table
 from tests.released import pinned_formats
 from tests.released.pinned_formats import CLUSTER_QUERIES, POSTGRES_QUERIES, TABLE_QUERIES
@@ -23,7 +22,7 @@ from tests.released.test_samples import extract
 from tests.support.simulated_backups import files_below, run_job, target_with
 from tests.support.simulated_sessions import SqlSession
 
-RELEASE = Path(__file__).parent / "e0fcb400"
+RELEASE = Path(__file__).parent / "2b7c3579"
 PINNED = {
     name: literal_eval(value)
     for name, value in (line.split("\t") for line in (RELEASE / "formats.txt").read_text().splitlines())
@@ -34,7 +33,7 @@ PINNED = {
 def test_fragments_have_the_released_sql_and_the_released_sql_gives_the_same_rows(name: str) -> None:
     released = PINNED[f"fragment/{name}"]
     with pinned_formats.intercept_fragments(msgspec.msgpack.decode(released, type=Fragment)) as sent:
-        assert pinned_formats.query_in_memory(name, rules=RULES_WITHOUT_TALLIES) == PINNED[f"rows/{name}"]
+        assert pinned_formats.query_in_memory(name) == PINNED[f"rows/{name}"]
     assert msgspec.msgpack.decode(sent[0]) == msgspec.msgpack.decode(released)
 
 

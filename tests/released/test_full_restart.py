@@ -32,7 +32,8 @@ pytestmark = pytest.mark.slow
         ("742e3cc2", None),
         ("70a8ba32", None),
         ("568a9a51", None),
-        pytest.param("568a9a51", PREVIOUS_RELEASE, id="unfinished-upgrade"),
+        ("e0fcb400", None),
+        pytest.param("e0fcb400", PREVIOUS_RELEASE, id="unfinished-upgrade"),
     ],
 )
 def test_old_release_needs_a_full_restart_to_upgrade_even_with_a_dead_member(

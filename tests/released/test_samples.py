@@ -19,7 +19,7 @@ READERS = {
     "d08a80a": ("secret2", "SELECT * FROM root.rounded.d1"),
     "51cbfc0": ("secret1", "SELECT COUNT(d), MAX_VALUE(i) FROM root.alpha.d1 GROUP BY ([0, 2000000), 100s)"),
 }
-READERS["742e3cc2"] = READERS["70a8ba32"] = READERS["568a9a51"] = READERS["e0fcb400"] = READERS["51cbfc0"]
+READERS |= dict.fromkeys(["742e3cc2", "70a8ba32", "568a9a51", "e0fcb400", "2b7c3579"], READERS["51cbfc0"])
 # By release: a database with files in the first time partition, and the newest version of its chunk files.
 FILES = {
     "d08a80a": ("root.plant", 2),
@@ -28,6 +28,7 @@ FILES = {
     "70a8ba32": ("root.alpha", 4),
     "568a9a51": ("root.alpha", 4),
     "e0fcb400": ("root.alpha", 4),
+    "2b7c3579": ("root.alpha", 5),
 }
 
 
@@ -75,6 +76,10 @@ def check_content(release: Path, queries: Path, cluster: Processes) -> None:
         if (release / f"{name}.sql").exists():
             rows = current_dialect("--database", database, "-f", release / f"{name}.sql")
             assert cells(rows) == cells((release / f"{name}.csv").read_text())
+    if (release / "grants.sql").exists():
+        for user, secret in ("root", "root"), ("shop", "Sample-only-5528"):
+            rows = current_dialect("-u", user, "-pw", secret, "--database", "cold", "-f", release / "grants.sql")
+            assert cells(rows) == cells((release / f"grants-{user}.csv").read_text())
     if (release / "corrections.sql").exists():
         _, rule = cells(current_dialect("--database", "yard", "-e", "SHOW MQTT RULES"))
         assert rule[:5] == ["fans", "hall/{hall}/fan", "yard", "fans", "time='ts', time_zone='UTC'"]

@@ -10,7 +10,6 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
 from iotdb_cluster.meta.records import Loss
 from iotdb_cluster.meta.state import MetaState
 from iotdb_cluster.query.requests import Aggregate, Latest, ListTableDevices, PointRequest, ReadPages
@@ -124,12 +123,6 @@ def test_replaced_rows_count_once_although_each_source_numbers_its_own_devices(
     monkeypatch.setattr("iotdb_cluster.storage.read.every_device.LONG_LIST_MIN", long_list_min)
     monkeypatch.setattr("iotdb_cluster.storage.read.every_device.NAMES_PER_LOOKUP", 3)
     assert len(fleet.requests("SELECT date_bin(1d, time), count(*), count(v), sum(v) FROM t GROUP BY 1")) == 1
-
-
-def test_devices_are_named_during_a_rolling_upgrade(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(MetaState, "features", features_at(PREVIOUS_LEVEL))
-    (request,) = fleet.requests("SELECT count(*) FROM t")
-    assert len(request.parts[0].devices) == DEVICES - 1
 
 
 def test_the_newest_windows_of_all_devices_read_only_their_times(fleet: Fleet) -> None:

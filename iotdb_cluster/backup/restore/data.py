@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from msgspec import UNSET, structs
+from msgspec import UNSET
 
 from iotdb_cluster.backup.archive import Archive, ArchivedShard
 from iotdb_cluster.backup.damage import MissingData, describe_missing, find_missing, lost_ranges
@@ -142,7 +142,6 @@ class DataRestore:
         applies = {
             InsertReason.SALVAGE: self.options.is_salvage,
             InsertReason.REQUESTED: self.options.inserts_rows,
-            InsertReason.NOT_UPGRADED: not self._node.meta.state.features.restored_files,
             InsertReason.OTHER_INTERVAL: self.archive.meta.partition_interval != self._node.partition_interval,
         }
         return next(filter(applies.__getitem__, applies), None)
@@ -175,8 +174,6 @@ class DataRestore:
 
     def definition_of(self, table: Table) -> Table:
         """Return the definition with which a table of the backup is restored. Call `prepare` first."""
-        if table.rollup is not None and not self._node.meta.state.features.suspect_windows:
-            table = structs.replace(table, rollup=structs.replace(table.rollup, suspect=UNSET))
         return salvaged_table(self.archive.meta, table, self._missing)
 
     async def _reject_damage(self, databases: Sequence[DatabaseRecord]) -> None:

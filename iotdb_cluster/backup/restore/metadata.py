@@ -86,9 +86,6 @@ class MetadataRestore:
         if (target.links or target.sites) and not target.restoring:
             text = "this cluster has links or sites, which would act on incomplete data: drop them first"
             raise CallerError(Status.QUERY_PROCESS_ERROR, text)
-        if self._items["tag grants"] and not target.features.tag_grants:
-            text = "the backup has grants with WHERE, which need release 0.7 on all nodes: finish the upgrade"
-            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
         known = dict(self._backup.ttl_rules)  # an earlier attempt may have installed these
         foreign = [path for path, _ in target.ttl_rules if path not in known]
         if foreign:

@@ -8,7 +8,6 @@ class InsertReason(StrEnum):
 
     REQUESTED = "--insert-rows was given"
     SALVAGE = "--salvage was given"
-    NOT_UPGRADED = "not all nodes of this cluster have been upgraded"
     OTHER_INTERVAL = "this cluster has a longer partition_interval than the backup"
     SMALL = "their time partitions are too small to have files of their own"
     UNKNOWN_BUCKETS = "the backup does not record how their devices were divided among shards"

@@ -54,8 +54,6 @@ class AddressDiscovery:
                 await asyncio.gather(
                     *(self._exchange_with(address) for name, address in addresses.items() if name != own_address.name)
                 )
-                if not self._known_nodes.cluster_id:
-                    await self._learn_incarnations()
             leader = self._node.driver.leader_node(META_GROUP)
             if leader and leader not in self._known_nodes.addresses:
                 await self._look_up(leader)
@@ -66,11 +64,6 @@ class AddressDiscovery:
             self._known_nodes.addresses, messages.IS_MEMBER, messages.IsMember(0), self._node.deadline(CALL_TIMEOUT_MS)
         )
         return [row for response in responses.values() for row in response.nodes]
-
-    async def _learn_incarnations(self) -> None:
-        """Learn of members that joined while this node was down. One that runs 0.6.0 cannot introduce itself."""
-        for node_id, incarnation, *_ in await self._listed_members():
-            self._known_nodes.incarnations.setdefault(node_id, incarnation)
 
     async def _look_up(self, node: int) -> None:
         for node_id, _, _, host, meta_port, data_port, client_port in await self._listed_members():

@@ -11,7 +11,6 @@ from iotdb_cluster.cluster.log import Identity
 from iotdb_cluster.cluster.membership.known_nodes import KnownNodes
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.transport import ANY_MEMBER, INCARNATIONS_MAX, Introduction, wrong_peer_error
-from iotdb_cluster.cluster.transport.messages import NodeInfo
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
@@ -68,25 +67,11 @@ class PeerVerifier:
 
     # --- outgoing connections -----------------------------------------------------------------------------------------
 
-    def confirm(self, target: int, called: Introduction | NodeInfo) -> None:
-        """Raise CallerError unless the node that has responded is `target`. Release 0.6.0 only has a `NodeInfo`."""
-        if isinstance(called, NodeInfo):
-            called = self._introduction_from(called)
+    def confirm(self, target: int, called: Introduction) -> None:
+        """Raise CallerError unless the node that has responded is `target`."""
         if (error := wrong_peer_error(self.introduce(target), called)) is not None:
             raise error
         self._learn(called)
-
-    def _introduction_from(self, info: NodeInfo) -> Introduction:
-        """Build the introduction of a node that sends none. Its members are listed by name, not by id."""
-        seeds = sorted(set(info.agreement.get("seed_nodes", ())))
-        registered = set(info.incarnations.values())
-        incarnations = {
-            node: info.incarnations[name] for node, name in enumerate(seeds, 1) if name in info.incarnations
-        }
-        incarnations |= {node: known for node, known in self._incarnations().items() if known in registered}
-        incarnations[info.node] = info.incarnation
-        digest = _seeds_digest(seeds, info.name, info.node)
-        return Introduction(info.name, info.node, info.incarnation, "", incarnations, digest)
 
     # --- incoming connections -----------------------------------------------------------------------------------------
 
@@ -107,17 +92,13 @@ class PeerVerifier:
         return called.encode()
 
     def _admit_unintroduced(self, peer: PeerIdentity) -> None:
-        """Admit a caller that only needs the open calls, or a member that runs 0.6.0 and has a known incarnation."""
-        if not peer.node:
-            return
-        incarnation = int.from_bytes(peer.incarnation, "big")
-        if self._incarnations().get(peer.node) == incarnation:
-            self._known_nodes.incarnations.setdefault(peer.node, incarnation)
-        elif peer.purpose in _MEMBER_PURPOSES:  # it would take even the responses to open calls for a member's
+        """Admit a tool, or a node that only needs the open calls. Members introduce themselves since release 0.7.0."""
+        # An older node would take even the responses to open calls for a member's.
+        if peer.node and peer.purpose in _MEMBER_PURPOSES:
             raise CallerError(
                 Status.NO_CONNECTION,
-                f"{self._settings.address.name} has the same cluster_name, but does not know this node {peer.node}: "
-                "one of them has just joined, or belongs to another cluster",
+                f"{self._settings.address.name} does not work with nodes older than release 0.7.0: upgrade node "
+                f"{peer.node}, or check that both belong to the same cluster",
             )
 
     def is_member(self, peer: PeerIdentity) -> bool:

@@ -6,7 +6,7 @@ itself, and the group field then holds the message kind: a coalesced heartbeat (
 (2), see `heartbeats`; entries (3) or acknowledgements (4) of the fast path, see `fast_path`. The receiver drops
 messages for replicas that it does not have, and batches from an unknown incarnation.
 
-In version 4, the incarnation is followed by the u64 token of the sender's start and the u64 number of a batch that its
+The incarnation is followed by the u64 token of the sender's start and the u64 number of a batch that its
 log has synced. That batch is at least as new as all that the messages vouch for.
 """
 
@@ -28,8 +28,7 @@ from iotdb_cluster.cluster.multiraft.heartbeats import (
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.raft import Message, decode_message, encode_message
 
-VERSION = 3  # release 0.6.0 sends this until it has learned the cluster level
-PROGRESS_VERSION = 4
+VERSION = 4
 NodeMessage: TypeAlias = CoalescedHeartbeat | HeartbeatResponse | CommitNotices | Appends | Acks  # concerns many groups
 _HEADER = struct.Struct(">BIQ")
 _PROGRESS = struct.Struct(">QQ")
@@ -92,7 +91,7 @@ class PeerOutbox:
         send: Callable[[int, Channel, bytes], bool],
         progress: Callable[[], tuple[int, int]],
     ) -> None:
-        self._header = _HEADER.pack(PROGRESS_VERSION, node, incarnation)
+        self._header = _HEADER.pack(VERSION, node, incarnation)
         self._progress = progress
         self._send = send
         self._parts: dict[tuple[int, Channel], list[bytes]] = {}
@@ -202,11 +201,9 @@ def read_batch(batch: bytes | memoryview) -> tuple[int, int, Iterator[RaftEnvelo
     if len(view) < _HEADER.size:
         raise CorruptData(f"a batch of Raft messages has {len(view)} bytes")
     version, node, incarnation = _HEADER.unpack_from(view)
-    if version not in (VERSION, PROGRESS_VERSION):
-        raise CorruptData(
-            f"a batch of Raft messages has unsupported version {version} (supported: {VERSION}, {PROGRESS_VERSION})"
-        )
-    offset = _HEADER.size if version == VERSION else _HEADER.size + _PROGRESS.size
+    if version != VERSION:
+        raise CorruptData(f"a batch of Raft messages has unsupported version {version} (supported: {VERSION})")
+    offset = _HEADER.size + _PROGRESS.size
     if len(view) < offset:
         raise CorruptData(f"a batch of Raft messages has {len(view)} bytes")
     return node, incarnation, _decode_messages(view, offset)
@@ -214,7 +211,7 @@ def read_batch(batch: bytes | memoryview) -> tuple[int, int, Iterator[RaftEnvelo
 
 def read_progress(batch: memoryview) -> tuple[int, int] | None:
     """Return the sender's start token and log batch number from a batch of Raft messages, if it has them."""
-    if len(batch) < _HEADER.size + _PROGRESS.size or batch[0] != PROGRESS_VERSION:
+    if len(batch) < _HEADER.size + _PROGRESS.size or batch[0] != VERSION:
         return None
     token, sequence = _PROGRESS.unpack_from(batch, _HEADER.size)
     return token, sequence

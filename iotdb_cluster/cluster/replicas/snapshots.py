@@ -210,8 +210,6 @@ class SnapshotSender:
             request = MatchShards(**transfer.common_fields(), shards=shards)
             return await self._call(transfer, SNAPSHOT_MATCH, request, VERIFY_TIMEOUT_MS)
 
-        if not self._node.meta.state.features.kept_shards:
-            return set()
         data = self._node.machines[transfer.group.id].data
         return await find_unchanged(self._node.world, data, copy.shards, ask_member)
 

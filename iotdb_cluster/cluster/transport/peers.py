@@ -13,13 +13,12 @@ from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.cluster.transport.failures import error_response, success_response, unwrap_response
 from iotdb_cluster.cluster.transport.introductions import ANY_MEMBER, Introduction
-from iotdb_cluster.cluster.transport.messages import NODE_INFO, OPEN_TO_NON_MEMBERS, NodeInfo
+from iotdb_cluster.cluster.transport.messages import OPEN_TO_NON_MEMBERS
 from iotdb_cluster.cluster.transport.methods import PeerMethod, RequestT, ResponseT, encode_body
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import Finding
-from iotdb_cluster.common.limits import PEER_SILENCE_MS_MAX
 from iotdb_cluster.common.packing import Buffer
-from iotdb_cluster.rpc.peers.client import PeerClient, PeerTraffic, PortCall
+from iotdb_cluster.rpc.peers.client import PeerClient, PeerTraffic
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from iotdb_cluster.rpc.peers.pool import PeerPool
 from iotdb_cluster.rpc.peers.security import NO_SECURITY, PeerSecurity
@@ -37,7 +36,6 @@ _PORTS: dict[Channel, Callable[[NodeAddress], int]] = {
     Channel.SNAPSHOT: lambda address: address.data_port,
     Channel.PING: lambda address: address.data_port,
 }
-_CALL_CHANNELS = {Channel.META_HEARTBEAT: Channel.META, Channel.DATA_HEARTBEAT: Channel.DATA}  # these serve no calls
 _SERVED = (Channel.META, Channel.META_HEARTBEAT, Channel.DATA, Channel.DATA_HEARTBEAT)
 
 
@@ -65,29 +63,27 @@ class MemberVerifier(Protocol):
     def introduce(self, target: int) -> Introduction:
         """Return this node's introduction for a connection to `target`."""
 
-    def confirm(self, target: int, called: Introduction | NodeInfo) -> None:
+    def confirm(self, target: int, called: Introduction) -> None:
         """Raise CallerError unless the node that has responded is `target`."""
 
 
 @dataclass(frozen=True, slots=True)
 class _MemberCheck:
-    """The `PeerCheck` for a member. Release 0.6.0 sends no introduction, and is asked on its `call_port` instead."""
+    """The `PeerCheck` for a member."""
 
     verifier: MemberVerifier
     target: int
-    call_port: int
 
     def introduction(self) -> bytes:
         return self.verifier.introduce(self.target).encode()
 
-    async def confirm(self, introduction: bytes, call: PortCall) -> None:
-        if introduction:
-            self.verifier.confirm(self.target, Introduction.decode(introduction))
-        else:
-            response = await call(
-                self.call_port, NODE_INFO.name, [_TIMEOUT.pack(PEER_SILENCE_MS_MAX), encode_body(None)]
+    def confirm(self, introduction: bytes) -> None:
+        if not introduction:
+            raise CallerError(
+                Status.NO_CONNECTION,
+                "the node at this address is older than release 0.7.0: upgrade it, unless it is of another cluster",
             )
-            self.verifier.confirm(self.target, NODE_INFO.decode_response(unwrap_response(response)))
+        self.verifier.confirm(self.target, Introduction.decode(introduction))
 
 
 class NodePeers:
@@ -135,13 +131,12 @@ class NodePeers:
             return None
         cached = self._clients.get((node, channel))
         if cached is None or cached[0] is not address:
-            check = self._check(node, _PORTS[_CALL_CHANNELS.get(channel, channel)](address))
-            client = self._pool.peer(address.host, _PORTS[channel](address), channel.value, check)
+            client = self._pool.peer(address.host, _PORTS[channel](address), channel.value, self._check(node))
             cached = self._clients[node, channel] = address, client
         return cached[1]
 
-    def _check(self, target: int, call_port: int) -> _MemberCheck | None:
-        return None if self._verifier is None else _MemberCheck(self._verifier, target, call_port)
+    def _check(self, target: int) -> _MemberCheck | None:
+        return None if self._verifier is None else _MemberCheck(self._verifier, target)
 
     def problem(self, node: int) -> Finding | None:
         """Return why there is no connection to a node, if the cause is DNS or the node that responds at its address."""
@@ -201,7 +196,7 @@ class NodePeers:
         It uses a separate connection, because a connection keeps the identity that was announced when it was opened.
         Only members are called, except with the methods in `OPEN_TO_NON_MEMBERS`, whose callers check the response.
         """
-        check = None if method.name in OPEN_TO_NON_MEMBERS else self._check(ANY_MEMBER, address.meta_port)
+        check = None if method.name in OPEN_TO_NON_MEMBERS else self._check(ANY_MEMBER)
         peer = self._pool.peer(address.host, address.meta_port, self._unknown_node, check)
         try:
             return method.decode_response(await _call(peer, method.name, encode_body(request), timeout_ms))

@@ -39,7 +39,5 @@ class TracedBatch(PeerMessage, frozen=True):
     is_running: bool
 
 
-TRACE_BATCHES = PeerMethod(
-    "trace batches", TraceBatches, list[TracedBatch], read=True, needs=lambda features: features.batch_receipts
-)
+TRACE_BATCHES = PeerMethod("trace batches", TraceBatches, list[TracedBatch], read=True)
 TRACE_RESULTS = PeerMethod("trace results", TraceResults, list[ResultFate], read=True)

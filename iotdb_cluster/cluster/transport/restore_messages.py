@@ -35,7 +35,5 @@ class RestoredShard(PeerMessage, frozen=True):
         return self.installed is not None and self.installed.stored_points == self.stored_points
 
 
-STAGE_SHARD = PeerMethod("stage restored shard", StageShard, type(None), needs=lambda features: features.restored_files)
-RESTORED_SHARDS = PeerMethod(
-    "restored shards", RestoredShardsRequest, list[RestoredShard], needs=lambda features: features.restored_files
-)
+STAGE_SHARD = PeerMethod("stage restored shard", StageShard, type(None))
+RESTORED_SHARDS = PeerMethod("restored shards", RestoredShardsRequest, list[RestoredShard])

@@ -33,6 +33,4 @@ class RemainsOffer(FileListing, frozen=True, kw_only=True):
     last_index: int
 
 
-OFFER_REMAINS = PeerMethod(
-    "offer remains", ShardCopyRequest, RemainsOffer, needs=lambda features: features.shard_spills
-)
+OFFER_REMAINS = PeerMethod("offer remains", ShardCopyRequest, RemainsOffer)

@@ -36,7 +36,5 @@ class PartialOffer(SnapshotOffer, frozen=True, kw_only=True):
     kept: list[str]
 
 
-SNAPSHOT_MATCH = PeerMethod("snapshot match", MatchShards, MatchedShards, needs=lambda features: features.kept_shards)
-SNAPSHOT_PARTIAL_OFFER = PeerMethod(
-    "snapshot partial offer", PartialOffer, SnapshotOfferResponse, needs=lambda features: features.kept_shards
-)
+SNAPSHOT_MATCH = PeerMethod("snapshot match", MatchShards, MatchedShards)
+SNAPSHOT_PARTIAL_OFFER = PeerMethod("snapshot partial offer", PartialOffer, SnapshotOfferResponse)

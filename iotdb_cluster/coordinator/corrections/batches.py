@@ -144,7 +144,7 @@ class BatchGuard:
         arrival_ms = node.world.clock.monotonic_ms()
         now_ms = node.world.clock.wall_ms()
         outline = _Outline()
-        if len(statements) > 1 and node.meta.state.features.batch_receipts:
+        if len(statements) > 1:
             context = ParseContext(zone_info(session.zone), now_ms, node.settings.timestamp_precision)
             outline = await node.world.workers.run(_outline, session, statements, context, pool=Pool.SHORT)
         if delivery is None or not outline.key:

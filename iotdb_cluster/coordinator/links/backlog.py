@@ -148,14 +148,7 @@ class TableBacklog:
             return self._compare_attributes
         steps: list[Callable[[], Awaitable[Compared | None]]] = []
         if self._changed:
-            steps.append(
-                partial(
-                    self._comparer.step,
-                    self.declared,
-                    self._changed,
-                    Mode(overwrites=not self.declared.records_selections),
-                )
-            )
+            steps.append(partial(self._comparer.step, self.declared, self._changed, Mode(overwrites=False)))
         if self._removal.is_ready:
             steps.append(self._removal.step)
         if self._history:
@@ -231,8 +224,7 @@ class TableBacklog:
             self._may_have_new_devices = False
         changes = self._compared_attributes
         removes = changes.attributes_removed
-        overwrites = (changes.attributes or removes) and not self.declared.records_selections
-        mode = Mode(overwrites, removes, 0 if removes else None, deleted=SelectionSet(changes.selections))
+        mode = Mode(False, removes, 0 if removes else None, deleted=SelectionSet(changes.selections))
         compared = await self._comparer.step(self.declared, self._attribute_slices, mode)
         self._were_attributes_equal &= compared is None or compared.was_equal
         if not self._attribute_slices:

@@ -14,9 +14,9 @@ from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.links.bundles import Bundler
 from iotdb_cluster.coordinator.links.center_clock import CenterClock
 from iotdb_cluster.coordinator.links.progress import LinkProgress
-from iotdb_cluster.coordinator.links.versions import highest_version
 from iotdb_cluster.links import messages
 from iotdb_cluster.links.messages import (
+    HIGHEST_VERSION,
     Compare,
     MalformedMessage,
     Oversized,
@@ -147,7 +147,7 @@ class CenterConnection:
         if self._connection not in (None, link.accepted):  # the work in progress belongs to another history
             raise LinkSuperseded
         precision = node.settings.timestamp_precision
-        hello = messages.Hello(highest_version(node), link.identity, link.accepted, link.offered, precision)
+        hello = messages.Hello(HIGHEST_VERSION, link.identity, link.accepted, link.offered, precision)
         try:
             response, elapsed_ms = await self._post(messages.encode(hello, messages.VERSION_1), HELLO_TIMEOUT_MS)
             welcome = _expected_response(hello, response, Welcome)

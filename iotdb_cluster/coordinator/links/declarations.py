@@ -124,7 +124,7 @@ class Declarations:
 
     async def _bind(self, site: Site, token: str, match: ColumnMatch, bindings: ColumnBindings) -> None:
         node = self._node
-        if bindings != match.recorded and node.meta.state.features.column_bindings:
+        if bindings != match.recorded:
             command = commands.BindSiteColumns(site.name, token, match.table.name, bindings)
             if not await node.meta.propose(command, node.write_deadline()):
                 raise OutdatedColumns(match.table.full_name)

@@ -53,7 +53,7 @@ def tracked_table(state: MetaState, link: Link, table: Table) -> TrackedTable:
     version = f"{link.identity} {center_version} {link.options.since} {view_columns}"
     if overwrites := link.copy_of(table.id).overwrites:
         version += f" {overwrites}"
-    outdated = outdated_before(link, table) if state.features.link_selections else None
+    outdated = outdated_before(link, table)
     return TrackedTable(table.id, databases, version, is_buffered=table.view is None, outdated_before=outdated)
 
 
@@ -182,18 +182,13 @@ class DeclaredTable:
         return self._origin, self._record.center_version
 
     @property
-    def records_selections(self) -> bool:
-        return self.tracked.outdated_before is not None
-
-    @property
     def has_scopes(self) -> bool:
         """Whether the center limits removals to a `Scope`."""
         return self._connection.version >= VERSION_2
 
     async def _change_copy(self, command: commands.CopyCommand) -> None:
-        if self._node.meta.state.features.link_selections:
-            await self._node.meta.propose(command, self._node.write_deadline())
-            await self._connection.confirm()
+        await self._node.meta.propose(command, self._node.write_deadline())
+        await self._connection.confirm()
 
     async def record_kept(self, *, deletes: Intervals = (), values: Intervals = ()) -> None:
         """Record the times, in the center's precision, at which it has kept deleted rows or different values."""

@@ -22,9 +22,17 @@ from iotdb_cluster.coordinator.links.site_completeness import (
     versions_after_loss,
     versions_with_new_tables,
 )
-from iotdb_cluster.coordinator.links.versions import highest_version
 from iotdb_cluster.links import messages
-from iotdb_cluster.links.messages import Hello, MalformedMessage, Reason, Refusal, Request, Response, Welcome
+from iotdb_cluster.links.messages import (
+    HIGHEST_VERSION,
+    Hello,
+    MalformedMessage,
+    Reason,
+    Refusal,
+    Request,
+    Response,
+    Welcome,
+)
 from iotdb_cluster.meta import commands
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.offload import run_by_cost
@@ -105,7 +113,7 @@ class SiteReceiver:
             return Refusal(Reason.UNAVAILABLE, "the center is read-only or being restored")
         if isinstance(request, Hello):
             return await self._accept(site, request)
-        if version > highest_version(self._node):
+        if version > HIGHEST_VERSION:
             return Refusal(Reason.UNAVAILABLE, f"some nodes of the center cannot read messages of version {version}")
         if self._tables is None:
             module = await self._services.load("site_tables")
@@ -141,7 +149,7 @@ class SiteReceiver:
         node = self._node
         catalog = node.meta.state.tables
         report = request.report if isinstance(request, messages.Append) else None
-        if not (node.meta.state.features.link_completeness and (report or isinstance(request, messages.Declare))):
+        if not (report or isinstance(request, messages.Declare)):
             return None
         changed = changed_tables(catalog, site) if report else []
         if report and changed:
@@ -183,7 +191,7 @@ class SiteReceiver:
         if connection is None:
             return Refusal(Reason.UNAVAILABLE, "the center has closed this connection")
         settle_ms = await self._writes.delay_ms(site.name, connection.number) if connection.number > 1 else 0
-        version = min(hello.version, highest_version(node))
+        version = min(hello.version, HIGHEST_VERSION)
         return Welcome(version, connection, precision, settle_ms, self._stated_time_ms(version))
 
     def _traffic_of(self, site: Site) -> _Traffic:

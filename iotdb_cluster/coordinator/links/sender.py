@@ -302,8 +302,7 @@ class Sender:
     async def _record_incompleteness(self) -> None:
         """Keep the next leader from showing a recorded time that no longer holds."""
         link = self._connection.link()
-        is_outdated = self._progress.complete_until_ms is None and link.proven_until_ms is not None
-        if is_outdated and self._node.meta.state.features.link_completeness:
+        if self._progress.complete_until_ms is None and link.proven_until_ms is not None:
             await self._node.meta.propose(commands.MarkLinkIncomplete(link.id), self._node.write_deadline())
             self._recorded_ms = -math.inf
 

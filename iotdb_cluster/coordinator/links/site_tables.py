@@ -121,8 +121,6 @@ class SiteTables:
             raise _Refused(Reason.UNDECLARED)
         if declared.version != copy_version(site, table):
             raise _Refused(Reason.UNDECLARED)
-        if self._node.meta.state.features.column_bindings and site.bindings_of(name) is None:
-            raise _Refused(Reason.UNDECLARED)  # it was declared during the upgrade
         if table is not declared.mapping.table:
             earlier = declared.mapping.columns
             if any(
@@ -259,7 +257,6 @@ class SiteTables:
         node = self._node
         day = node.world.clock.wall_ms() // DAY_MS
         table = request.table.name
-        is_unproven &= node.meta.state.features.link_selections
         charge = commands.ChargeUnprovenDeletes if is_unproven else commands.ChargeDeletes
         command = charge(site.name, request.token, table, rows, announced, newest, horizon, day)
         is_allowed = bool(await node.meta.propose(command, node.write_deadline()))

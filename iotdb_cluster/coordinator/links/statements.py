@@ -145,8 +145,6 @@ class LinkStatements:
     def _overwrite(self, statement: st.OverwriteTable) -> commands.OverwriteCopy:
         state = self._node.meta.state
         link = state.links.named(statement.name)
-        if not state.features.link_selections:
-            raise semantic_error("OVERWRITE is available once all nodes run release 0.7: finish the upgrade")
         table = next((item for item in linked_tables(state.tables, link) if item.name == statement.table), None)
         if table is None:
             raise semantic_error(

@@ -13,7 +13,6 @@ from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.tables.errors import semantic_error
 
 T = TypeVar("T")
 COLLECT_TIMEOUT_MS = 5_000  # a node that does not respond within this time is left out
@@ -64,9 +63,7 @@ class NodeListings:
 async def collect_listing(
     node: NodeContext, method: PeerMethod[RequestT, list[T]], request: RequestT, deadline: Deadline
 ) -> list[tuple[int, T]]:
-    """Return the entries of each node that responds, with its id. Raises CallerError during a rolling upgrade."""
-    if not node.meta.state.features.node_listings:
-        raise semantic_error("this table of information_schema needs release 0.7.0 on all nodes: finish the upgrade")
+    """Return the entries of each node that responds, with its id."""
     deadline = deadline.within(node.calls.patience_ms(COLLECT_TIMEOUT_MS))
     responses = await node.calls.collect_responses(node.registered, method, request, deadline)
     return [(node_id, entry) for node_id in sorted(responses) for entry in responses[node_id]]

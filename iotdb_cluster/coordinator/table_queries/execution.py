@@ -240,7 +240,6 @@ class TableQueries:
 
     def _options(self, call: StatementCall, start_ms: int, **specific: Any) -> TableQueryOptions:
         from iotdb_cluster.table_sql.execute.options import TableQueryOptions
-        from iotdb_cluster.table_sql.optimize.rules import RULES, RULES_WITHOUT_TALLIES
 
         settings = self._node.settings
         context = ParseContext(call.zone, start_ms, settings.timestamp_precision)
@@ -248,7 +247,6 @@ class TableQueries:
             context,
             call.session.database,
             settings.table_query_pushdown,
-            rules=RULES if self._node.meta.state.features.fragment_tallies else RULES_WITHOUT_TALLIES,
             **specific,
         )
 

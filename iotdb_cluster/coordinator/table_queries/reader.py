@@ -74,8 +74,6 @@ class ClusterTableReader:
     def _can_read_unlisted(self, table: Table) -> bool:
         """Return whether all stored rows of a table can be read without listing its devices."""
         state = self._node.meta.state
-        if not state.features.whole_database_reads:
-            return False
         if not state.losses:
             return True
         # An accepted loss can remove devices from the schema while their rows survive.

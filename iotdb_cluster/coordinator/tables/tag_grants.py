@@ -41,9 +41,7 @@ def _has_reused_name(state: MetaState, grant: TagGrant) -> bool:
 
 
 def check_condition(state: MetaState, statement: st.Grant) -> None:
-    """Raise CallerError if the cluster cannot store a condition yet, or if it cannot apply to the named table."""
-    if not state.features.tag_grants:
-        raise semantic_error("grants with WHERE are available once all nodes run release 0.7: finish the upgrade")
+    """Raise CallerError if a condition cannot apply to the named table."""
     if not statement.grant or (table := state.tables.get(*statement.scope)) is None:
         return
     if table.query is not None:

@@ -68,9 +68,7 @@ class RollupStatements:
         session.require_open()
         owner = None if session.user == node.meta.state.auth.administrator else session.user
         source = plan.source.database, plan.source.id, plan.source_columns
-        rollup = Rollup(statement.query, zone, windows, owner, *source, stale_since_ms=context.now_ms)
-        if node.meta.state.features.suspect_windows:
-            rollup = structs.replace(rollup, suspect=())
+        rollup = Rollup(statement.query, zone, windows, owner, *source, stale_since_ms=context.now_ms, suspect=())
         old = node.meta.state.tables.get(*statement.table)
         if old is not None and statement.replace and not statement.if_not_exists:
             self._check_replacement(old, rollup)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Protocol, TypeAlias
@@ -30,7 +30,6 @@ from iotdb_cluster.rpc.codec.frames import HEAD_BYTES, FramedConnection, Receive
 from iotdb_cluster.rpc.codec.wire import BINARY, Buffer, MalformedMessage, read_checked
 from iotdb_cluster.rpc.peers.hosts import PeerHost
 from iotdb_cluster.rpc.peers.messages import (
-    Part,
     PeerIdentity,
     Proof,
     call_parts,
@@ -47,7 +46,6 @@ from iotdb_cluster.runtime.world import World
 
 _log = logging.getLogger("iotdb_cluster.rpc.peer_client")
 Body: TypeAlias = bytes | bytearray | memoryview | Sequence[bytes | bytearray | memoryview]
-PortCall: TypeAlias = Callable[[int, str, Sequence[Part]], Awaitable[memoryview]]  # (port, method, body) -> response
 _BACKOFF = Backoff(first_ms=20, longest_ms=PEER_BACKOFF_MS_MAX)
 _CHECK_DNS = "check that name's record, and the name servers of this machine"
 _CHECK_RESPONDER = "check that the host name and the IP address lead to the right node, and that node's settings"
@@ -63,8 +61,8 @@ class PeerCheck(Protocol):
     def introduction(self) -> bytes:
         """Return what this node says about itself in its `hello`."""
 
-    async def confirm(self, introduction: bytes, call: PortCall) -> None:
-        """Raise CallerError if the peer's introduction is the wrong one. `call` reaches the same IP address."""
+    def confirm(self, introduction: bytes) -> None:
+        """Raise CallerError if the peer's introduction is the wrong one."""
 
 
 @dataclass(slots=True)
@@ -331,7 +329,7 @@ class PeerClient:
         failures: list[OSError | CallerError] = []
         for address in await self._host.addresses():
             try:
-                stream = self._stream = await self._establish(address, self.port, self._check)
+                stream = self._stream = await self._establish(address)
                 return stream
             except (OSError, CallerError) as error:
                 failures.append(error)
@@ -340,28 +338,21 @@ class PeerClient:
         # A node's refusal says the most, and a closed port shows the peer's exit only if all addresses agree.
         raise min(failures, key=lambda error: (isinstance(error, OSError), isinstance(error, ConnectionRefusedError)))
 
-    async def _establish(self, address: str, port: int, check: PeerCheck | None) -> _OutgoingConnection:
+    async def _establish(self, address: str) -> _OutgoingConnection:
         """Connect to an IP address, and complete the handshake and the check."""
-        stream = await self._open(address, port)
+        stream = await self._open(address)
+        check = self._check
         identity = self.identity
         introduction = b"" if check is None else check.introduction()
 
         def hello(proof: Proof) -> asyncio.Future[memoryview]:
             return stream.start(lambda seqid: (hello_message(identity, seqid, proof, introduction),))[1]
 
-        async def call(call_port: int, method: str, body: Sequence[Part]) -> memoryview:
-            carrier = stream if call_port == port else await self._establish(address, call_port, None)
-            try:
-                return await carrier.start(partial(call_parts, method, body))[1]
-            finally:
-                if carrier is not stream:
-                    carrier.transport.abort()
-
         try:
             async with asyncio.timeout(PEER_SILENCE_MS_MAX / 1000):
                 await client_handshake(identity, self._security, self._world.random, hello)
                 if check is not None:
-                    await check.confirm(stream.introduction, call)
+                    check.confirm(stream.introduction)
         except BaseException:
             stream.transport.abort()
             raise
@@ -369,14 +360,14 @@ class PeerClient:
             raise ConnectionError("closed by the peer after the handshake")
         return stream
 
-    async def _open(self, address: str, port: int) -> _OutgoingConnection:
+    async def _open(self, address: str) -> _OutgoingConnection:
         """Open a connection, with TLS if it is configured. While TLS is optional, fall back to plain TCP."""
         connect, tls = self._world.network.connect, self._security.tls
         timeout_ms = min(self.connect_timeout_ms, PEER_CONNECT_MS_MAX)
         if tls is not None:
             stream = _OutgoingConnection(self.name, self._budget, self._on_stream_closed)
             try:
-                await connect(address, port, lambda: stream, timeout_ms, tls.client_context, self.host)
+                await connect(address, self.port, lambda: stream, timeout_ms, tls.client_context, self.host)
                 return stream
             except (ssl.SSLError, ConnectionResetError, ConnectionAbortedError) as error:
                 if not self._security.optional():
@@ -384,7 +375,7 @@ class PeerClient:
                         Status.NO_CONNECTION, f"TLS handshake failed (check internal_tls_...): {error}"
                     ) from None
         stream = _OutgoingConnection(self.name, self._budget, self._on_stream_closed)
-        await connect(address, port, lambda: stream, timeout_ms)
+        await connect(address, self.port, lambda: stream, timeout_ms)
         return stream
 
     def _on_attempt_done(self, attempt: asyncio.Task[_OutgoingConnection]) -> None:

@@ -69,4 +69,3 @@ RULES: tuple[Rule, ...] = (
     filter_without_engine,
     bypass_engine,
 )
-RULES_WITHOUT_TALLIES = tuple(rule for rule in RULES if rule is not tally_similar_rows)  # below cluster level 9

@@ -189,13 +189,8 @@ def test_member_that_missed_the_identity_and_a_join_catches_up(monkeypatch: pyte
         assert cluster_ids(trial) == {identity} == {MetaState.load(trial.state().dump()).cluster.id}
 
 
-@pytest.mark.parametrize("introduces", [True, False], ids=["this_release", "as_0.6.0"])
-def test_member_follows_a_leader_that_joined_while_it_was_down(
-    introduces: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_member_follows_a_leader_that_joined_while_it_was_down(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Registration, "identify_cluster", stay_anonymous)
-    if not introduces:
-        monkeypatch.setattr("iotdb_cluster.cluster.transport.peers._MemberCheck.introduction", lambda _: b"")
     with Trial(10) as trial:
         trial.crash(3)
         trial.add(4)

@@ -13,8 +13,6 @@ import pytest
 from iotdb_cluster.cluster.replicas import kept_shards, snapshots
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.time_units import DAY_MS
-from iotdb_cluster.meta import MetaState
-from iotdb_cluster.meta.levels import ALL_FEATURES
 from iotdb_cluster.runtime.world import read_file, replace_file
 from iotdb_cluster.simulation.client import InsertRow
 from iotdb_cluster.simulation.file_loss import put_back, take_image
@@ -170,17 +168,6 @@ def test_nothing_is_kept_across_an_accepted_loss(kept: set[ShardId]) -> None:
         cluster.until(lambda: bool(cluster.nodes[cluster.others[0]].context.meta.state.losses))
         end_outage(cluster)
         assert not kept_days(cluster, kept)
-
-
-def test_a_cluster_with_the_previous_release_sends_all_shards(
-    kept: set[ShardId], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(MetaState, "features", ALL_FEATURES._replace(kept_shards=False))
-    with filled(2) as cluster:
-        cluster.stop_victim()
-        end_outage(cluster)
-        assert sent_bytes(cluster)
-        assert not kept
 
 
 def test_a_file_system_without_hard_links_gets_all_shards() -> None:

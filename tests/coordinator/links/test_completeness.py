@@ -24,7 +24,7 @@ def version(request: pytest.FixtureRequest) -> int:
 @pytest.fixture
 def pair(version: int) -> Iterator[LinkedClusters]:
     """Clusters whose link has sent two rows. The center keeps rows for 90 days."""
-    with patch.object(connection, "highest_version", lambda _: version), LinkedClusters() as clusters:
+    with patch.object(connection, "HIGHEST_VERSION", version), LinkedClusters() as clusters:
         clusters.center("ALTER DATABASE fleet SET PROPERTIES TTL=90d")
         create_meters(clusters.edge)
         insert(clusters.edge, [clusters.now_ms - 40 * DAY_MS])

@@ -201,7 +201,7 @@ def test_all_tables_arrive_if_their_requests_cannot_be_sent_together(pair: Linke
     with {
         "proxy": patch.object(pair.wan, "body_bytes_max", 2_000),
         "slow center": patch.object(receiver, "BUNDLE_MS", 0),
-        "older center": patch.object(receiver, "highest_version", lambda _: messages.VERSION_1),
+        "older center": patch.object(receiver, "HIGHEST_VERSION", messages.VERSION_1),
     }[obstacle]:
         pair.link()
         catch_up(pair, 60, tables)

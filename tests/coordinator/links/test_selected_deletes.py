@@ -11,6 +11,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.links import linked_table, receiver, selected_cells
 from iotdb_cluster.data import link_tracking
 from iotdb_cluster.links import messages
+from iotdb_cluster.meta import commands
 from tests.support.linked_clusters import LinkedClusters
 from tests.support.linked_meters import HOUR_MS, center_rows, create_meters, insert, link_status, verify
 
@@ -132,13 +133,9 @@ def test_a_delete_without_a_selection_is_held(pair: LinkedClusters, cause: str, 
 
 
 def test_a_center_of_version_1_gets_the_deletes_that_slices_can_describe(pair: LinkedClusters) -> None:
-    features = pair.center.state.features._replace(link_selections=False)
-    original = type(pair.center.state).features
-    center = pair.center.state
-    old_level = property(lambda state: features if state is center else original.__get__(state))
     with (
-        patch.object(receiver, "highest_version", lambda _: messages.VERSION_1),
-        patch.object(type(center), "features", old_level),
+        patch.object(receiver, "HIGHEST_VERSION", messages.VERSION_1),
+        patch.object(commands, "ChargeUnprovenDeletes", commands.ChargeDeletes),  # as in 0.6.0
     ):
         before = link_with_other_rows(pair)
         send(pair, "DELETE FROM meters WHERE kw = 1 AND time = 2", "DELETE FROM meters WHERE meter IN ('b', 'none')")

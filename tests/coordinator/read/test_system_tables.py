@@ -2,12 +2,10 @@
 
 import asyncio
 from collections.abc import Iterator
-from unittest.mock import patch
 
 import pytest
 
 from iotdb_cluster.common.postgres.queries import BackendActivity
-from iotdb_cluster.meta import MetaState
 from tests.coordinator.views.support import create_meters, create_user, insert, refuses
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -70,9 +68,3 @@ def test_everyone_can_list_the_functions(trial: Trial) -> None:
     kinds = dict(create_user(trial, "guest")("SELECT function_name, function_type FROM information_schema.functions"))
     expected = {"POW": "scalar", "DATE_BIN": "scalar", "RATE": "aggregate", "LAG": "window", "HOP": "table"}
     assert {name: kinds[name].split()[1] for name in expected} == expected
-
-
-@pytest.mark.parametrize("table", ["connections", "table_disk_usage"])
-def test_no_partial_listing_during_an_upgrade(trial: Trial, table: str) -> None:
-    with patch.object(MetaState, "features", trial.state().features._replace(node_listings=False)):
-        refuses(SqlSession(trial), f"SELECT * FROM information_schema.{table}", "finish the upgrade")

@@ -7,9 +7,10 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
+from iotdb_cluster.coordinator.views import creation
 from iotdb_cluster.meta import ALL_FEATURES, MetaState
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.table_sql.views.long_lists import depended_on_row_order
+from iotdb_cluster.tables.catalog import Rollup
 from tests.coordinator.views.support import CREATE_HOURLY, DAY, WEEK, create_meters, insert, refreshed
 from tests.support.doctor import findings
 from tests.support.simulated_backups import files_below, run_job, target_with
@@ -43,8 +44,8 @@ def test_only_long_lists_make_a_query_suspect(value: str, source: str, expected:
 
 @pytest.fixture
 def old() -> Iterator[Trial]:
-    """Provide a cluster at the previous level, with wrong values in `daily` and `copy`. A restart upgrades it."""
-    with patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL):
+    """Provide a cluster at the level of 0.6.0, with wrong values in `daily` and `copy`. A restart upgrades it."""
+    with patch("iotdb_cluster.cluster.membership.registration.LEVEL", 8):
         trial = Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK)
     execute = TableQueries.execute_in_range
 
@@ -52,10 +53,14 @@ def old() -> Iterator[Trial]:
         text = call.text.replace(FORMULA, f"0 * avg(kw) + {WRONG}")
         return execute(queries, replace(call, text=text), *arguments, **options)
 
+    def unassessed(*fields, **named_fields):
+        del named_fields["suspect"]
+        return Rollup(*fields, **named_fields)
+
     with trial:
         sql = create_meters(trial)
         insert(sql, [(0, "a", 10), (DAY, "a", 3), (2 * DAY, "a", 30)])
-        with patch.object(TableQueries, "execute_in_range", miscompute):
+        with patch.object(TableQueries, "execute_in_range", miscompute), patch.object(creation, "Rollup", unassessed):
             sql(CREATE_HOURLY)
             sql(f"CREATE MATERIALIZED VIEW daily AS {QUERY.format(FORMULA, 'meters')}")
             sql(f"CREATE MATERIALIZED VIEW copy AS {QUERY.format('sum(kw)', 'daily')}")

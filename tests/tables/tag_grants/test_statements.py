@@ -5,7 +5,6 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -119,26 +118,16 @@ def test_a_new_account_inherits_no_grant(trial: Trial, root: SqlSession) -> None
 
 
 @pytest.mark.slow
-def test_grants_wait_for_the_upgrade_and_survive_restart_and_restore() -> None:
-    previous_release = patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL)
-    with previous_release:
-        source = Trial(1, nodes=1, **SETTINGS)
-    with source:
+def test_grants_survive_restart_and_restore() -> None:
+    with Trial(1, nodes=1, **SETTINGS) as source:
         root = create_rooms(source)
         root("CREATE USER acme 'secret'")
-        assert "finish the upgrade" in refusal(root, f"GRANT SELECT {NORTH} TO USER acme")
-        source.restart_all()
-        source.until(lambda: source.state().features.tag_grants)
         for statement in (f"GRANT SELECT {NORTH} TO USER acme", *SWAP):
             root(statement)
         source.restart_all()
         assert values(SqlSession(source, user="acme")) == [1, 2]
         run_job(source, "backup")
         files = dict(files_below(source.disk(1), "/backup"))
-    with previous_release:
-        target = target_with(files)
-    with target:
-        assert "finish the upgrade" in str(run_job(target, "restore"))
     with target_with(files) as target:
         run_job(target, "restore")
         assert values(SqlSession(target, user="acme")) == [1, 2]
