@@ -1,0 +1,1 @@
+"""Compares the working tree with released versions on the same generated inputs: `make compare-releases`."""
