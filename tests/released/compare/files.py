@@ -18,6 +18,9 @@ from tests.released.compare.versions import Installation, Version
 from tests.support.write_interfaces import connect
 
 FILES_PER_NODE = 250  # a new node is cheaper than dropping tables, or than keeping thousands
+# No release can do better than the true values. Of the files that the candidate reads correctly, the releases
+# therefore import only a sample, to compare the names and types of the columns.
+SCHEMA_SAMPLE_INTERVAL = 10
 
 
 class Verdict(StrEnum):
@@ -105,6 +108,20 @@ def judge(file: GeneratedFile, imported: Imported) -> tuple[Verdict, str]:
     return worst, faults.get(worst, "")
 
 
+def _is_excused(file: GeneratedFile, verdict: Verdict, cause: str) -> bool:
+    """Return whether import asked or warned about dates that are indeed ambiguous."""
+    has_asked = verdict is Verdict.REFUSED and "--time-format" in cause
+    has_warned = verdict is Verdict.WARNED and cause.startswith("times")
+    return file.has_ambiguous_dates and (has_asked or has_warned)
+
+
+def _needs_releases(file: GeneratedFile, candidate: Imported) -> bool:
+    verdict, cause = judge(file, candidate)
+    if verdict is Verdict.CORRECT:
+        return file.number % SCHEMA_SAMPLE_INTERVAL == 0
+    return verdict not in (Verdict.WRONG, Verdict.CRASHED) and not _is_excused(file, verdict, cause)
+
+
 def file_differences(
     file: GeneratedFile, candidate: Imported, releases: Mapping[str, Imported]
 ) -> Iterator[Difference]:
@@ -113,8 +130,7 @@ def file_differences(
     if verdict in (Verdict.WRONG, Verdict.CRASHED):
         yield Difference("files", TRUTH, file.describe(), Verdict.CORRECT, f"{verdict}: {cause}")
         return
-    is_about_dates = cause.startswith("times") or (verdict is Verdict.REFUSED and "--time-format" in cause)
-    if file.has_ambiguous_dates and is_about_dates:
+    if _is_excused(file, verdict, cause):
         return
     for name, released in releases.items():
         if judge(file, released)[0] is not Verdict.CORRECT:
@@ -127,7 +143,7 @@ def file_differences(
             yield Difference("files", name, file.describe(), f"columns {removed}", f"columns {added}")
 
 
-def _import_all(version: Version, files: Sequence[GeneratedFile]) -> list[Imported]:
+def _import_all(version: Version, files: Sequence[GeneratedFile]) -> dict[int, Imported]:
     procedure = inspect.getsource(import_file)
     with ExitStack() as stack:
         installation = cache(lambda: stack.enter_context(version.running()))  # not started if everything is cached
@@ -136,25 +152,24 @@ def _import_all(version: Version, files: Sequence[GeneratedFile]) -> list[Import
             inputs = (procedure, file.number, file.text, file.encoding, file.options, file.is_for_tree)
             return Imported(*version.cached(inputs, lambda: import_file(installation(), file)))
 
-        return list(map(outcome, files))
+        return {file.number: outcome(file) for file in files}
 
 
 def compare_files(
     candidate: Version, releases: Sequence[Version], seed: int, numbers: Sequence[int]
 ) -> Iterator[Difference]:
-    """Yield the differences for the files with these numbers, and print each version's verdicts."""
-    verdicts = {version: Counter[Verdict]() for version in (*releases, candidate)}
-    ambiguous = 0
+    """Yield the differences for the files with these numbers, and print the candidate's verdicts."""
+    verdicts = {False: Counter[Verdict](), True: Counter[Verdict]()}  # by whether the dates are ambiguous
     for start in range(0, len(numbers), FILES_PER_NODE):
         files = [generate_file(seed, number) for number in numbers[start : start + FILES_PER_NODE]]
-        outcomes = {version: _import_all(version, files) for version in verdicts}
-        for index, file in enumerate(files):
-            ambiguous += file.has_ambiguous_dates
-            for version, counts in verdicts.items():
-                counts[judge(file, outcomes[version][index])[0]] += 1
-            released = {release.name: outcomes[release][index] for release in releases}
-            yield from file_differences(file, outcomes[candidate][index], released)
+        imported = _import_all(candidate, files)
+        compared = [file for file in files if _needs_releases(file, imported[file.number])]
+        released = {release.name: _import_all(release, compared) for release in releases}
+        for file in files:
+            verdicts[file.has_ambiguous_dates][judge(file, imported[file.number])[0]] += 1
+            before = {name: outcomes[file.number] for name, outcomes in released.items() if file.number in outcomes}
+            yield from file_differences(file, imported[file.number], before)
 
-    print(f"files: {len(numbers)} generated, {ambiguous} with ambiguous dates")
-    for version, counts in verdicts.items():
-        print(f"  {version.name}: " + ", ".join(f"{counts[verdict]} {verdict}" for verdict in Verdict))
+    for is_ambiguous, counts in verdicts.items():
+        summary = ", ".join(f"{counts[verdict]} {verdict}" for verdict in Verdict)
+        print(f"{counts.total()} files with {'ambiguous' if is_ambiguous else 'clear'} dates: {summary}")
