@@ -174,7 +174,7 @@ class DatabaseCleanup:
     def _latest_partitions_first(self) -> list[int]:
         """Return the partitions from the current one backward, and then those that wrong clocks have opened ahead."""
         partitions = self.state.partitions()
-        current = self._node.world.clock.wall_ms() // self._node.settings.partition_interval_ms
+        current = self._node.partition_at(self._node.world.clock.wall_ms())
         begun = bisect_right(partitions, current)
         return [*reversed(partitions[:begun]), *partitions[begun:]]
 

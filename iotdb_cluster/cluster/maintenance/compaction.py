@@ -85,7 +85,8 @@ class Compaction:
             store.compaction.abandon(self._is_dropped)
         settings = self._node.settings
         flushed_until_ms = self._node.world.clock.wall_ms() - settings.memtable_flush_age_ms - LAST_FLUSH_MARGIN_MS
-        store.current_partition = flushed_until_ms // settings.partition_interval_ms
+        if self._node.meta.state.settings:  # a node that has just started may not have replayed them yet
+            store.current_partition = self._node.partition_at(flushed_until_ms)
         job = store.compaction.pick(self._node.world.clock.monotonic_ms(), self._room_bytes())
         if job is not None:
             await self._run_job(store, job)

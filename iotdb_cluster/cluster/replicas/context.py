@@ -101,6 +101,10 @@ class NodeContext:
         """The length of the cluster's time partitions in the unit of the timestamps."""
         return self.meta.state.partition_interval
 
+    def partition_at(self, wall_ms: int) -> int:
+        """Return the time partition of a moment. The cluster's stored interval may differ from the configured one."""
+        return from_ms(wall_ms, self.settings.timestamp_precision) // self.partition_interval
+
     def valid_from(self, now_ms: int, ttl_ms: int | None) -> int:
         """Return the oldest timestamp that has not expired at `now_ms` under a TTL."""
         return INT64_MIN if ttl_ms is None else from_ms(now_ms - ttl_ms, self.settings.timestamp_precision)

@@ -7,7 +7,6 @@ from itertools import chain
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX, FIRST_DEVICES_MAX, key_bucket, key_partition, shard_key
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.write.parts import WritePart
@@ -103,8 +102,7 @@ class ShardLayouts:
 
     def current_partition(self) -> int:
         """Return the time partition that this node's clock is in."""
-        node = self._node
-        return from_ms(node.world.clock.wall_ms(), node.settings.timestamp_precision) // node.partition_interval
+        return self._node.partition_at(self._node.world.clock.wall_ms())
 
     def is_exempt(self, database: DatabaseRef, partition: int) -> bool:
         """Return whether a partition is exempt from the partition limit: it is near the present, or being restored."""
