@@ -72,6 +72,11 @@ class FileInfo(NamedTuple):
         """The size of the file at `path`, including the parts of other shards."""
         return self.bytes if self.part_of is None else self.part_of[1]
 
+    @property
+    def is_shared(self) -> bool:
+        """Whether the file has rows of other shards. A part can also be the only one of its file."""
+        return self.bytes != self.whole_bytes
+
     def check_size(self, actual: int) -> None:
         """Check that the file's actual size matches the manifest, or raise CorruptData."""
         if actual != self.bytes:

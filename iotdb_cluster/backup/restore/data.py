@@ -11,6 +11,7 @@ import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from typing import Any, NamedTuple
 
 from msgspec import UNSET
@@ -25,7 +26,7 @@ from iotdb_cluster.backup.restore.metadata import COMMAND_MS
 from iotdb_cluster.backup.restore.reasons import InsertReason
 from iotdb_cluster.backup.restore.rows import RestoredCounts, RowReader, TypedSeries
 from iotdb_cluster.backup.restore.salvage import RebuiltSchema, intact_shards, salvaged_table
-from iotdb_cluster.backup.restore.scratch import open_shards, readable_together
+from iotdb_cluster.backup.restore.scratch import ScratchFiles, readable_together
 from iotdb_cluster.backup.restore.series import check_new_path, count_series, schema_checksum, series_batches
 from iotdb_cluster.backup.restore.steps import InsertStep, plan_steps
 from iotdb_cluster.backup.workers import blocking
@@ -132,6 +133,7 @@ class DataRestore:
         self._names = DisplayNames(archive.meta.tables.all_tables())
         self._tables = {table.storage_path: table for table in archive.meta.tables.all_tables()}
         self._partitions: dict[int, dict[int, list[ArchivedShard]]] = {}  # by the backup's database id; ascending
+        self._scratch: dict[int, ScratchFiles] = {}  # by the same id
         self._summary = RestoreSummary(archive.meta)
         self._missing: list[MissingData] = []
         self._gaps: dict[ShardId, list[tuple[int, int]]] = {}  # the time ranges of lost files
@@ -195,6 +197,10 @@ class DataRestore:
         shards = intact_shards(shards, self.archive.damage)
         for shard in sorted(shards, key=self.partition_of):
             self._partitions[shard.id.database_id].setdefault(self.partition_of(shard), []).append(shard)
+        self._scratch = {
+            database_id: ScratchFiles(self._node, self.archive, chain.from_iterable(partitions.values()))
+            for database_id, partitions in self._partitions.items()
+        }
         return sum(shard.size() for shard in shards)
 
     async def restore(self, source: DatabaseRecord, path: str, check_attempt: Callable[[], object]) -> None:
@@ -246,7 +252,8 @@ class DataRestore:
         partitions = self._partitions[inspector.database.id]
         if reason := self._insert_reason:
             return dict.fromkeys(partitions, reason)
-        installation = FileInstallation(self._node, self._services, self.archive, inspector, loader, self._job)
+        scratch = self._scratch[inspector.database.id]
+        installation = FileInstallation(self._node, self._services, self.archive, scratch, inspector, loader, self._job)
         await installation.run(partitions)
         self._summary.counts[inspector.database.path].add(installation.counts)
         self._summary.installed_points += installation.counts.points
@@ -277,6 +284,7 @@ class DataRestore:
                 await self._read(step, rows, loader)
                 await self._compare(name, target, span, rows.checksum)
                 may_be_done = not rows.checksum  # a step without points reveals no progress
+            await self._scratch[source.id].finish(step.shards)
             self._summary.counts[source.path].add(rows.counts)
             if step.reason:
                 self._summary.inserted_points[step.reason] += rows.counts.points
@@ -290,7 +298,7 @@ class DataRestore:
             partitions = self._partitions[source.id]
             for step in await blocking(world, plan_steps, partitions, dict.fromkeys(partitions, InsertReason.SALVAGE)):
                 for shards in readable_together(step.shards):
-                    async with open_shards(self._node, archive, shards) as readers:
+                    async with self._scratch[source.id].open(shards) as (_, readers):
                         await blocking(world, rebuilt.add, readers)
             return rebuilt.tree
         if (file := archive.index.schemas.get(source.id)) is None:
@@ -327,7 +335,7 @@ class DataRestore:
         running: deque[asyncio.Future[None]] = deque()
         try:
             for shards in readable_together(step.shards):
-                async with open_shards(self._node, self.archive, shards) as readers:
+                async with self._scratch[shards[0].id.database_id].open(shards) as (_, readers):
                     inserts = rows.inserts(readers, [gap for shard in shards for gap in self._gaps.get(shard.id, ())])
                     while tablets := await blocking(self._node.world, next, inserts, None):
                         if len(running) >= INSERTS_MAX:

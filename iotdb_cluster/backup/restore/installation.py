@@ -16,7 +16,7 @@ from iotdb_cluster.backup.restore.delivery import ShardDelivery, is_transient
 from iotdb_cluster.backup.restore.inspection import ShardInspector
 from iotdb_cluster.backup.restore.reasons import InsertReason
 from iotdb_cluster.backup.restore.rows import RestoredCounts
-from iotdb_cluster.backup.restore.scratch import open_store
+from iotdb_cluster.backup.restore.scratch import ScratchFiles, readable_together
 from iotdb_cluster.backup.workers import TRANSFERS_MAX, blocking, for_each
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import RestoredShard
@@ -30,7 +30,10 @@ from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.partition.buckets import UNDIVIDED, BucketLayout
 from iotdb_cluster.storage import FileInfo, ShardId, ShardReader, Store
 from iotdb_cluster.storage.chunk.renaming import DeviceRenamer
-from iotdb_cluster.storage.maintenance.standalone import standalone_files
+from iotdb_cluster.storage.maintenance.file_runs import TIER_BYTES, is_largely_shared
+from iotdb_cluster.storage.maintenance.rewrite import SPLIT_SHARDS_MAX
+from iotdb_cluster.storage.maintenance.standalone import separate_shards, standalone_files
+from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
 
 logger = logging.getLogger(__name__)
 
@@ -57,6 +60,7 @@ class FileInstallation:
     _node: NodeContext
     _services: RestoreServices
     _archive: Archive
+    _scratch: ScratchFiles
     _inspector: ShardInspector
     _loader: DatabaseLoader
     _job: Job
@@ -78,8 +82,12 @@ class FileInstallation:
         shards = await blocking(self._node.world, self._plan, partitions, earlier)
         # Finished work is left out of the progress, where it would distort the time remaining.
         self._job.total -= sum(size for key, size in self._sizes.items() if key in earlier)
-        concurrency = CONCURRENT_BYTES_MAX // max([1, *self._sizes.values()])
-        await for_each(shards, self._install, max(1, min(concurrency, TRANSFERS_MAX)))
+        for partition in self._layouts if earlier else ():
+            await self._scratch.finish(shard for shard in partitions[partition] if shard.id.shard_key in earlier)
+            await asyncio.sleep(0)
+        batches = await blocking(self._node.world, self._batches, shards)
+        largest_bytes = await blocking(self._node.world, lambda: max(map(self._size_of, batches), default=1))
+        await for_each(batches, self._install, max(1, min(CONCURRENT_BYTES_MAX // largest_bytes, TRANSFERS_MAX)))
         stored = await self._verify() if shards else earlier
         for key, size in self._sizes.items():
             if key_partition(key) in self.reasons:
@@ -108,7 +116,7 @@ class FileInstallation:
 
     def _layout_of(self, partition: int, shards: Sequence[ArchivedShard]) -> BucketLayout | InsertReason:
         """Return the layout in which a partition's files can be installed, or why they are not."""
-        if all(info.part_of for shard in shards for info in shard.infos()):
+        if all(shard.size() <= TIER_BYTES and all(info.part_of for info in shard.infos()) for shard in shards):
             return InsertReason.SMALL
         if not len(self._inspector.schema):
             return InsertReason.UNDECLARED
@@ -121,9 +129,26 @@ class FileInstallation:
             return InsertReason.OTHER_BUCKETS
         return BucketLayout(spread.buckets, spread.fill)
 
-    async def _install(self, shard: ArchivedShard) -> None:
-        key = shard.id.shard_key
-        remaining_bytes = self._sizes[key]
+    def _batches(self, shards: Sequence[ArchivedShard]) -> list[list[ArchivedShard]]:
+        """Return a batch for each shard, except that neighbors in shared files are separated in one pass."""
+        batches: list[list[ArchivedShard]] = []
+        for bucket in readable_together(shards):
+            sharing: list[ArchivedShard] = []
+            for shard in bucket:
+                if not is_largely_shared(shard.infos()):
+                    batches.append([shard])
+                elif 0 < len(sharing) < SPLIT_SHARDS_MAX and self._size_of([*sharing, shard]) <= CONCURRENT_BYTES_MAX:
+                    sharing.append(shard)
+                else:
+                    sharing = [shard]
+                    batches.append(sharing)
+        return sorted(batches, key=lambda batch: key_partition(batch[0].id.shard_key))
+
+    def _size_of(self, shards: Sequence[ArchivedShard]) -> int:
+        return sum(self._sizes[shard.id.shard_key] for shard in shards)
+
+    async def _install(self, batch: Sequence[ArchivedShard]) -> None:
+        remaining_bytes = self._size_of(batch)
 
         def on_download(size: int) -> None:
             nonlocal remaining_bytes
@@ -131,35 +156,50 @@ class FileInstallation:
             remaining_bytes -= step
             self._job.done += step
 
-        if key_partition(key) not in self.reasons and (reason := await self._try_install(shard, on_download)):
-            self.reasons[key_partition(key)] = reason
+        placements = {shard.id: place for shard in batch if (place := await self._place(shard.id)) is not None}
+        if shards := [shard for shard in batch if shard.id in placements]:
+            async with self._scratch.open(shards, on_download) as (store, readers):
+                contents = [readers[0].snapshot]
+                if len(readers) > 1:
+                    contents = await blocking(self._node.world, separate_shards, store, readers)
+                for reader, content in zip(readers, contents, strict=True):
+                    if reason := await self._try_install(store, reader, content, placements[content.shard]):
+                        self.reasons[key_partition(content.shard.shard_key)] = reason
+        await self._scratch.finish(shard for shard in shards if key_partition(shard.id.shard_key) not in self.reasons)
         self._job.done += remaining_bytes
 
-    async def _try_install(self, shard: ArchivedShard, on_download: Callable[[int], None]) -> InsertReason | None:
-        world = self._node.world
-        key = shard.id.shard_key
-        layout = self._layouts[key_partition(key)]
-        placement = await self._retry(partial(self._loader.list_shard, key, layout, self._shard_map.first_devices))
+    async def _place(self, shard: ShardId) -> ShardPlacement | None:
+        """List a shard in the target's schema slot. Return None if its time partition needs inserts."""
+        partition = key_partition(shard.shard_key)
+        if partition in self.reasons:
+            return None
+        placement = await self._retry(
+            partial(self._loader.list_shard, shard.shard_key, self._layouts[partition], self._shard_map.first_devices)
+        )
         if placement is None:
-            return InsertReason.OTHER_BUCKETS
-        async with open_store(self._node, self._archive, [shard], on_download) as store:
-            with store.reader(shard.id) as reader:
-                prepared = await blocking(world, self._prepare, store, reader, placement)
-            if isinstance(prepared, InsertReason):
-                return prepared
-            files, counts = prepared
-            body = InstallShard(placement.opening, world.random.getrandbits(63), counts)
-            install = partial(
-                self._services.delivery.install, ShardId(self._target.id, key), placement.slot, files, body
-            )
-            return None if await self._retry(install) else InsertReason.IN_USE
+            self.reasons[partition] = InsertReason.OTHER_BUCKETS
+        return placement
+
+    async def _try_install(
+        self, store: Store, reader: ShardReader, content: ShardSnapshot, placement: ShardPlacement
+    ) -> InsertReason | None:
+        """Install the files of `content`. `reader` has the same points in the backup's original files."""
+        world = self._node.world
+        prepared = await blocking(world, self._prepare, store, reader, content, placement)
+        if isinstance(prepared, InsertReason):
+            return prepared
+        files, counts = prepared
+        body = InstallShard(placement.opening, world.random.getrandbits(63), counts)
+        target = ShardId(self._target.id, content.shard.shard_key)
+        install = partial(self._services.delivery.install, target, placement.slot, files, body)
+        return None if await self._retry(install) else InsertReason.IN_USE
 
     def _prepare(
-        self, store: Store, reader: ShardReader, placement: ShardPlacement
+        self, store: Store, reader: ShardReader, content: ShardSnapshot, placement: ShardPlacement
     ) -> tuple[list[FileInfo], InstalledCounts] | InsertReason:
         """Turn a downloaded shard into the files to install, and count their points. Blocks."""
         bucket = key_bucket(reader.snapshot.shard.shard_key)
-        with standalone_files(store, reader.snapshot) as files:
+        with standalone_files(store, content) as files:
             groups = self._inspector.groups_of(files)
             if not all(group.is_declared() for group in groups):
                 return InsertReason.UNDECLARED

@@ -12,10 +12,17 @@ from iotdb_cluster.storage.types import FileInfo
 TIER_BYTES = 64 * KIB  # upper bound of the lowest size tier
 TIER_FACTOR = 4  # ratio between the bounds of successive tiers
 SLIGHT_OVERLAP_SHARE = 0.1  # of a file's time range; successive flushes usually overlap at their ends
+SHARED_SHARE_MIN = 0.125  # below this, copying the pages of the other files saves more
 
 
 def total_bytes(files: Sequence[ShardFile]) -> int:
     return sum(file.info.bytes for file in files)
+
+
+def is_largely_shared(infos: Sequence[FileInfo]) -> bool:
+    """Return whether so much of some files is in shared ones that a rewrite should read them with other shards."""
+    shared_bytes = sum(info.bytes for info in infos if info.is_shared)
+    return shared_bytes > SHARED_SHARE_MIN * sum(info.bytes for info in infos)
 
 
 def imbalance(files: Sequence[ShardFile]) -> float:

@@ -33,6 +33,7 @@ class JobStore(Protocol):
     """The part of a `Store` that flush and compaction jobs use."""
 
     files: FileSystem
+    directory: str
     options: StoreOptions
     cache: FileCache
     shared: SharedFiles
@@ -71,30 +72,52 @@ def write_file(
     This generator yields the size so far whenever `fill` yields. Closing it early discards the file. Without
     `sync_name`, the caller must sync the directory before a manifest lists the file.
     """
-    writer = ChunkWriter(
-        store.files,
-        path,
-        level,
-        page_rows,
-        version=store.file_version,
-        ticks_per_second=store.ticks_per_second,
-        page_filters=True,
+    (written,) = yield from write_files(
+        store, [path], level, page_rows, lambda writers: fill(writers[0]), sync_names=sync_name
     )
+    return written
+
+
+def write_files(
+    store: JobStore,
+    paths: Sequence[str],
+    level: int,
+    page_rows: int,
+    fill: Callable[[Sequence[ChunkWriter]], Iterator[None]],
+    *,
+    sync_names: bool = True,
+) -> Generator[int, None, list[WrittenFile | None]]:
+    """Write several chunk files at the same time, each as `write_file` does. A failure discards all of them."""
+    new_writer = partial(
+        ChunkWriter, version=store.file_version, ticks_per_second=store.ticks_per_second, page_filters=True
+    )
+    writers: list[ChunkWriter] = []
+    written: list[WrittenFile | None] = []
     try:
-        for _ in fill(writer):
-            yield writer.size
-        if writer.is_empty:
-            writer.abandon()
-            store.discard(path)
-            return None
-        size, crc = writer.finish()
-        if sync_name:
-            with disk_faults(path):
-                store.files.sync_directory(posixpath.dirname(path))
+        for path in paths:
+            writers.append(new_writer(store.files, path, level, page_rows))  # noqa: PERF401 - a failure must close them
+        for _ in fill(writers):
+            yield sum(writer.size for writer in writers)
+        for path, writer in zip(paths, writers, strict=True):
+            written.append(_finish_file(store, path, writer, sync_name=sync_names))
     except (SystemFault, GeneratorExit):
+        for writer in writers[len(written) :]:
+            writer.abandon()
+        for path in paths:
+            store.discard(path)
+        raise
+    return written
+
+
+def _finish_file(store: JobStore, path: str, writer: ChunkWriter, *, sync_name: bool) -> WrittenFile | None:
+    if writer.is_empty:
         writer.abandon()
         store.discard(path)
-        raise
+        return None
+    size, crc = writer.finish()
+    if sync_name:
+        with disk_faults(path):
+            store.files.sync_directory(posixpath.dirname(path))
     return WrittenFile(path, size, crc, *writer.times)
 
 

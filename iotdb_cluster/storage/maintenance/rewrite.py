@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+
+import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.tunables import tunable
@@ -12,11 +15,13 @@ from iotdb_cluster.storage.chunk.multi_device_writer import DeviceSlice
 from iotdb_cluster.storage.chunk.stored_devices import StoredDevices
 from iotdb_cluster.storage.chunk.summary_writer import are_summaries_worthwhile
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
+from iotdb_cluster.storage.maintenance.file_runs import total_bytes
 from iotdb_cluster.storage.maintenance.untouched import untouched_devices
 from iotdb_cluster.storage.read.inventory import Inventory, InventoryGroup
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 FAST_DEVICE_ROWS_MIN = tunable(2_048, tiny_pages=3)  # in one file
+SPLIT_SHARDS_MAX = tunable(16, tests=(2,))  # of one `split`; each has an open file and an unfinished page in memory
 
 
 def rewrite(
@@ -53,6 +58,42 @@ def rewrite(
         yield from writer.write_multi_device_groups(
             inventory.names, group.keys, slices(group, untouched), with_summaries=with_summaries, density=group.density
         )
+
+
+def split(writers: Sequence[ChunkWriter], readers: Sequence[SnapshotReader]) -> Iterator[None]:
+    """Write the live rows of each shard to a file of its own, yielding between steps of bounded size.
+
+    The shards must have only files, with disjoint, ascending time ranges. A page of a shared file has rows of many
+    shards, so a `rewrite` of each would decode it again and again.
+    """
+    inventory = Inventory(readers)
+    starts = np.array([min(file.info.first_time for file in reader.snapshot.files) for reader in readers])
+    sizes = [total_bytes(reader.snapshot.files) for reader in readers]
+    rows_per_file = np.ceil(inventory.row_counts() * (max(sizes) / sum(sizes))).astype(np.int64)
+
+    for group, with_summaries in _divide_by_rate(inventory.groups(), rows_per_file):
+        # Each step of an output takes the one slice that is in `handover`. None ends its group.
+        handover = deque[DeviceSlice | None]()
+        outputs = [
+            writer.write_multi_device_groups(
+                inventory.names,
+                group.keys,
+                iter(handover.popleft, None),
+                with_summaries=with_summaries,
+                density=group.density,
+            )
+            for writer in writers
+        ]
+        for piece in inventory.scan(group):
+            owners = starts.searchsorted(piece.times, "right") - 1
+            for number, output in enumerate(outputs):
+                if (own := piece.where(owners == number)) is not None:
+                    handover.append((own.positions, own.counts, own.rows))
+                    yield next(output)
+        for output in outputs:
+            handover.append(None)
+            yield from output
+            yield
 
 
 def _divide_by_rate(groups: Sequence[InventoryGroup], row_counts: Int64Array) -> Iterator[tuple[InventoryGroup, bool]]:

@@ -44,7 +44,11 @@ class ShardReader:
     @classmethod
     def of_memtable(cls, shard: ShardId, memtable: Memtable) -> ShardReader:
         """Return a reader of one frozen memtable, which pins nothing."""
-        snapshot = ShardSnapshot(shard, (), (memtable,), tuple(memtable.tombstones), INT64_MAX, 0, 0)
+        return cls.unpinned(ShardSnapshot(shard, (), (memtable,), tuple(memtable.tombstones), INT64_MAX, 0, 0))
+
+    @classmethod
+    def unpinned(cls, snapshot: ShardSnapshot) -> ShardReader:
+        """Return a reader of files or memtables that the caller keeps alive. It need not be closed."""
         return cls(snapshot, lambda _: None, lambda _: None, LatestCache(0))
 
     def __enter__(self) -> ShardReader:
