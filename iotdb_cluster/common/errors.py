@@ -166,3 +166,8 @@ class OutcomeUnknown(CallerError):
 
     def __init__(self, message: str) -> None:
         super().__init__(Status.TIME_OUT, message)
+
+
+def incomplete_restore_error() -> CallerError:
+    """Return the retryable error for a change during a full restore. The meta state stores its text."""
+    return CallerError(Status.STORAGE_GROUP_NOT_READY, "a restore is incomplete: try again when it is done")

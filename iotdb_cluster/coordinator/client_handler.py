@@ -87,6 +87,7 @@ class CoordinatorHandler:
         return ServerProperties(
             settings.timestamp_precision,
             read_only=self._privileges.read_only,
+            is_restoring=self._node.meta.state.excludes_writers,
             default_dialect=DIALECTS_BY_NAME[settings.default_dialect],
         )
 
@@ -177,6 +178,7 @@ class CoordinatorHandler:
 
     async def insert_lines(self, session: Session, database: str, body: bytes, unit_ns: int) -> None:
         session.require_open()
+        self._node.meta.state.check_admits_writers()  # before the database is looked up
         await self._lines.write(session, database, body, unit_ns)
 
     async def check_lines(self, session: Session, database: str, body: bytes, unit_ns: int) -> None:

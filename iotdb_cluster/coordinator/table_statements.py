@@ -261,7 +261,9 @@ class TableStatements:
         self, call: StatementCall, statement: st.TableStatement, work: Callable[..., Awaitable[T]], *arguments: object
     ) -> T:
         """Run a statement that changes something, and record it in the audit log."""
-        self._privileges.require_writable()
+        # The meta group itself refuses the definitions that would disturb a restore.
+        is_metadata = isinstance(statement, st.Define | st.Grant | st.CreateMqttRule | st.DropMqttRule)
+        self._privileges.require_writable(allowed_during_restore=is_metadata)
         subject: msgspec.Struct = statement.change if isinstance(statement, st.Define) else statement
         session, operation = call.session, type(subject).__name__
         running = work(call, statement, *arguments)

@@ -43,6 +43,7 @@ class Features(NamedTuple):
     cluster_id: bool  # the meta group stores a random identity of the cluster
     shard_spills: bool  # the changes to a corrupt shard can leave the log, and replicas salvage it together
     file_summaries: bool  # chunk files have version 5, with summaries and a device directory in blocks
+    exclusive_restores: bool  # clients cannot write until a full restore is complete
     exact_counts: bool  # a replica counts points as of exactly the log index that it reports
     outvoted_remains: bool  # a salvage falls back on the files of outvoted replicas
 
@@ -59,6 +60,7 @@ FEATURE_LEVELS: Final = {
     "cluster_id": 9,
     "shard_spills": 9,
     "file_summaries": 9,
+    "exclusive_restores": 10,
     "exact_counts": 10,
     "outvoted_remains": 10,
 }

@@ -242,6 +242,11 @@ class RestoreAttempt(NamedTuple):
 
     backup: str
     id: int
+    is_exclusive: bool = False  # clients cannot write; since level 10
+
+    def dump(self) -> list[object]:
+        """Return the stored form. That of a restore which is not exclusive equals that of earlier releases."""
+        return list(self) if self.is_exclusive else [self.backup, self.id]
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from typing import Any
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.passwords import account_id
 from iotdb_cluster.common import packing
-from iotdb_cluster.common.errors import CallerError, Status, check
+from iotdb_cluster.common.errors import CallerError, Status, check, incomplete_restore_error
 from iotdb_cluster.common.request_ids import Admission, RequestId, RequestWindow, admission_error
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta import (
@@ -275,6 +275,16 @@ class MetaState:
     def restoring(self) -> bool:
         """Whether a restore is incomplete. Until it is verified, no points expire and no continuous query runs."""
         return self._restore is not None
+
+    @property
+    def excludes_writers(self) -> bool:
+        """Whether clients must wait for a full restore, which compares all stored rows with its backup."""
+        return self._restore is not None and self._restore.is_exclusive
+
+    def check_admits_writers(self) -> None:
+        """Raise a retryable CallerError while clients must wait for a full restore."""
+        if self.excludes_writers:
+            raise incomplete_restore_error()
 
     @property
     def restore_attempt(self) -> RestoreAttempt | None:
@@ -576,7 +586,7 @@ class MetaState:
     def _change_replication(self, index: int, command: commands.LinkCommand | commands.SiteCommand) -> int | None:
         begins_work = commands.CreateLink | commands.OfferConnection | commands.CreateSite | commands.AcceptConnection
         if self.restoring and isinstance(command, begins_work):
-            raise CallerError(Status.STORAGE_GROUP_NOT_READY, "a restore is incomplete: try again when it is done")
+            raise incomplete_restore_error()
         if isinstance(command, commands.LinkCommand):
             return self.links.apply(index, command, self.tables)
         return self.sites.apply(command, self.auth, self.tables)
@@ -634,7 +644,9 @@ class MetaState:
     def _restore_fully(self, index: int, command: commands.FullRestoreCommand) -> Any:
         if isinstance(command, commands.BeginRestore):
             self.check_restorable(command.backup)
-            self._restore = RestoreAttempt(command.backup, index)
+            # A restore that has let clients write may never pass its verification, and must not lock them out.
+            is_exclusive = self.features.exclusive_restores if self._restore is None else self._restore.is_exclusive
+            self._restore = RestoreAttempt(command.backup, index, is_exclusive)
             # TTLs left by an earlier attempt would reject the backup's older points.
             self.ttl_rules = TtlRules()
             self._databases.set_ttl("root", None, index, hidden=True)
@@ -713,7 +725,7 @@ class MetaState:
                 **({"ttls": self.ttl_rules.dump()} if self.ttl_rules else {}),
                 **({"templates": self.templates.dump()} if self.templates else {}),
                 **({"continuous": self.continuous.dump()} if len(self.continuous) else {}),
-                **({"restore": list(self._restore)} if self._restore else {}),
+                **({"restore": self._restore.dump()} if self._restore else {}),
                 **({"tables": self.tables.dump()} if self.tables else {}),
                 **({"mqtt_rules": self.mqtt_rules.dump()} if self.mqtt_rules else {}),
                 **({"links": self.links.dump()} if self.links else {}),

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from iotdb_cluster.auth import AuthState
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status, incomplete_restore_error
 from iotdb_cluster.meta import commands, tag_grants
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.records import NodeRecord
@@ -45,7 +45,7 @@ def change_tables(
         ) from None
     # A new table or column could get an id that the backup uses, and a renamed table would be installed twice.
     if restoring and not isinstance(change, CreateDatabase | CreateLineDatabase | DropDatabase | DropTable):
-        raise CallerError(Status.STORAGE_GROUP_NOT_READY, "a restore is incomplete: try again when it is done")
+        raise incomplete_restore_error()
     try:
         removed, stored = catalog.apply(change, keeps_backslashes=keeps_backslashes)
     except CallerError as error:

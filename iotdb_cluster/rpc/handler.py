@@ -142,6 +142,7 @@ class ServerProperties:
     aggregations: tuple[str, ...] = ("max_time", "min_time")
     read_only: bool = False
     default_dialect: Dialect = DEFAULT_DIALECT
+    is_restoring: bool = False  # writers must wait for a full restore
 
     def dialect_for(self, version: str | None) -> Dialect:
         """Return the dialect for the `version` that a client sent at login, or the default if it sent none."""

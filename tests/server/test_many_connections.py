@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.rpc.accounts import UserAccount
 from iotdb_cluster.rpc.clients.service import ClientService
-from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.handler import ServerProperties, Session
 from iotdb_cluster.rpc.mqtt_clients import Resumption
 from iotdb_cluster.runtime.world import real_world
 from iotdb_cluster.server import open_files
@@ -50,6 +50,9 @@ class Node:
 
     def patience_ms(self, timeout_ms: float) -> float:
         return timeout_ms
+
+    def properties(self) -> ServerProperties:
+        return ServerProperties()
 
     def mqtt_rule(self, _topic: str) -> None:
         return None

@@ -1,7 +1,8 @@
 """Restores a whole backup into a new cluster of any size.
 
 Accounts and tables come first, then the data, and TTLs last so that no point is rejected because of its age. The meta
-state records that the restore is incomplete, which suspends expiry and continuous queries. Every step is idempotent.
+state records that the restore is incomplete, which suspends the writes of clients, expiry and continuous queries.
+Every step is idempotent.
 """
 
 from __future__ import annotations

@@ -43,6 +43,26 @@ _ALLOWED_READ_ONLY = (
     st.ClearCache,
     st.CreateSnapshot,
 )
+# These change no series and no points, or are needed to resume or abandon a full restore.
+_ALLOWED_DURING_RESTORE = (
+    st.SetStorageGroup,
+    st.DeleteStorageGroups,
+    st.UnsetTtl,
+    st.UnsetTemplate,
+    st.DropTemplate,
+    st.CreateContinuousQuery,
+    st.DropContinuousQuery,
+    st.Merge,
+    st.CreateUser,
+    st.AlterUser,
+    st.DropUser,
+    st.CreateRole,
+    st.DropRole,
+    st.GrantRoleToUser,
+    st.RevokeRoleFromUser,
+    st.PrivilegeChange,
+    st.ChangePrivileges,
+)
 
 
 class PrivilegeChecker:
@@ -67,7 +87,7 @@ class PrivilegeChecker:
         if isinstance(statement, st.CreateSeries | st.CreateTimeseries):
             self.require_databases(session, paths)
         if not isinstance(statement, _ALLOWED_READ_ONLY):
-            self.require_writable()
+            self.require_writable(allowed_during_restore=isinstance(statement, _ALLOWED_DURING_RESTORE))
 
     def _ttl_pattern(self, path: str) -> str:
         """Return a pattern for the series whose points a TTL on this path removes."""
@@ -194,10 +214,18 @@ class PrivilegeChecker:
         """True while SET SYSTEM TO READONLY is in force."""
         return self._meta.state.read_only
 
-    def require_writable(self) -> None:
-        """Raise 411 in read-only mode."""
+    @property
+    def is_writable(self) -> bool:
+        """False in read-only mode and during a full restore."""
+        state = self._meta.state
+        return not (state.read_only or state.excludes_writers)
+
+    def require_writable(self, *, allowed_during_restore: bool = False) -> None:
+        """Raise a retryable error in read-only mode (411) and during a full restore."""
         if self.read_only:
             raise CallerError(Status.QUERY_PROCESS_ERROR, READ_ONLY_MESSAGE)
+        if not allowed_during_restore:
+            self._meta.state.check_admits_writers()
 
 
 def _deleted_patterns(paths: Sequence[str], exact: bool) -> Sequence[str]:

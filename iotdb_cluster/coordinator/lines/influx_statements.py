@@ -93,7 +93,7 @@ class InfluxStatements:
             database = access.database(name)
             if duration_ms is not None and ttl_ms != database.ttl_ms:
                 raise semantic_error("retention policy conflicts with an existing policy: change the TTL with SQL")
-            may_record = access.permits(TablePrivilege.CREATE, GrantScope(name)) and not self._privileges.read_only
+            may_record = access.permits(TablePrivilege.CREATE, GrantScope(name)) and self._privileges.is_writable
             if not may_record or any(other.database == spelling for other in database.policies):
                 return
         change = changes.CreateLineDatabase(name, DefaultPolicy(spelling, policy or DEFAULT_POLICY, ttl_ms))
@@ -115,7 +115,7 @@ class InfluxStatements:
             await change_catalog(self._node, change, self._node.write_deadline())
             await self._node.meta.settle(self._node.write_deadline())
 
-        self._privileges.require_writable()
+        self._privileges.require_writable(allowed_during_restore=True)
         details = {"statement": f"{privilege} DATABASE {quote_name(change.database)}"}
         await self._audit.run_operation(session.user, session.client, f"{privilege.title()}Database", details, apply())
 

@@ -95,7 +95,7 @@ class LinkStatements:
             text = "No permissions for this operation: only the administrator can change links and sites"
             raise CallerError(Status.NO_PERMISSION, text)
         if not isinstance(statement, st.PauseLink | st.ResumeLink):
-            self._privileges.require_writable()
+            self._privileges.require_writable(allowed_during_restore=True)
         deadline = node.write_deadline()
         try:
             value = await node.meta.propose(self._command(call, statement, context), deadline)

@@ -75,7 +75,7 @@ class PostgresWriter:
         return oldest_accepted(self._node, self._node.world.clock.wall_ms(), table, table.ttl_ms)
 
     def require_writable(self) -> None:
-        """Raise CallerError if the node is in read-only mode."""
+        """Raise CallerError in read-only mode and during a full restore."""
         self._privileges.require_writable()
 
     async def compact(self, batches: Sequence[TableBatch], bytes_max: int = WRITE_BYTES) -> list[TableBatch]:

@@ -51,6 +51,8 @@ class TableAccess:
 
     def require(self, privilege: TablePrivilege, scope: GrantScope, *, by_tag: bool = False) -> bool:
         """Raise CallerError unless the user has a privilege. Return whether it is limited to some devices."""
+        if privilege is TablePrivilege.INSERT:  # a denial would be final, but a restore may yet add the grant or table
+            self._node.meta.state.check_admits_writers()
         if scope.database == INFORMATION_SCHEMA:
             if privilege is not TablePrivilege.SELECT:
                 raise semantic_error(f"the database '{INFORMATION_SCHEMA}' can only be queried")

@@ -104,7 +104,7 @@ class TableWriter:
         return await self._write_by_id(plan, rows, granted, deadline) if len(rows.times) else []
 
     def require_writable(self) -> None:
-        """Raise CallerError if the node is in read-only mode."""
+        """Raise CallerError in read-only mode and during a full restore."""
         self._privileges.require_writable()
 
     async def _write_by_id(

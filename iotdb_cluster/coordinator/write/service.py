@@ -169,7 +169,7 @@ class WriteService:
 
     def _check_in_bulk(self, session: Session, rows: Sequence[TextRow]) -> SingleRows | None:
         """Parse and check published rows in bulk. Return None if they must be checked one by one."""
-        if not rows or session.has_ended or self._privileges.read_only:
+        if not rows or session.has_ended or not self._privileges.is_writable:
             return None
         paths, names, times, cells = zip(*map(_row_fields, rows), strict=True)
         if min(times) < INT64_MIN or max(times) > min(self._latest_plausible, INT64_MAX):
@@ -199,8 +199,8 @@ class WriteService:
     ) -> Errors:
         errors: Errors = [None] * len(inserts)
         valid: list[int] = []
-        authorized |= not (
-            session.has_ended or self._privileges.read_only or self._privileges.is_restricted(session.user)
+        authorized |= self._privileges.is_writable and not (
+            session.has_ended or self._privileges.is_restricted(session.user)
         )
         for index, insert in enumerate(inserts):
             try:

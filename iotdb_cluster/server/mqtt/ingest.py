@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol
 
-from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
+from iotdb_cluster.common.errors import CallerError, CreationDenied, Status, incomplete_restore_error
 from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX, MQTT_BATCH_ROWS
 from iotdb_cluster.common.mqtt_rules import RuleMessage
 from iotdb_cluster.dialects import CURRENT_DIALECT
@@ -137,6 +137,8 @@ class Ingest:
         clients = self._node.clients
         if clients is None:
             raise CallerError(_NOT_SERVING.code, _NOT_SERVING.message)  # a shared one would collect tracebacks
+        if clients.handler.properties().is_restoring:  # its account and its session may not be restored yet
+            raise incomplete_restore_error()
         if clients.limits.tls_only and not encrypted:
             raise CallerError(Status.NO_PERMISSION, "this server accepts passwords only over TLS")
 
@@ -163,6 +165,7 @@ class Ingest:
     ) -> Errors:
         """Write messages. Return for each None if all its points are stored, else its most severe error."""
         clients = self._node.clients
+        is_restoring = clients is not None and clients.handler.properties().is_restoring  # before any rule is looked up
         by_rule: dict[int, RuleMessage] = {}
         others: dict[int, Publish] = {}
         errors: Errors = [None] * len(messages)
@@ -179,6 +182,8 @@ class Ingest:
         results: Errors = []
         if clients is None:  # the rules are unknown, so no message may be rejected for lacking one
             results += [_NOT_SERVING] * len(others)
+        elif is_restoring:  # likewise, because rules are restored last
+            results += [incomplete_restore_error()] * (len(by_rule) + len(others))
         else:
             if by_rule:
                 results += await self._on_node(_write_by_rules(clients, session, list(by_rule.values())))

@@ -20,7 +20,7 @@ from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.common.budget_accounts import unlimited_account
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
-from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.handler import ServerProperties, Session
 from iotdb_cluster.rpc.published_messages import PublishedMessages
 from iotdb_cluster.rpc.rejected_writes import RejectedWrites
 from iotdb_cluster.server.mqtt import packets
@@ -222,7 +222,9 @@ def test_qos_0_messages_are_stored_after_the_client_has_gone(target: Target) -> 
 
 def clients_with(insert_published: Callable[..., Any]) -> SimpleNamespace:
     return SimpleNamespace(
-        handler=SimpleNamespace(insert_published=insert_published, mqtt_rule=lambda _: None),
+        handler=SimpleNamespace(
+            insert_published=insert_published, mqtt_rule=lambda _: None, properties=ServerProperties
+        ),
         track_call=lambda _method, _session, work: work,
         report_unexpected=lambda error, _: repr(error),
         published=PublishedMessages(lambda: 0),
