@@ -2,13 +2,14 @@
 
 import logging
 from collections.abc import Iterator
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
 from msgspec import structs
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.coordinator.links import linked_table, receiver, selected_cells
+from iotdb_cluster.coordinator.links import linked_table, receiver, selected_cells, site_tables
 from iotdb_cluster.data import link_tracking
 from iotdb_cluster.links import messages
 from iotdb_cluster.meta import commands
@@ -133,9 +134,10 @@ def test_a_delete_without_a_selection_is_held(pair: LinkedClusters, cause: str, 
 
 
 def test_a_center_of_version_1_gets_the_deletes_that_slices_can_describe(pair: LinkedClusters) -> None:
+    commands_of_0_6 = SimpleNamespace(**vars(commands) | {"ChargeUnprovenDeletes": commands.ChargeDeletes})
     with (
         patch.object(receiver, "HIGHEST_VERSION", messages.VERSION_1),
-        patch.object(commands, "ChargeUnprovenDeletes", commands.ChargeDeletes),  # as in 0.6.0
+        patch.object(site_tables, "commands", commands_of_0_6),
     ):
         before = link_with_other_rows(pair)
         send(pair, "DELETE FROM meters WHERE kw = 1 AND time = 2", "DELETE FROM meters WHERE meter IN ('b', 'none')")
