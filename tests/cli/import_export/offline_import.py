@@ -12,7 +12,7 @@ from iotdb_cluster.cli.import_export.files.inputs import expand_sources
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.overwrites import OverwriteDetector
 from iotdb_cluster.cli.import_export.files.plan import no_existing_series
-from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan
+from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan, PlannedInput
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.names import display_path
 
@@ -25,6 +25,11 @@ class ImportedData:
     types: dict[str, str] = field(default_factory=dict)
     counts: ValueCounts = field(default_factory=ValueCounts)
     reasons: list[str] = field(default_factory=list)
+    inputs: list[PlannedInput] = field(default_factory=list)
+
+    @property
+    def warnings(self) -> list[str]:
+        return [line for planned in self.inputs for line in planned.describe() if line.startswith("  warning: ")]
 
     @property
     def values(self) -> dict[str, list[Any]]:
@@ -32,9 +37,9 @@ class ImportedData:
 
 
 def load_files(paths: list[Path], options: Options) -> ImportedData:
-    loaded = ImportedData()
     reporter = ImportReporter(print)
     inputs = column_inputs(expand_sources(map(str, paths), options.sheet), options, reporter, no_existing_series)
+    loaded = ImportedData(inputs=inputs)
     with closing(OverwriteDetector(inputs, last_wins=options.last_wins)) as overwrites:
         overwrites.search(reporter)
         if overwrites.example is not None and not options.last_wins:

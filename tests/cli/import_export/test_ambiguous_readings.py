@@ -48,12 +48,16 @@ def refusal(load, *contents, **options):
     "form",
     [*(form.replace(".", sign) for form, sign in product(ORDERS.values(), [*"./-", ""])), "%y-%b-%d", "%m.%d.%Y"],
 )
-def test_a_log_across_midnight_needs_no_option(load, form):
+def test_a_log_across_midnight_needs_an_option_only_in_an_unusual_order(load, form):
+    unusual = "year-first" if re.match("%y[-./]", form) else "month-first" if form.startswith("%m.") else None
     rng = random.Random(form)
     for minutes, direction in ((1, 1), (15, -1), (360, 1)):
         midnight = datetime(rng.randint(2005, 2025), rng.randint(2, 12), rng.randint(2, 12), tzinfo=UTC)
         times = [midnight + timedelta(minutes=minutes * step) for step in range(-3, 9)][::direction]
-        assert times_of(load(table(time.strftime(f"{form} %H:%M:%S") for time in times))) == times
+        content = table(time.strftime(f"{form} %H:%M:%S") for time in times)
+        if unusual:
+            assert unusual in refusal(load, content).partition("--time-format")[2]
+        assert times_of(load(content, time_format=unusual)) == times
 
 
 @pytest.mark.parametrize(
@@ -78,12 +82,6 @@ def test_usual_and_evident_dates_need_no_option(load, cells, first):
 @pytest.mark.parametrize(
     ("cells", "order", "first"),
     [
-        ("24.06.11 10:00|24.06.11 10:15", "year-first", "2024-06-11T10:00"),
-        ("24.06.30 10:00", "year-first", "2024-06-30T10:00"),
-        ("24/06/20|24/06/21|24/06/22", "year-first", "2024-06-20"),
-        ("24.01.01|24.02.01|24.03.01", "year-first", "2024-01-01"),
-        ("06.11.24 9:00|06.11.24 10:00|06.12.24 9:00|06.12.24 10:00", "month-first", "2024-06-11T09:00"),
-        ("06.11.2024|06.12.2024|07.01.2024", "month-first", "2024-06-11"),
         ("240611101558", "year-first", "2024-06-11T10:15:58"),
         ("2406111015", "year-first", "2024-06-11T10:15"),
         ("1806111030|1806111045|1806111100|1806111115", "year-first", "2018-06-11T10:30"),
@@ -103,6 +101,24 @@ def test_usual_and_evident_dates_need_no_option(load, cells, first):
 def test_doubtful_dates_are_refused_with_an_option_that_works(load, cells, order, first):
     content = table(cells.split("|"), "GPS date,GPS time" if "," in cells else "date")
     assert order in refusal(load, content).partition("--time-format")[2]
+    assert times_of(load(content, time_format=order))[0] == utc(first)
+
+
+@pytest.mark.parametrize(
+    ("cells", "order", "first"),
+    [
+        ("24.06.11 10:00|24.06.11 10:15", "year-first", "2024-06-11T10:00"),
+        ("24.06.30 10:00", "year-first", "2024-06-30T10:00"),
+        ("24/06/20|24/06/21|24/06/22", "year-first", "2024-06-20"),
+        ("24.01.01|24.02.01|24.03.01", "year-first", "2024-01-01"),
+        ("06.11.24 9:00|06.11.24 10:00|06.12.24 9:00|06.12.24 10:00", "month-first", "2024-06-11T09:00"),
+        ("06.11.2024|06.12.2024|07.01.2024", "month-first", "2024-06-11"),
+    ],
+)
+def test_dates_that_may_be_unusual_get_a_warning_with_an_option_that_works(load, cells, order, first):
+    content = table(cells.split("|"))
+    (warning,) = load(content).warnings
+    assert order in warning.partition("--time-format")[2]
     assert times_of(load(content, time_format=order))[0] == utc(first)
 
 
@@ -129,7 +145,7 @@ def test_a_packed_date_under_an_unknown_name_is_not_ignored(load):
 
 
 def test_files_of_one_command_do_not_get_different_orders_by_habit(load):
-    files = table(["24.06.20 23:45", "24.06.21 00:00"]), table(["24.06.22 10:00"])
+    files = table(["24.06.20 23:45", "24.06.21 00:00"], "time (yy.mm.dd)"), table(["24.06.22 10:00"])
     assert "use --time-format year-first" in refusal(load, *files)
 
 
@@ -195,15 +211,23 @@ def test_south_and_west_are_negative_but_units_are_not(load, header, cells, valu
     assert list(load(column(header, cells)).values.values()) == values
 
 
-@pytest.mark.parametrize("cell", ["70.6693W", "70.6693S", "70.6693O", "70.6693 CR", "70.6693kW-"])
+@pytest.mark.parametrize("cell", ["70.6693O", "70.6693 CR", "70.6693kW-"])
 def test_a_suffix_that_may_be_a_sign_needs_an_option(load, cell):
     content = column("x", cell)
     message = refusal(load, content)
     assert "may be a sign" in message
     assert load(content, types={"x": ClientType.TEXT}).values == {"root.f.x": [cell]}
     assert load(content, types={"x": ClientType.DOUBLE}).values == {"root.f.x": [70.6693]}
-    for name in re.findall(r"--rename 'x=(\w+)'", message):
-        assert load(content, rename={"x": name}).values == {f"root.f.{name}": [-70.6693]}
+
+
+@pytest.mark.parametrize("cell", ["70.6693W", "70.6693S"])
+def test_a_unit_that_may_be_a_hemisphere_gets_a_warning_with_options_that_work(load, cell):
+    content = column("x", cell)
+    (warning,) = load(content).warnings
+    confirmed = load(content, types={"x": ClientType.DOUBLE})
+    assert (confirmed.values, confirmed.warnings) == ({"root.f.x": [70.6693]}, [])
+    (name,) = re.findall(r"--rename 'x=(\w+)'", warning)
+    assert load(content, rename={"x": name}).values == {f"root.f.{name}": [-70.6693]}
 
 
 @pytest.mark.parametrize(("direction", "copies"), [(1, 1), (-1, 1), (1, 2)])

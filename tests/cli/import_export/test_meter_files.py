@@ -212,7 +212,7 @@ def test_a_time_that_does_not_exist_is_explained(load: Load, tmp_path: Path) -> 
         load(table(["time", "level"], *([f"2016-03-27 0{hour}:00:00", hour] for hour in range(5))), **MADRID)
     for hour, is_skipped in {1: False, 2: True, 3: False}.items():
         (path := tmp_path / "f.csv").write_text(table(["time", "level"], [f"2016-03-27 0{hour}:30:00", 1]))
-        assert bool(plan_file(InputSource(path, "f.csv"), Options(**MADRID)).skipped_time) == is_skipped
+        assert bool(plan_file(InputSource(path, "f.csv"), Options(**MADRID)).warnings) == is_skipped
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Finds the columns that make up the time, and resolves the column names in options."""
+"""Classifies the columns of a file by their first cells, and resolves the column names in options."""
 
 from __future__ import annotations
 
@@ -8,26 +8,17 @@ from collections.abc import Sequence
 from enum import IntEnum
 
 from iotdb_cluster.cli.import_export.files.headers import (
-    allows_numeric_times,
     allows_packed_dates,
-    date_parts,
-    declared_categories,
-    is_complete_date,
-    is_date_header,
-    is_time_header,
     is_time_of_day_header,
     mentions_time,
     packed_clock_digits,
     parse_header,
-    time_rank,
 )
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
-from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.packed_dates import packed_form
 from iotdb_cluster.cli.import_export.files.paths import is_series_path
 from iotdb_cluster.cli.import_export.files.times import NEXT_DAY
-from iotdb_cluster.cli.import_export.files.zones import ZONE_ABBREVIATIONS
-from iotdb_cluster.tables.catalog import Category
 
 _CLOCK = r"\d{1,2}(?:[:.h]\d{2}|\s?(?:[AaPp]\.?[Mm]|Uhr))(?:[:.]\d{2}(?:[.,]\d+)?)?(?:\s?[AaPp]\.?[Mm]\.?)?"
 _DAY = r"(?:19|20)\d\d(?:0[1-9]|1[0-2])(?:0[1-9]|[12]\d|3[01])"
@@ -48,7 +39,6 @@ _IS_CLOCK_WITH_WORDS = re.compile(
 )
 _IS_NUMBER = re.compile(r"-?\d+(?:\.\d*)?(?:[eE][+-]?\d+)?")
 _UNIX_TIME_MIN = 1e8  # 1973 in seconds
-_CLOCK_NUMBER_MAX = 240_000  # hhmmss
 
 
 class CellShape(IntEnum):
@@ -90,6 +80,18 @@ def resolve_column(text: str, names: Sequence[str], option: str) -> int:
     raise DataFileError(f"{option} {text}: the columns are {', '.join(name or '(no name)' for name in names)}")
 
 
+def column_reference(layout: FileLayout, index: int) -> str:
+    """Return the name of a column for an option, or its number if the name would not select it."""
+    name = layout.names[index]
+    is_usable = layout.names.count(name) == 1 and re.fullmatch(r"[^-,='][^,=']*", name)
+    return name if is_usable else str(index + 1)
+
+
+def time_option(layout: FileLayout, indexes: Sequence[int]) -> str:
+    """Return the option that makes these columns the time."""
+    return f"--time '{','.join(column_reference(layout, index) for index in indexes)}'"
+
+
 def classify_columns(layout: FileLayout) -> list[CellShape]:
     return [_classify_column(name, sample_cells(layout, index)) for index, name in enumerate(layout.names)]
 
@@ -103,109 +105,6 @@ def _classify_column(name: str, cells: Sequence[str]) -> CellShape:
     if may_be_clock and 2 * sum(bool(_IS_CLOCK_WITH_WORDS.fullmatch(cell)) for cell in cells) > len(cells):
         return CellShape.TIME_OF_DAY
     return shape
-
-
-def find_time_columns(layout: FileLayout, shapes: Sequence[CellShape], options: Options) -> tuple[int, ...]:
-    """Return the columns that make up the time, in order. A column's name counts for more than its values."""
-    if options.time:
-        return tuple(resolve_column(text, layout.names, "--time") for text in options.time)
-    if is_export_header(layout.names):
-        return (0,)
-    for index, category in declared_categories(layout.names).items():
-        if category is Category.TIME:
-            return (index,)
-    names = [parse_header(name).text for name in layout.names]
-    ranks = {index: rank for index, name in enumerate(names) if (rank := time_rank(name)) is not None}
-    ranked = sorted(ranks, key=ranks.__getitem__)
-    complete = [
-        index
-        for index in ranked
-        if shapes[index] is CellShape.DATETIME
-        or (allows_numeric_times(names[index]) and _is_unix_time(layout, shapes, index))
-    ]
-    date = _date_and_clock(layout, shapes, [index for index in ranked if shapes[index] is CellShape.DATE])
-    if complete and (is_time_header(names[complete[0]]) or len(date) < 2):
-        return (complete[0],)
-    if len(date) > 1 or (date and is_time_header(names[date[0]])):
-        return date
-    guessed = _guess_time_columns(layout, shapes, date)
-    named_time = next((index for index in ranked if is_time_header(names[index]) and sample_cells(layout, index)), None)
-    if named_time is not None and named_time not in guessed and shapes[named_time] is not CellShape.TIME_OF_DAY:
-        if guessed and not date and not (len(guessed) > 2 and shapes[named_time] is CellShape.OTHER):
-            raise DataFileError(
-                f"both {names[named_time]} and {names[guessed[0]]} may be the time of the row: "
-                f"use --time '{names[named_time]}' or --time '{','.join(names[index] for index in guessed)}'"
-            )
-        return guessed or (named_time,)
-    numbers = [index for index in ranked if shapes[index] is CellShape.NUMBER and allows_numeric_times(names[index])]
-    unreadable = [
-        index
-        for index in ranked
-        if allows_numeric_times(names[index]) and re.search(r"\d", "".join(sample_cells(layout, index)))
-    ]
-    indexes = guessed or tuple(numbers[:1]) or tuple(date_parts(names)) or tuple(unreadable[:1])
-    if not indexes:
-        raise DataFileError(f"no time column was found among {', '.join(names)}: use --time NAME")
-    return indexes
-
-
-def _guess_time_columns(
-    layout: FileLayout, shapes: Sequence[CellShape], named_date: tuple[int, ...]
-) -> tuple[int, ...]:
-    """Guess the time columns of a table that has none with a well-known name."""
-    names = layout.names
-    full = [
-        index
-        for index, shape in enumerate(shapes)
-        if shape is CellShape.DATETIME or (mentions_time(names[index]) and _is_unix_time(layout, shapes, index))
-    ]
-    if len(full) > 1:
-        choice = ", ".join(names[index] for index in full)
-        raise DataFileError(f"{choice} all contain times: select the time column, such as --time '{names[full[0]]}'")
-    parts = tuple(date_parts(names))
-    if is_complete_date([names[index] for index in parts]):
-        clocks = [index for index, name in enumerate(names) if is_time_of_day_header(name)]
-        clocks += _clocks_named_by_zone(layout, parts)
-        parts += tuple(
-            index for index in clocks if shapes[index] is CellShape.TIME_OF_DAY or is_packed_clock(layout, index)
-        )[:1]
-    if full or named_date or len(parts) > 2:
-        return tuple(full) or named_date or parts
-    dates = [index for index, shape in enumerate(shapes) if shape is CellShape.DATE]
-    return _date_and_clock(layout, shapes, dates) or (parts if len(parts) > 1 else ())
-
-
-def _date_and_clock(layout: FileLayout, shapes: Sequence[CellShape], dates: Sequence[int]) -> tuple[int, ...]:
-    """Return the first of these date columns, and the column with its time of day if there is one."""
-    if not dates:
-        return ()
-    date = next((index for index in dates if is_date_header(layout.names[index])), dates[0])
-    date = next((index for index in dates if is_time_header(layout.names[index])), date)
-    clocks = [
-        index
-        for index, name in enumerate(layout.names)
-        if is_time_of_day_header(name)
-        and (
-            shapes[index] is CellShape.TIME_OF_DAY
-            or (shapes[index] is CellShape.NUMBER and _median(layout, index) <= _CLOCK_NUMBER_MAX)
-        )
-    ]
-    clocks += [
-        index
-        for index, shape in enumerate(shapes)
-        if shape is CellShape.TIME_OF_DAY and ":" in sample_cells(layout, index)[0]
-    ]
-    clocks += [index for index in _clocks_named_by_zone(layout, [date]) if is_packed_clock(layout, index)]
-    return (date, clocks[0]) if clocks else (date,)
-
-
-def _clocks_named_by_zone(layout: FileLayout, date: Sequence[int]) -> list[int]:
-    """Return the column after the date, if it has a name such as MST and tells rows of one day apart."""
-    index = max(date) + 1
-    if index >= layout.width or layout.names[index] not in ZONE_ABBREVIATIONS:
-        return []
-    times = [tuple(row[column] for column in (*date, index)) for row in layout.sample if index < len(row)]
-    return [index] if len({time[:-1] for time in times}) < len(set(times)) == len(times) else []
 
 
 def is_packed_clock(layout: FileLayout, index: int) -> bool:
@@ -225,13 +124,19 @@ def sample_cells(layout: FileLayout, index: int) -> list[str]:
     return [row[index].strip() for row in layout.sample if index < len(row) and row[index].strip()]
 
 
-def _median(layout: FileLayout, index: int) -> float:
+def median_magnitude(layout: FileLayout, index: int) -> float:
     numbers = sorted(abs(float(cell)) for cell in sample_cells(layout, index) if _IS_NUMBER.fullmatch(cell))
     return numbers[len(numbers) // 2] if numbers else float("inf")
 
 
-def _is_unix_time(layout: FileLayout, shapes: Sequence[CellShape], index: int) -> bool:
-    return shapes[index] is CellShape.NUMBER and _median(layout, index) >= _UNIX_TIME_MIN
+def is_unix_time(layout: FileLayout, shapes: Sequence[CellShape], index: int) -> bool:
+    return shapes[index] is CellShape.NUMBER and median_magnitude(layout, index) >= _UNIX_TIME_MIN
+
+
+def has_full_times(layout: FileLayout, shapes: Sequence[CellShape], index: int) -> bool:
+    """Return whether a column has dates with times of day, or Unix times under a name that mentions time."""
+    is_named = mentions_time(layout.names[index].rstrip("0123456789"))
+    return shapes[index] is CellShape.DATETIME or (is_named and is_unix_time(layout, shapes, index))
 
 
 def is_export_header(names: Sequence[str]) -> bool:

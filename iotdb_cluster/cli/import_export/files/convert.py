@@ -107,8 +107,12 @@ def convert_part(
     batch = PartBatch(part=part, cells=cells, is_refused=np.zeros(len(cells.columns[0]), np.bool_))
     groups = group_rows(cells, plan.tags.indexes, formulas=plan.formulas)
     times, has_time, _ = plan.time_reader.read(cells, groups, plan.positions.get(part.line, {}))
-    present = np.ones(len(times), np.bool_) if has_time.all() else ~_blank_rows(cells)
-    _refuse_times(plan, batch, times, has_time, present)
+    present = used = np.ones(len(times), np.bool_)
+    if not has_time.all():
+        present = used = ~_blank_rows(cells.columns)
+        if plan.excluded:  # a row with only excluded values needs no time
+            used = ~_blank_rows([column for index, column in enumerate(cells.columns) if index not in plan.excluded])
+    _refuse_times(plan, batch, times, has_time, used)
     tags = {}
     if plan.target_table is not None:
         tags = _table_tags(plan, plan.target_table, cells, groups)
@@ -121,11 +125,11 @@ def convert_part(
         untagged = np.array([route is None for route in routes], np.bool_)[groups.codes]
     names = ", ".join(plan.layout.names[column_index] for column_index in plan.tags.indexes)
     batch.refuse_rows(
-        np.flatnonzero(untagged & present),
+        np.flatnonzero(untagged & used),
         lambda row: f": '{', '.join(groups.keys[groups.codes[row]])}' in {names} does not name a series",
     )
     columns, filled = _convert_columns(plan, batch, groups, routes, untagged)
-    kept = present & ~batch.is_refused
+    kept = used & ~batch.is_refused
     _count_values(plan, batch, present, filled)
     order = np.flatnonzero(kept)
     if len(routes) > 1:
@@ -160,10 +164,10 @@ def _numbers_suffice(plan: ImportPlan, cells: PartCells, routes: Sequence[list[S
     return all(kind == pa.string() or data_type in _EXACT_TYPES[kind] for kind, data_type in kinds)
 
 
-def _blank_rows(cells: PartCells) -> BoolArray:
+def _blank_rows(columns: Sequence[Any]) -> BoolArray:
     """Find rows in which every cell is empty, as spreadsheets leave them below a table."""
-    blank = np.ones(len(cells.columns[0]), np.bool_)
-    for column in cells.columns:
+    blank = np.ones(len(columns[0]), np.bool_)
+    for column in columns:
         blank &= ~to_mask(pc.not_equal(trim_cells(column), ""))
     return blank
 

@@ -2,37 +2,35 @@
 
 from __future__ import annotations
 
-import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC
+from itertools import combinations
 from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
+from iotdb_cluster.cli.import_export.files.decisions import Basis, decide
 from iotdb_cluster.cli.import_export.files.options import DataFileError, DateOrder
 from iotdb_cluster.cli.import_export.files.times import DateUse, TimeRule, parse_times
 from iotdb_cluster.common.time_units import DAY_MS, DAY_S, HOUR_MS
 
 _YEAR_DAYS = 366
 _READABLE_SHARE = 0.9  # of the times that the best order reads; a few corrupt rows must not decide
-_CLOSER_FACTOR = 10  # by which a reading must shorten the period to cast doubt on the usual one
+_CLOSER_FACTOR = 10  # by which a reading must shorten the period to count as a pattern
 _SORTED_DATES_MIN = 6  # fewer may be in order by chance
-_OLD_DAYS = 10 * _YEAR_DAYS
-_STATED_ORDERS = {
-    DateOrder.DAY: r"(?:dd|tt)\W?mm\W?(?:yy|jj|aa)|jj\W?mm\W?aa",
-    DateOrder.MONTH: r"mm\W?dd\W?yy",
-    DateOrder.YEAR: r"(?:yy|jj)\W?mm\W?(?:dd|tt)",
-}
+_YEAR_MONTHS = 12
+_SCATTERED_DAYS = 20 * _YEAR_DAYS
 
 
 class OrderChoice(NamedTuple):
-    """The order of a file's dates. Its `rivals` fit the dates too, but are less usual. `example` is the first date."""
+    """The order of a file's dates. If it is a guess, its `rivals` fit the dates too. `example` is one of the dates."""
 
     order: DateOrder
     rivals: tuple[DateOrder, ...] = ()
     example: str = ""
+    warning: str = ""
 
 
 def current_day() -> int:
@@ -43,12 +41,13 @@ def current_day() -> int:
 class _Reading:
     """The distinct dates of a file in one order. `days` has the valid ones, since 1970, as they appear."""
 
-    def __init__(self, order: DateOrder, dates: Mapping[str, DateUse]) -> None:
+    def __init__(self, order: DateOrder, dates: Mapping[str, DateUse], *, is_stated: bool) -> None:
         times, valid = parse_times(pa.array(list(dates), pa.string()), TimeRule(UTC, order=order))
-        if order is DateOrder.YEAR:  # otherwise a mistyped 31.02.24 would count for it
+        if order is DateOrder.YEAR and not is_stated:  # otherwise a mistyped 31.02.24 would count for it
             valid &= times // DAY_MS <= current_day() + _YEAR_DAYS
         self.order = order
         self.days = times[valid] // DAY_MS
+        self.meanings = np.where(valid, (times // DAY_MS).astype("datetime64[D]").astype(str), "no date")
         counts, self._first_ms, self._last_ms = np.array(list(dates.values()), np.int64)[valid].T
         self.valid_times = int(counts.sum())
 
@@ -62,14 +61,17 @@ class _Reading:
         return bool((steps >= 0).all() or (steps <= 0).all())
 
     @property
-    def has_several_times_a_day(self) -> bool:
-        return 2 * int(np.count_nonzero(self._last_ms > self._first_ms)) > len(self.days)
+    def is_scattered_into_future(self) -> bool:
+        """Whether the dates jump between the past and years to come, as days do that are read as years."""
+        return not self.is_sorted and self.span > _SCATTERED_DAYS and int(self.days.max()) > current_day() + _YEAR_DAYS
 
     @property
-    def has_only_month_boundaries(self) -> bool:
-        """Whether all dates are the first or the last of a month, as those of monthly and yearly readings are."""
-        before, after = ((self.days + step).astype("datetime64[D]").astype("datetime64[M]") for step in (-1, 1))
-        return bool((before != after).all())
+    def follows_calendar(self) -> bool:
+        """Whether the dates are the first or last days of months, or one day of each month of a year."""
+        before, months, after = (
+            (self.days + step).astype("datetime64[D]").astype("datetime64[M]") for step in (-1, 0, 1)
+        )
+        return bool((before != after).all()) or (len(np.unique(months)) == _YEAR_MONTHS and self.span < _YEAR_DAYS)
 
     @property
     def midnights(self) -> int:
@@ -80,51 +82,82 @@ class _Reading:
         return int(np.count_nonzero(first[1:] - last[:-1] <= np.maximum(lengths[1:], lengths[:-1])))
 
 
-def stated_order(headers: Sequence[str]) -> DateOrder | None:
-    """Return the order that a header such as `Date (yy/mm/dd)` states."""
-    text = " ".join(headers).lower()
-    return next((order for order, pattern in _STATED_ORDERS.items() if re.search(pattern, text)), None)
+def choose_order(
+    dates: Mapping[str, DateUse],
+    column: str,
+    in_headers: Collection[DateOrder],
+    in_columns: Collection[DateOrder],
+    *,
+    is_packed: bool,
+) -> OrderChoice:
+    """Choose the order of a file's dates, given those that its headers and its other columns state.
 
-
-def choose_order(dates: Mapping[str, DateUse], column: str, hint: DateOrder | None, *, is_packed: bool) -> OrderChoice:
-    """Choose the order of a file's dates. Raise `DataFileError` if several are plausible.
-
-    The `hint` comes from another column or a header. Dates that were packed into digits have no usual order.
+    Raise `DataFileError` if the order stays open, or if the dates clearly speak against it.
     """
-    example = next(iter(dates)).replace("-", "" if is_packed else "-")
-    readings = _possible_readings(dates)
+    stated_orders = [order for order in in_columns if order in in_headers] or in_columns or in_headers
+    readings = _distinct_readings(dates, stated_orders)
     if not readings:
         return OrderChoice(DateOrder.DAY)
-    has_dots = all("." in date for date in dates)
-    continuous = _continuous(readings)
-    if hint in [reading.order for reading in continuous or readings]:
-        return OrderChoice(hint or DateOrder.DAY, (), example)
-    first = readings[0]
-    if continuous and first not in continuous and has_dots and first.has_only_month_boundaries:
-        raise _question(column, example, [first, *continuous])  # it may have a typical day of each month
-    readings = continuous or readings
-    most = max(reading.valid_times for reading in readings)
-    usual, *others = readings = [reading for reading in readings if reading.valid_times == most]
-    in_order = [reading for reading in readings if reading.is_sorted]
-    if len(in_order) == 1 and len(usual.days) >= _SORTED_DATES_MIN:
-        (ordered,) = in_order
-        if all(other is ordered or other.span > _CLOSER_FACTOR * ordered.span for other in readings):
-            return OrderChoice(ordered.order, (), example)
-    for other in others:
-        if is_packed or (other.order is DateOrder.MONTH and not has_dots) or _casts_doubt(other, usual):
-            raise _question(column, example, readings)
-    return OrderChoice(usual.order, tuple(other.order for other in others if other.span <= usual.span), example)
+    possible = _possible(readings)
+    decision = decide(
+        readings,
+        stated=[reading for reading in readings if reading.order in stated_orders],
+        possible=possible,
+        usual=[] if is_packed else [reading for reading in readings if reading.order in _usual_orders(dates)],
+        pattern=_continuous(possible) or _compact_and_sorted(possible),
+    )
+    chosen = decision.reading
+    written = [date.replace("-", "") for date in dates] if is_packed else list(dates)
+    contrary = decision.overruled.get(Basis.PATTERN, ())
+
+    if valid := decision.overruled.get(Basis.VALUES):
+        raise _question(column, written, [chosen, *valid], "not all dates fit the order that the file states")
+    if decision.is_open or (decision.is_guess and contrary and not chosen.follows_calendar):
+        raise _question(column, written, possible, "no other row resolves the ambiguity")
+
+    if decision.is_guess:
+        others = [other for other in possible if other is not chosen]
+        doubts = [other for other in others if decision.basis is Basis.PATTERN or _is_plausible(other, chosen)]
+    else:
+        doubts = [] if in_columns else list(contrary)
+    if not doubts:
+        return OrderChoice(chosen.order, example=written[0])
+    row = _telling_row([chosen, *doubts])
+    reason = "as is usual" if decision.is_guess else "as the file states"
+    if decision.basis is Basis.PATTERN:
+        reason = "which fits the sequence of the rows best"
+    rivals = tuple(other.order for other in doubts)
+    warning = (
+        f"{written[row]} is read with the {chosen.order.name.lower()} first ({chosen.meanings[row]}), "
+        f"{reason}; if that is wrong, use --time-format {' or '.join(rivals)}"
+    )
+    return OrderChoice(chosen.order, rivals if decision.is_guess else (), written[row], warning)
 
 
-def _possible_readings(dates: Mapping[str, DateUse]) -> list[_Reading]:
-    """Return the different readings in which nearly all dates are valid, the most usual first."""
+def _distinct_readings(dates: Mapping[str, DateUse], stated: Collection[DateOrder]) -> list[_Reading]:
+    """Return the readings that give any valid date. Of equal ones, the stated or else the more usual one is kept."""
     readings: list[_Reading] = []
-    for order in DateOrder:
-        reading = _Reading(order, dates)
-        if not any(np.array_equal(reading.days, other.days) for other in readings):
+    for order in sorted(DateOrder, key=lambda order: order not in stated):
+        reading = _Reading(order, dates, is_stated=order in stated)
+        if reading.valid_times and not any(np.array_equal(reading.days, other.days) for other in readings):
             readings.append(reading)
-    least = max(1, _READABLE_SHARE * max(reading.valid_times for reading in readings))
-    return [reading for reading in readings if reading.valid_times >= least]
+    return readings
+
+
+def _possible(readings: Sequence[_Reading]) -> list[_Reading]:
+    """Return the readings that give the most valid times. A few corrupt rows do not rule out a continuous log."""
+    most = max(reading.valid_times for reading in readings)
+    readable = [reading for reading in readings if reading.valid_times >= _READABLE_SHARE * most]
+    continuous = _continuous(readable)
+    valid = [reading for reading in readable if reading.valid_times == most or reading in continuous]
+    if not any(reading.is_sorted or reading in continuous for reading in valid):
+        return valid
+    return [reading for reading in valid if reading in continuous or not reading.is_scattered_into_future]
+
+
+def _usual_orders(dates: Collection[str]) -> tuple[DateOrder, ...]:
+    """Return the conventional orders: a short year is last, and with dots the day is first."""
+    return (DateOrder.DAY,) if all("." in date for date in dates) else (DateOrder.DAY, DateOrder.MONTH)
 
 
 def _continuous(readings: Sequence[_Reading]) -> list[_Reading]:
@@ -133,30 +166,40 @@ def _continuous(readings: Sequence[_Reading]) -> list[_Reading]:
     return [reading for reading in readings if reading.midnights == most and 2 * most >= len(reading.days) - 1]
 
 
-def _casts_doubt(other: _Reading, usual: _Reading) -> bool:
-    """Return whether an unusual order fits the dates so much better that the user must decide."""
-    if other.is_sorted and not usual.is_sorted and (other.span < usual.span or len(other.days) >= _SORTED_DATES_MIN):
+def _compact_and_sorted(readings: Sequence[_Reading]) -> list[_Reading]:
+    """Return the only reading that has the dates in order, if it also has by far the shortest period."""
+    in_order = [reading for reading in readings if reading.is_sorted]
+    if len(in_order) != 1 or len(in_order[0].days) < _SORTED_DATES_MIN:
+        return []
+    is_compact = all(other in in_order or other.span > _CLOSER_FACTOR * in_order[0].span for other in readings)
+    return in_order if is_compact else []
+
+
+def _is_plausible(other: _Reading, usual: _Reading) -> bool:
+    """Return whether an unusual reading deserves a warning. It does not if it scatters the dates of an orderly file."""
+    if other.span <= usual.span or not usual.is_sorted:
         return True
-    if other.span > 2 * usual.span or (usual.span and usual.has_only_month_boundaries):
-        return False
-    is_closer = _CLOSER_FACTOR * other.span < usual.span
-    if other.order is DateOrder.MONTH:  # a meter is often read on the same day of each month
-        return is_closer and usual.has_several_times_a_day
-    age, other_age = (current_day() - int(reading.days.max()) for reading in (usual, other))
-    return is_closer or (other_age >= -1 and (age < -_YEAR_DAYS or other_age < _OLD_DAYS < age))
+    return other.is_sorted and other.span < _SCATTERED_DAYS
 
 
-def _question(column: str, example: str, readings: Sequence[_Reading]) -> DataFileError:
+def _telling_row(readings: Sequence[_Reading]) -> int:
+    """Return the index of the first date on which the readings differ most."""
+    differences = [first.meanings != second.meanings for first, second in combinations(readings, 2)]
+    return int(np.argmax(np.sum(differences, axis=0)))
+
+
+def _question(column: str, dates: Sequence[str], readings: Sequence[_Reading], reason: str) -> DataFileError:
+    row = _telling_row(readings)
     parts = " or ".join(f"the {reading.order.name.lower()}" for reading in readings)
-    meanings = " or ".join(str(reading.days.astype("datetime64[D]")[0]) for reading in readings)
+    meanings = " or ".join(reading.meanings[row] for reading in readings)
     return DataFileError(
-        f"column {column}: {example} can be read with {parts} first ({meanings}), and no other row resolves the "
-        f"ambiguity: use --time-format {' or '.join(reading.order for reading in readings)}"
+        f"column {column}: {dates[row]} can be read with {parts} first ({meanings}), and {reason}: "
+        f"use --time-format {' or '.join(reading.order for reading in readings)}"
     )
 
 
 def check_common_order(choices: Mapping[str, OrderChoice]) -> None:
-    """Raise `DataFileError` if one file, by title, got the usual order although another shows a rival to be right."""
+    """Raise `DataFileError` if one file, by title, got a guessed order although another shows a rival to be right."""
     titles = {choice.order: title for title, choice in choices.items()}
     for title, choice in choices.items():
         for rival in choice.rivals:

@@ -38,7 +38,7 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
         format_notes.append("with decimal commas")
     tablets = convert_part(plan, next(plan.parts()).head(), series_lookup).tablets
     lines = [f"{plan.source.title}: {count_of(plan.rows, 'rows')}, {', '.join(format_notes)}"]
-    lines += _describe_times(plan) + _describe_tags(plan)
+    lines += _describe_times(plan) + [f"  warning: {warning}" for warning in plan.warnings] + _describe_tags(plan)
     values = {
         (tablet.device, name): column[:_SHOWN_VALUES].tolist()
         for tablet in tablets
@@ -86,14 +86,10 @@ def _describe_times(plan: ImportPlan) -> list[str]:
     columns = zip(reader.columns.indexes, reader.columns.names, strict=True)
     names = " and ".join(name or f"column {index + 1}" for index, name in columns)
     lines = [f"  time: {names}{zone}: {period if first <= last else 'no valid time'}"]
-    if (choice := reader.order_choice) is not None and choice.example:
-        reading = f"{choice.example} is read with the {choice.order.name.lower()} first"
-        doubt = f"warning: {reading}, as is usual; if that is wrong, use --time-format {' or '.join(choice.rivals)}"
-        lines.append(f"  {doubt}" if choice.rivals else f"  dates: {reading}")
+    if (choice := reader.order_choice) is not None and choice.example and not choice.warning:
+        lines.append(f"  dates: {choice.example} is read with the {choice.order.name.lower()} first")
     if reader.counted_days:
         lines.append(f"  hours: counted from midnight on {', '.join(reader.counted_days)}, when the clocks change")
-    if plan.skipped_time:
-        lines.append(f"  warning: {plan.skipped_time}")
     return lines
 
 

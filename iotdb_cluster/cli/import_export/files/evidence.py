@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import numpy as np
@@ -16,6 +16,8 @@ from iotdb_cluster.cli.import_export.files.tags import is_value_name
 from iotdb_cluster.cli.import_export.files.values import (
     GROUP_SEPARATORS,
     NO_VALUE,
+    NORTH_OR_EAST,
+    SOUTH_OR_WEST,
     CellFormat,
     clean_numeric_cells,
     normalize_digits,
@@ -38,6 +40,7 @@ _AMBIGUOUS_COMMA = r"^[+-]?[1-9]\d{0,2},\d{3}$"
 _AMBIGUOUS_POINT = r"^[+-]?[1-9]\d{0,2}\.\d{3}$"
 _GROUPED = rf"\d{{1,3}}(?:[{GROUP_SEPARATORS}]\d{{3}})+"
 _WITH_UNIT = rf"^[+-]?(?:[\d.,]*\d|{_GROUPED}(?:[.,]\d+)?)\s?(?P<u>[^\d\s.,:/+-][^\d\s]{{0,7}})$"
+_WITH_COMPASS_POINT = rf"^[+-]?[\d.,{GROUP_SEPARATORS}]*\d\s?(?P<u>{NORTH_OR_EAST}|{SOUTH_OR_WEST})$"
 CODE = r"^[+-]?0[\dxX]"  # 007 and 0x1f are identifiers: as numbers they would lose their form
 _PADDED = r"^[+-]?0\d+$"  # a code even among decimals, unlike the measurement 007.5
 _WHOLE_CODE = rf"{_PADDED}|^[+-]?\d{{19,}}$"
@@ -52,6 +55,32 @@ _LETTER_NAME = re.compile(r"(?i)unit|uom|einheit|scale|sex|gender")  # here, t a
 _INT32_MAX = (1 << 31) - 1
 _INT64_DIGITS = 19
 _PROBE_CELLS = 256
+
+
+@dataclass(slots=True)
+class CompassEvidence:
+    """Statistics of the numbers in a column that end in what may be a point of the compass, as 70.5W does."""
+
+    suffixes: set[str] = field(default_factory=set)
+    largest: float = 0.0
+    decimals: int = 0  # the most that a number has
+    negative_example: str = ""  # a cell that ends in south or west
+
+    @property
+    def letters(self) -> set[str]:
+        """The initials of the points, in lower case."""
+        return {suffix.lstrip("°º").strip()[0].lower() for suffix in self.suffixes}
+
+    def add(self, cells: Any, cell_format: CellFormat) -> None:
+        cells = cells.filter(pc.match_substring_regex(cells, _WITH_COMPASS_POINT))
+        if not len(cells):
+            return
+        self.suffixes.update(pc.unique(pc.struct_field(pc.extract_regex(cells, _WITH_COMPASS_POINT), "u")).to_pylist())
+        self.negative_example = self.negative_example or _first_match(cells, rf"\d\s?{SOUTH_OR_WEST}$")
+        numbers, _ = normalize_numbers(cells, replace(cell_format, unit="", has_hemispheres=True))
+        self.largest = max(self.largest, pc.max(pc.abs(pc.cast(numbers, pa.float64()))).as_py() or 0)
+        fractions = pc.replace_substring_regex(numbers, r"^[^.]*\.?(.*)$", r"\1")
+        self.decimals = max(self.decimals, pc.max(pc.utf8_length(fractions)).as_py() or 0)
 
 
 @dataclass(slots=True)
@@ -77,6 +106,7 @@ class ColumnEvidence:
     ambiguous_comma: str = ""  # an example such as 1,234
     ambiguous_point: str = ""
     units: set[str] = field(default_factory=set)
+    compass: CompassEvidence = field(default_factory=CompassEvidence)
     non_numeric: int = 0
     non_numeric_examples: dict[str, int] = field(default_factory=dict)  # each with the row of its first occurrence
     has_words: bool = False  # such as "error", which is an empty value only among numbers
@@ -179,20 +209,21 @@ class ColumnEvidence:
         count, numbers = len(cleaned) - cleaned.null_count, int(pc.sum(is_number).as_py() or 0)
         self.cells += count
         self.numbers += numbers
+        if numbers < count or cell_format.unit or cell_format.has_hemispheres:
+            self.compass.add(distinct, cell_format)
         with_separators = pc.filter(distinct, pc.match_substring_regex(distinct, r"^[^a-zA-Z]*\d[.,]\d"))
         if len(with_separators):
             # After groups such as 1 234, a comma or a point can only be the decimal sign, as it is after 1000.
-            ungrouped = pc.replace_substring_regex(
-                normalize_digits(with_separators, cell_format), rf"^[+-]?{_GROUPED}", "1000"
-            )
+            digits = normalize_digits(with_separators, cell_format)
+            ungrouped = pc.replace_substring_regex(digits, rf"^[+-]?{_GROUPED}", "1000")
             self.has_decimal_comma = self.has_decimal_comma or bool(
                 pc.any(pc.match_substring_regex(ungrouped, _CERTAIN_COMMA)).as_py()
             )
             self.has_decimal_point = self.has_decimal_point or bool(
                 pc.any(pc.match_substring_regex(ungrouped, _CERTAIN_POINT)).as_py()
             )
-            self.ambiguous_comma = self.ambiguous_comma or _first_match(with_separators, _AMBIGUOUS_COMMA)
-            self.ambiguous_point = self.ambiguous_point or _first_match(with_separators, _AMBIGUOUS_POINT)
+            self.ambiguous_comma = self.ambiguous_comma or _first_match(digits, _AMBIGUOUS_COMMA)
+            self.ambiguous_point = self.ambiguous_point or _first_match(digits, _AMBIGUOUS_POINT)
         if numbers:
             self.has_codes = self.has_codes or _any_match(distinct, _PADDED)
             integers = try_cast(plain, pa.int64())

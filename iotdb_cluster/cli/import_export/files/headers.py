@@ -41,6 +41,13 @@ _LETTER_PARTS = tuple(
     zip("--T::", (("mm", "mo"), ("dd", "dy"), ("hh", "hr"), ("mm", "mi", "mn", "min"), ("ss", "sec")), strict=True)
 )
 DAY_OF_YEAR = "-0"  # marks the separator before a day of the year, which has three digits
+_SOURCE = re.compile(r"^(utc|gmt|gps|rtc|local|lcl|log)_?|,?_?(utc|gmt|gps|local).*")
+_TIME_UNITS = {
+    "s": "s|(?i:secs?|seconds)",
+    "ms": "ms|(?i:msec|millis|milliseconds)",
+    "us": "[uµμ]s|(?i:usec|micros|microseconds)",
+    "ns": "ns|(?i:nsec|nanos|nanoseconds)",
+}
 _TIME_TOKEN = re.compile(r"(?:^|[_.@])(?:time|timestamp|ts|epoch|unix|zeit)(?:$|[_.]|[mun]?s$)")
 
 
@@ -105,7 +112,22 @@ def is_date_header(text: str) -> bool:
 
 def _without_source(text: str) -> str:
     """Normalize a header, and remove the name of a clock or zone, as in `GPS date` and `Time, GMT+02:00`."""
-    return re.sub(r"^(?:utc|gmt|gps|rtc|local|lcl|log)_?|,?_?(?:utc|gmt|gps|local).*", "", normalize_header(text))
+    return _SOURCE.sub("", normalize_header(text))
+
+
+def clock_source(text: str) -> str:
+    """Return the clock or zone that qualifies a header, such as `gps` for `GPS date`, or ""."""
+    source = _SOURCE.search(normalize_header(text))
+    return source[1] or source[2] if source else ""
+
+
+def stated_time_units(headers: Sequence[str]) -> list[str]:
+    """Return the units that headers such as `Time (s)` and `timestamp_ms` state."""
+    return [
+        unit
+        for unit, names in _TIME_UNITS.items()
+        if any(re.search(rf"(?:^|[ _(\[])(?:{names})[)\]]?$", header.strip()) for header in headers)
+    ]
 
 
 def allows_packed_dates(text: str) -> bool:

@@ -63,6 +63,10 @@ class FileLayout:
     def width(self) -> int:
         return len(self.names)
 
+    def headers_of(self, indexes: Sequence[int]) -> list[str]:
+        """Return the names of these columns, and their cells in the rows of units."""
+        return [row[index] for row in (self.names, *self.units) for index in indexes if index < len(row)]
+
 
 def parse_separator(text: str) -> str:
     """Return the character for a --separator value, which can also be a word such as `tab`."""

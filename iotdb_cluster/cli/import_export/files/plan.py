@@ -113,7 +113,7 @@ class ImportPlan:
     common_types: Mapping[tuple[str, str], ClientType] = field(default_factory=dict)  # by device and measurement
     schema_types: tuple[ClientType, ...] = ()  # by column, if the format has a schema
     tag_question: str = ""  # the error to report unless a search finds the missing tag of the new table
-    skipped_time: str = ""  # explains a time of the file that does not exist in its zone
+    warnings: tuple[str, ...] = ()  # the doubts about how the file is read
     parsed: ParsedParts | None = None
 
     @property

@@ -8,16 +8,14 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import islice
 
+from iotdb_cluster.cli.import_export.files.cell_formats import FormatChoices
 from iotdb_cluster.cli.import_export.files.column_roles import (
     CellShape,
     classify_columns,
-    find_time_columns,
     is_export_header,
     resolve_column,
-    sample_cells,
 )
 from iotdb_cluster.cli.import_export.files.day_rows import with_row_per_interval
-from iotdb_cluster.cli.import_export.files.evidence import ColumnEvidence
 from iotdb_cluster.cli.import_export.files.formats.base import InputFile
 from iotdb_cluster.cli.import_export.files.formats.delimited import BackslashQuotes
 from iotdb_cluster.cli.import_export.files.formats.registry import open_table
@@ -27,7 +25,7 @@ from iotdb_cluster.cli.import_export.files.inputs import stem_of
 from iotdb_cluster.cli.import_export.files.intervals import with_interval_starts
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
-from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
+from iotdb_cluster.cli.import_export.files.options import DataFileError, DateOrder, NoRecords, Options
 from iotdb_cluster.cli.import_export.files.parsed_parts import ParsedParts, PartFile
 from iotdb_cluster.cli.import_export.files.paths import (
     exact_node,
@@ -47,8 +45,9 @@ from iotdb_cluster.cli.import_export.files.plan import (
 )
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
 from iotdb_cluster.cli.import_export.files.redundant_columns import redundancy_candidates
-from iotdb_cluster.cli.import_export.files.signs import are_hemispheres, check_suffix
+from iotdb_cluster.cli.import_export.files.signal_times import check_signal_times
 from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, InputSource
+from iotdb_cluster.cli.import_export.files.stated_orders import DateComparison
 from iotdb_cluster.cli.import_export.files.survey import FileSurvey
 from iotdb_cluster.cli.import_export.files.table_plan import (
     ColumnNames,
@@ -63,6 +62,7 @@ from iotdb_cluster.cli.import_export.files.table_tags import may_search_tag, pos
 from iotdb_cluster.cli.import_export.files.tag_search import search_tag
 from iotdb_cluster.cli.import_export.files.tag_types import TagTypes
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, is_value_name, suspected_tags, tag_columns
+from iotdb_cluster.cli.import_export.files.time_columns import find_time_columns
 from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns, TimeReader
 from iotdb_cluster.cli.import_export.files.time_rules import (
     check_times,
@@ -70,15 +70,16 @@ from iotdb_cluster.cli.import_export.files.time_rules import (
     infer_order,
     needs_zone,
     time_columns_of,
+    time_unit_warning,
 )
 from iotdb_cluster.cli.import_export.files.values import CellFormat
-from iotdb_cluster.cli.import_export.files.zones import default_zone, find_zone_column
+from iotdb_cluster.cli.import_export.files.zones import ZoneChoice, default_zone, find_zone_column
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import ROOT, join_path, split_device
 from iotdb_cluster.schema.inference import WHOLE_COLUMN_RULES, ValueClass, series_type
 
 KEPT_FILE_BYTES_MIN = 1 << 20  # a smaller file is parsed again
-_PASSES_MAX = 4  # a file is read again if its numbers or times have another format than its first part suggests
+_PASSES_MAX = 6  # a file is read again if its numbers or times have another format than its first part suggests
 
 
 def plan_file(
@@ -143,6 +144,7 @@ class _Planner:
     columns: dict[int, str] | None  # the names in the target table; None for the tree
     stored_types: dict[int, ClientType]  # the types of the columns that exist in the target table
     suspects: dict[int, str]  # the value columns that may be tags, each with the option that makes it one
+    time_warning: str  # set if other columns may be the time
     part_file: PartFile | None = None
 
     @classmethod
@@ -157,15 +159,16 @@ class _Planner:
             if header != "*"
         }
         if existing is None:
-            time_columns = find_time_columns(layout, classify_columns(layout), options)
+            time_columns, time_warning = find_time_columns(layout, classify_columns(layout), options)
         else:
-            time_columns = find_table_time_columns(layout, renamed, existing, options)
+            time_columns, time_warning = find_table_time_columns(layout, renamed, existing, options)
         if table.clock_column is not None:
             shapes = classify_columns(layout)
             dates = [index for index in time_columns if shapes[index] is not CellShape.TIME_OF_DAY]
             time_columns = (*dates, table.clock_column)
+            time_warning = ""
         time = time_columns_of(table, time_columns, options)
-        check_times(layout, time, options)
+        check_times(layout, time, {index for index, name in renamed.items() if not name}, options)
         unassigned = [
             column_index
             for column_index in range(layout.width)
@@ -202,7 +205,7 @@ class _Planner:
             suspects = (
                 {} if existing else dict.fromkeys(possible_tags(table, values, tags, options), options.tag_option)
             )
-        return cls(table, options, time, tags, tuple(values), renamed, types, columns, stored, suspects)
+        return cls(table, options, time, tags, tuple(values), renamed, types, columns, stored, suspects, time_warning)
 
     @property
     def layout(self) -> FileLayout:
@@ -239,11 +242,10 @@ class _Planner:
         survey, time_reader = self._final_survey(progress)
         if (tag_question := self._tag_question(survey)) and self.columns is None:
             raise DataFileError(tag_question)
-        if self._decimal is None:
-            _check_decimals(survey)
-        self._check_suffixes(survey)
+        self._format_choices(survey).check_decimals()
         prefix = device_prefix(source, self.options)
         targets = self._targets(survey, "" if self.tags.indexes else prefix)
+        warnings = self._check_readings(survey, time_reader, targets)
         keys = self._summarize_keys(survey, targets)
         is_exported_table = self.columns is not None and bool(declared_categories(self.layout.names))
         if not (is_exported_table and self.tags.devices) and not any(
@@ -251,7 +253,9 @@ class _Planner:
             for summary in keys.values()
         ):
             raise DataFileError("no column other than the time contains a value")
-        zone_name = f"the zone in column {self.time.zone_header}" if self.time.zone is not None else self._zone_name
+        zone_name = (
+            f"the zone in column {self.time.zone_header}" if self.time.zone is not None else self._zone.description
+        )
         plan = ImportPlan(
             source,
             self.table,
@@ -270,10 +274,10 @@ class _Planner:
             {column_index: repeat.reason for column_index, repeat in survey.redundant.items()},
             survey.rows,
             survey.spans.are_unique,
-            self.is_export and self.table.is_standard,
+            self.is_export and self.table.is_standard and not warnings,
             self.formulas,
             schema_types=tuple(series_type([data_type], WHOLE_COLUMN_RULES) for data_type in self.table.schema_classes),
-            skipped_time=survey.skipped_time,
+            warnings=warnings,
             parsed=survey.parsed,
         )
         if self.columns is None:
@@ -290,8 +294,8 @@ class _Planner:
         return self.table.decimal or self.options.decimal
 
     @property
-    def _zone_name(self) -> str:
-        return default_zone(self.layout, self.time.indexes, self.options, is_needed=False)[1]
+    def _zone(self) -> ZoneChoice:
+        return default_zone(self.layout, self.time.indexes, self.options, is_needed=False)
 
     def _final_survey(self, progress: ProgressCallback) -> tuple[FileSurvey, TimeReader]:
         """Survey the file with the cell formats that its first part suggests, and again if the rest changes them."""
@@ -302,40 +306,35 @@ class _Planner:
         with suppress(DataFileError):  # later rows may resolve it; if not, it is raised below
             time_reader = self._time_reader(survey)
         for _ in range(_PASSES_MAX):
-            survey = self._new_survey(self._cell_formats(survey), time_reader).run(progress)
+            survey = self._new_survey(self._format_choices(survey).formats, time_reader).run(progress)
             time_reader = self._time_reader(survey)
-            if time_reader == survey.time_reader and self._cell_formats(survey) == survey.cell_formats:
+            if time_reader == survey.time_reader and self._format_choices(survey).formats == survey.cell_formats:
                 return survey, time_reader
         survey.parsed = None  # with other settings than the final ones
         return survey, time_reader or self._time_reader(survey)
 
-    def _cell_formats(self, survey: FileSurvey) -> dict[int, CellFormat]:
-        cell_formats = _choose_cell_formats(survey, self._decimal)
-        for index, evidence in survey.columns.items():
-            names = self.layout.names[index], self.renamed.get(index, "")
-            is_signed = any(are_hemispheres(evidence.units - {""}, name) for name in names)
-            if is_signed or cell_formats[index].has_hemispheres:
-                cell_formats[index] = replace(cell_formats[index], unit="", has_hemispheres=True)
-        return cell_formats
+    def _format_choices(self, survey: FileSurvey) -> FormatChoices:
+        return FormatChoices(survey, self._decimal, self.renamed)
 
-    def _check_suffixes(self, survey: FileSurvey) -> None:
-        """Raise `DataFileError` if a column would lose a suffix that may be a sign, unless --type names the column."""
-        formats = survey.cell_formats
-        coordinates = {
-            index for index, each in formats.items() if each.has_hemispheres or each.unit in ("N", "S", "E", "W")
-        }
-        for index, cell_format in formats.items():
-            if not cell_format.unit or index in self.types:
-                continue
-            kind = self._declared_type(index)
-            kind = self._infer_type(survey, index, self._quotes_mark_strings(survey)) if kind is None else kind
-            others = [other for other in coordinates if formats[other].unit != cell_format.unit]
-            lacks_partner = cell_format.unit.isupper() and len(others) == 1
-            if kind not in (ClientType.TEXT, ClientType.STRING):
-                name = self.layout.names[index] or str(index + 1)
-                check_suffix(
-                    cell_format.unit, name, sample_cells(self.layout, index), has_other_coordinate=lacks_partner
-                )
+    def _check_readings(
+        self, survey: FileSurvey, time_reader: TimeReader, targets: Sequence[ColumnTarget]
+    ) -> tuple[str, ...]:
+        """Return the warnings about how the file is read. Raise `DataFileError` for a doubt that needs an option."""
+        formats = self._format_choices(survey)
+        numeric = [
+            target.column_index for target in targets if target.data_type not in (ClientType.TEXT, ClientType.STRING)
+        ]
+        formats.check_units([index for index in numeric if index not in self.types])
+
+        warnings = [time_reader.order_choice.warning] if time_reader.order_choice else []
+        warnings.append(time_unit_warning(survey, time_reader.rule, self.options))
+        if self.time.zone is None and (time_reader.is_local or survey.time_evidence.without_zone):
+            warnings.append(self._zone.warning)
+        if not (self.is_export or declared_categories(self.layout.names)):
+            stored = {target.column_index for target in targets}
+            warnings.append(check_signal_times(self.layout, self._shapes, self.time.indexes, stored, self.options))
+        warnings += [self.time_warning, survey.skipped_time, survey.day_end, *formats.warnings(numeric, self.types)]
+        return tuple(filter(None, warnings))
 
     def _new_survey(self, cell_formats: dict[int, CellFormat], time_reader: TimeReader | None) -> FileSurvey:
         names, tags = self.layout.names, self.tags
@@ -348,10 +347,16 @@ class _Planner:
             and self._declared_type(column_index) is None
             and (tags.quantity is not None or len(self.values) == 1 or is_value_name(names[column_index], state=True))
         ]
-        repeats = {} if self.is_export else redundancy_candidates(self.layout, self._shapes, untouched)
+        order = DateOrder.DAY if time_reader is None else time_reader.rule.order
+        repeats = {} if self.is_export else redundancy_candidates(self.layout, self._shapes, untouched, order)
         suspects = [column_index for column_index in self.suspects if column_index in untouched]
         tag_types = {column_index: TagTypes() for column_index in per_key}
         first_cells: dict[int, dict[tuple[str, ...], str]] = {column_index: {} for column_index in suspects}
+        other_dates = {
+            index: DateComparison()
+            for index, shape in enumerate(self._shapes)
+            if shape >= CellShape.DATE and index not in self.time.indexes
+        }
         parsed = None if self.part_file is None or time_reader is None else ParsedParts(self.part_file)
         return FileSurvey(
             self.table,
@@ -363,6 +368,7 @@ class _Planner:
             tag_types,
             repeats,
             first_cells,
+            other_dates,
             parsed,
         )
 
@@ -371,17 +377,17 @@ class _Planner:
         has_local_times = (
             bool(evidence.without_zone or 2 * evidence.compact > evidence.cells) or self.options.time_format == "excel"
         )
-        zone, _ = default_zone(
+        zone = default_zone(
             self.layout, self.time.indexes, self.options, is_needed=has_local_times and self.time.zone is None
-        )
+        ).zone
         rule = choose_time_rule(self.layout, self.time, evidence, zone, self.options)
-        if (choice := infer_order(self.layout, self.time, evidence, self.options)) is not None:
+        if (choice := infer_order(survey, self.options)) is not None:
             rule = replace(rule, order=choice.order)
         is_local = rule.compact or rule.number_unit == "excel" or evidence.without_zone >= max(1, evidence.cells)
         if rule.pattern and evidence.numbers:
             is_local = "%s" not in rule.pattern
         is_same_rule = survey.time_reader is not None and survey.time_reader.rule == rule
-        counted_days = survey.hour_evidence.counted_days(self._zone_name) if is_same_rule else {}
+        counted_days = survey.hour_evidence.counted_days(self._zone.description) if is_same_rule else {}
         return TimeReader(self.time, rule, is_local, self.options, counted_days, choice)
 
     def _tag_question(self, survey: FileSurvey) -> str:
@@ -559,40 +565,3 @@ def _with_shared_names(targets: Sequence[ColumnTarget]) -> list[ColumnTarget]:
         replace(target, measurement=shared[key].measurement, exact_name=shared[key].exact_name)
         for key, target in zip(keys, targets, strict=True)
     ]
-
-
-def _choose_cell_formats(survey: FileSurvey, decimal: str | None) -> dict[int, CellFormat]:
-    """Choose each column's unit of measure and decimal separator. Other columns decide an ambiguous separator."""
-    point = any(evidence.has_decimal_point for evidence in survey.columns.values())
-    comma = any(evidence.has_decimal_comma for evidence in survey.columns.values())
-    cell_formats = {}
-    for column_index, cell_format in survey.cell_formats.items():
-        evidence = survey.columns.get(column_index, ColumnEvidence())
-        separator = cell_format.decimal
-        if decimal is None and evidence.has_decimal_point != evidence.has_decimal_comma:
-            separator = "." if evidence.has_decimal_point else ","
-        elif decimal is None and point != comma:
-            separator = "." if point else ","
-        is_unit = evidence.non_numeric * 2 > evidence.cells or evidence.unit in ("%", "°C", "°F")
-        # In 900, 1.2k, 3k the letter is a factor. Dropping it would change the values.
-        is_unit &= evidence.unit != "k" and not (evidence.numbers and evidence.unit in ("K", "M", "G", "B"))
-        cell_formats[column_index] = replace(
-            cell_format, decimal=separator, unit=cell_format.unit or (evidence.unit if is_unit else "")
-        )
-    return cell_formats
-
-
-def _check_decimals(survey: FileSurvey) -> None:
-    """Raise `DataFileError` if the decimal separator is ambiguous, as in 1,234, or in 1.234 between semicolons."""
-    if any(evidence.has_decimal_point or evidence.has_decimal_comma for evidence in survey.columns.values()):
-        return
-    layout = survey.table.layout
-    for column_index, evidence in survey.columns.items():
-        example = evidence.ambiguous_comma or (evidence.ambiguous_point if layout.dialect.separator == ";" else "")
-        if example and evidence.numbers * 2 > evidence.cells:
-            separator = "," if evidence.ambiguous_comma else "."
-            raise DataFileError(
-                f"column {layout.names[column_index]}: {example} may be {example.replace(separator, '')} or "
-                f"{example.replace(separator, '.')}, and no other value resolves the ambiguity: use --decimal , or "
-                "--decimal ."
-            )

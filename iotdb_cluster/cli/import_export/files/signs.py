@@ -4,54 +4,180 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import NamedTuple
 
+from iotdb_cluster.cli.import_export.files.decisions import Basis, Decision, decide
+from iotdb_cluster.cli.import_export.files.evidence import CompassEvidence
 from iotdb_cluster.cli.import_export.files.options import DataFileError
-from iotdb_cluster.cli.import_export.files.values import NORTH_OR_EAST, SOUTH_OR_WEST
 
-_HEMISPHERE = re.compile(f"{NORTH_OR_EAST}|{SOUTH_OR_WEST}")
-_COORDINATE_NAME = re.compile(
-    r"latitud|longitud|breite|l(?:ä|ae)ngengrad|[ck]oord|широта|долгота|[纬经緯経經]度"
-    r"|\b(?:gps)?(?:lat|lon|long|lng|länge|n s|e w)\b"
+
+class Suffix(Enum):
+    """The meanings of a letter such as W after a number."""
+
+    UNIT = auto()
+    HEMISPHERE = auto()
+
+
+class _Axis(NamedTuple):
+    name: str
+    letters: frozenset[str]
+    degrees_max: int
+    full_names: str
+    abbreviation: str
+    homonyms: str  # names that have other meanings too
+
+
+_LATITUDE = _Axis("latitude", frozenset("ns"), 90, r"latitud(?!inal)|breitengrad|широта|[纬緯]度", "lat", "breite|n s")
+_LONGITUDE = _Axis(
+    "longitude",
+    frozenset("ew"),
+    180,
+    r"longitud(?!inal)|l(?:ä|ae)ngengrad|долгота|[经経經]度",
+    "lon",
+    "long|lng|länge|e w",
 )
+_POSITION_WORDS = re.compile(r"\bgps|\b(?:gnss|geo(?:gr\w*)?|wgs|pos|position|[ck]oord(?:s|inate[ns]?|enadas?)?)\b")
+_DEGREE_WORDS = re.compile(r"\b(?:deg|degrees?|grad|dd|decimal)\b")
 _QUANTITY_NAME = re.compile(
-    r"power|watt|leistung|puissance|poten[czt]|vermogen|load|consum|wave|conduct|siemens|duration|\b(?:p|pv|pwr|sec)\b"
+    r"power|watt|leistung|puissance|poten[czt]|vermogen|load|consum|wave|conduct|siemens|duration|force"
+    r"|wind|direction|richtung|heading|bearing|course|azimut|\b(?:p|pv|pwr|sec|dir)\b"
 )
 # Credit and debit, the two sides of a power factor, and a minus after the unit.
 _OTHER_SIGN = re.compile(r"(?i:[cd]r|credit|debit|cap|lead|leading|neg)\.?|.*[-−]")
-_EAST_OR_WEST = re.compile(r"[°º]?O")  # Ost, but also oeste and ouest
-_PRECISE_DEGREES = re.compile(r"(?:1[0-7]\d|0?\d?\d)[.,]\d{4,}\s?\D+")
+_PRECISE_DECIMALS = 3  # about 100 m; few meters show as many
 
 
 def _words(header: str) -> str:
-    return re.sub(r"[\W\d_]+|(?<=[a-z])(?=[A-Z])", " ", header).lower()
+    return " ".join(re.sub(r"[\W\d_]+|(?<=[a-z])(?=[A-Z])", " ", header).lower().split())
 
 
-def _names_coordinate(header: str) -> bool:
-    return bool(_COORDINATE_NAME.search(_words(header))) and not _QUANTITY_NAME.search(_words(header))
+class _Name:
+    """What the name of a column says about one axis of a position."""
+
+    def __init__(self, header: str, axis: _Axis) -> None:
+        words = _words(header)
+        core, position_words = _POSITION_WORDS.subn("", words)
+        core = " ".join(_DEGREE_WORDS.sub("", core).split())
+        short_names = rf"\b(?:{axis.abbreviation}|{axis.homonyms})\b"
+        rest, axis_words = re.subn(rf"\w*(?:{axis.full_names})\w*|{short_names}", "", core)
+
+        self.subject = [word for word in rest.split() if word not in ("x", "y", *axis.letters)]  # `ship` in `ship lon`
+        self.is_full = bool(re.search(axis.full_names, words))
+        self.is_abbreviated = axis.abbreviation in core.split()
+        self.mentions_axis = bool(axis_words or position_words)
+        # The last word says what a column is: `site long` may be a longitude, but `long string` is a string.
+        self.ends_with_axis = bool(re.search(rf"(?:{short_names})$|\b[ck]oord\w*$", words)) and self.mentions_axis
+        self.ends_with_abbreviation = core.split()[-1:] == [axis.abbreviation]
+        self.is_quantity = bool(_QUANTITY_NAME.search(words)) and not self.ends_with_abbreviation
+        self.is_coordinate = self.is_full or (
+            not self.subject and (self.is_abbreviated or bool(axis_words and position_words))
+        )
 
 
-def are_hemispheres(suffixes: Collection[str], header: str) -> bool:
-    """Return whether the suffixes of a column's numbers certainly are points of the compass."""
-    if not suffixes or not all(map(_HEMISPHERE.fullmatch, suffixes)):
-        return False
-    if set(suffixes) == {"s"}:  # lat may be a latency
-        return "latitud" in header.lower()
-    return _names_coordinate(header) or all(suffix[0] in "°º" for suffix in suffixes)
+@dataclass(frozen=True)
+class CompassColumn:
+    """A column whose numbers end in what may be points of the compass. `new_name` comes from --rename."""
+
+    header: str
+    new_name: str
+    cells: CompassEvidence
+
+    @property
+    def axis(self) -> _Axis:
+        return _LATITUDE if self.cells.letters <= _LATITUDE.letters else _LONGITUDE
+
+    @property
+    def name(self) -> _Name:
+        return _Name(self.header, self.axis)
+
+    @property
+    def fits_axis(self) -> bool:
+        return self.cells.letters <= self.axis.letters and self.cells.largest <= self.axis.degrees_max
+
+    @property
+    def has_angles(self) -> bool:
+        """Whether the suffixes have a degree sign or are spelled out, so that they cannot be watts or siemens."""
+        return all(len(suffix) > 1 for suffix in self.cells.suffixes)
+
+    @property
+    def requested_meaning(self) -> list[Suffix]:
+        """The meaning that --rename gives to the suffixes, if any."""
+        name = _Name(self.new_name.rpartition(".")[2], self.axis)
+        if name.is_coordinate or name.ends_with_abbreviation or (name.mentions_axis and not name.subject):
+            return [] if self.cells.suffixes == {"s"} and not name.is_full else [Suffix.HEMISPHERE]
+        return [Suffix.UNIT] if name.is_quantity and not name.mentions_axis else []
+
+    @property
+    def stated_meaning(self) -> list[Suffix]:
+        """The meaning that the header gives to the suffixes, if any."""
+        name = self.name
+        are_seconds = self.cells.suffixes == {"s"} and not name.is_full  # lat may be a latency
+        if name.is_coordinate and not are_seconds:
+            return [Suffix.HEMISPHERE]
+        return [Suffix.UNIT] if name.is_quantity or are_seconds else []
 
 
-def check_suffix(unit: str, header: str, cells: Sequence[str], *, has_other_coordinate: bool) -> None:
-    """Raise `DataFileError` if the `unit` that would be removed from a column's numbers may be their sign."""
-    cells = [cell for cell in cells if cell.endswith(unit)]
-    advice = f"--type '{header}=TEXT' to keep it, or --type '{header}=DOUBLE' to store the numbers without it"
-    is_precise = unit != "s" and 2 * sum(bool(_PRECISE_DEGREES.fullmatch(cell)) for cell in cells) > len(cells)
-    has_decimals = any(re.search(r"[.,]\d", cell) for cell in cells)
-    is_suspect = len(unit) > 1 or _names_coordinate(header) or is_precise or (has_other_coordinate and has_decimals)
-    is_suspect = is_suspect and not _QUANTITY_NAME.search(_words(header))
-    if is_suspect and re.fullmatch(SOUTH_OR_WEST, unit):
-        name = "latitude" if unit[0] in "Ss" else "longitude"
-        advice = f"--rename '{header}={name}' to store negative coordinates, {advice}"
-    elif not (_OTHER_SIGN.fullmatch(unit) or (is_suspect and _EAST_OR_WEST.fullmatch(unit))):
-        return
-    raise DataFileError(
-        f"column {header}: the {unit} of {cells[0] if cells else 'its numbers'} may be a sign: use {advice}"
+def choose_suffix(column: CompassColumn, columns: Collection[CompassColumn]) -> Decision[Suffix]:
+    """Decide whether the suffixes of one of a file's `columns` are hemispheres."""
+    name = column.name
+    partners = [other for other in columns if other.axis != column.axis and other.fits_axis]
+    namesakes = [other for other in partners if other.name.subject == name.subject]
+    has_named_partner = any(other.name.mentions_axis for other in namesakes)
+    is_named_pair = column.fits_axis and name.mentions_axis and has_named_partner and not name.is_quantity
+
+    # A letter after a number is usually a unit. That does not hold for an angle, or under a name that may be an axis.
+    is_bare_pair = bool(namesakes) and not name.subject  # x and y
+    may_be_position = column.has_angles or name.ends_with_axis or name.is_abbreviated or is_bare_pair
+    has_hint = is_bare_pair or name.ends_with_abbreviation or (name.mentions_axis and not name.subject)
+    has_hint = has_hint or (bool(partners) and not may_be_position)  # any partner is enough for a warning
+    resembles_position = (
+        column.cells.decimals >= (1 if has_hint else _PRECISE_DECIMALS)
+        or len(column.cells.letters) > 1
+        or (column.has_angles and any(other.has_angles for other in partners))
     )
+    return decide(
+        Suffix,
+        option=column.requested_meaning,
+        stated=[Suffix.HEMISPHERE] if is_named_pair else column.stated_meaning,
+        possible=list(Suffix) if column.fits_axis else [Suffix.UNIT],
+        usual=() if may_be_position else [Suffix.UNIT],
+        pattern=[Suffix.HEMISPHERE if resembles_position else Suffix.UNIT],
+    )
+
+
+def suffix_warning(column: CompassColumn, decision: Decision[Suffix], *, has_type: bool) -> str:
+    """Return a warning if the sign of a column's numbers is in doubt, or "". `has_type` is set by --type."""
+    example = column.cells.negative_example
+    if not example or decision.basis is Basis.OPTION:
+        return ""
+    header = column.header
+    if decision.reading is Suffix.HEMISPHERE:
+        reading = f"column {header}: {example} is read as a negative {column.axis.name}"
+        advice = f"if that is wrong, use --rename '{header}=power' for watts, or --type '{header}=TEXT'"
+        if Basis.VALUES in decision.overruled:
+            return f"{reading}, although not all values are degrees up to {column.axis.degrees_max}; {advice}"
+        return f"{reading}; {advice}" if decision.is_guess else ""
+    is_contested = decision.basis is Basis.PATTERN or Basis.PATTERN in decision.overruled
+    is_doubtful = is_contested and (decision.is_guess or (column.fits_axis and column.name.mentions_axis))
+    if has_type or not is_doubtful:
+        return ""
+    return (
+        f"column {header}: {example} is read as a positive number with a unit; use --type '{header}=DOUBLE' to "
+        f"confirm that, or --rename '{header}={column.axis.name}' if it is a negative coordinate"
+    )
+
+
+def check_unit(unit: str, header: str, cells: Sequence[str]) -> None:
+    """Raise `DataFileError` if the `unit` of a column's numbers is a sign for which there is no convention."""
+    cells = [cell for cell in cells if cell.endswith(unit)]
+    name = _Name(header, _LONGITUDE)
+    is_precise = any(re.search(r"[.,]\d{4}", cell) for cell in cells)
+    may_be_longitude = not name.is_quantity and (len(unit) > 1 or name.mentions_axis or is_precise)
+    is_east_or_west = may_be_longitude and unit.lstrip("°º") == "O"  # Ost, but also oeste and ouest
+    if is_east_or_west or _OTHER_SIGN.fullmatch(unit):
+        raise DataFileError(
+            f"column {header}: the {unit} of {cells[0] if cells else 'its numbers'} may be a sign: use --type "
+            f"'{header}=TEXT' to keep it, or --type '{header}=DOUBLE' to store the numbers without it"
+        )

@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from iotdb_cluster.cli.import_export.files.day_ends import day_end_warning
 from iotdb_cluster.cli.import_export.files.day_hours import DayHourEvidence
 from iotdb_cluster.cli.import_export.files.evidence import ColumnEvidence
 from iotdb_cluster.cli.import_export.files.headers import parse_header
@@ -22,6 +23,7 @@ from iotdb_cluster.cli.import_export.files.records import PartCells, quoted_mask
 from iotdb_cluster.cli.import_export.files.redundant_columns import RedundantColumn
 from iotdb_cluster.cli.import_export.files.repeated_hour import RepeatedHourPositions
 from iotdb_cluster.cli.import_export.files.rounding import is_identifier_name, rounded_cells
+from iotdb_cluster.cli.import_export.files.stated_orders import DateComparison
 from iotdb_cluster.cli.import_export.files.tag_types import TagTypes
 from iotdb_cluster.cli.import_export.files.tags import RowsByTags, TagColumns, TagKey, group_rows
 from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns, TimeReader
@@ -77,6 +79,7 @@ class FileSurvey:
     tag_types: dict[int, TagTypes]  # for the columns that get one type per key
     redundant: dict[int, RedundantColumn]  # columns are removed when they turn out not to be redundant
     suspects: dict[int, dict[TagKey, str]]  # columns that may be tags, with their first cell for each key
+    other_dates: dict[int, DateComparison]  # the columns that may show the order of the time's dates
     parsed: ParsedParts | None  # receives the parts
     varying: dict[int, tuple[str, str]] = field(default_factory=dict)  # suspects with two cells for one key
     columns: dict[int, ColumnEvidence] = field(default_factory=dict)
@@ -84,6 +87,7 @@ class FileSurvey:
     time_evidence: TimeEvidence = field(default_factory=TimeEvidence)
     hour_evidence: DayHourEvidence = field(default_factory=DayHourEvidence)
     skipped_time: str = ""  # see `TimeReader.skipped_time`
+    day_end: str = ""  # see `day_end_warning`
     keys: dict[TagKey, int] = field(default_factory=dict)  # numbered in order of appearance
     spans: TimeSpans = field(default_factory=TimeSpans)
     # by the first line of a part, if there are any
@@ -142,6 +146,8 @@ class FileSurvey:
         """Examine the times of a part, and return them if the server accepts them all."""
         strings: Any = self.time.strings(cells)
         add_time_evidence(strings, self.time_evidence)
+        for index, comparison in self.other_dates.items() if self.time_evidence.dates else ():
+            comparison.add(cells.columns[index], strings)
         first = cells.columns[self.time.indexes[0]][:1]
         if self.rows == 0 and pa.types.is_string(first.type):
             self.time_in_quotes = quoted_mask(first) is not None
@@ -156,6 +162,8 @@ class FileSurvey:
             self.positions[part.line] = self._positions
         times, valid, self._positions = self.time_reader.read(cells, groups, self._positions)
         self.skipped_time = self.skipped_time or self.time_reader.skipped_time(cells, times)
+        if self.time_reader.is_local or not self.time_evidence.numbers:
+            self.day_end = self.day_end or day_end_warning(strings, times, valid, key_numbers, self.time_reader.rule)
         if self.time.has_hours and self.time.zone is None:
             self.hour_evidence.add(self.time.day_hours(cells), self.time_reader.rule)
         if not valid.all():

@@ -7,7 +7,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeAlias
 
-from iotdb_cluster.cli.import_export.files.column_roles import CellShape, classify_columns, find_time_columns
+from iotdb_cluster.cli.import_export.files.clock_columns import TimeChoice
+from iotdb_cluster.cli.import_export.files.column_roles import CellShape, classify_columns
 from iotdb_cluster.cli.import_export.files.headers import declared_categories, parse_header
 from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
@@ -16,6 +17,7 @@ from iotdb_cluster.cli.import_export.files.plan import NUMBER_TYPES, TEXT_SUFFIX
 from iotdb_cluster.cli.import_export.files.rounding import is_identifier_name
 from iotdb_cluster.cli.import_export.files.table_tags import detect_tags
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, is_value_name, tag_columns
+from iotdb_cluster.cli.import_export.files.time_columns import find_time_columns
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema.inference import common_type, whole_number_type
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TableColumn
@@ -111,8 +113,8 @@ def column_names(
 
 def find_table_time_columns(
     layout: FileLayout, renamed: Mapping[int, str], existing: ColumnsByName, options: Options
-) -> tuple[int, ...]:
-    """Return the indexes of the time columns: the detected ones, unless the existing table contradicts them."""
+) -> TimeChoice:
+    """Return the time columns: the detected ones, unless the existing table contradicts them."""
     names, time = [name.lower() for name in _header_names(layout, renamed)], time_name(existing)
     if options.time or not existing or time not in names:
         return find_time_columns(layout, classify_columns(layout), options)
@@ -120,11 +122,11 @@ def find_table_time_columns(
     try:
         detected = find_time_columns(layout, classify_columns(layout), options)
     except DataFileError:
-        return (index,)
-    if any(names[other] in existing for other in detected if names[other] != time):
-        return (index,)
+        return TimeChoice((index,))
+    if any(names[other] in existing for other in detected.indexes if names[other] != time):
+        return TimeChoice((index,))
     is_unusable = time == TIME_COLUMN and classify_columns(layout)[index] not in (CellShape.NUMBER, CellShape.DATETIME)
-    return detected if index in detected or is_unusable or f"{time}_2" in existing else (index,)
+    return detected if index in detected.indexes or is_unusable or f"{time}_2" in existing else TimeChoice((index,))
 
 
 def table_tag_columns(

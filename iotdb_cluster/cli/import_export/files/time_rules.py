@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from datetime import UTC, tzinfo
 from typing import Any
@@ -17,19 +18,22 @@ from iotdb_cluster.cli.import_export.files.column_roles import (
     is_packed_clock,
     sample_cells,
 )
-from iotdb_cluster.cli.import_export.files.date_orders import OrderChoice, choose_order, stated_order
+from iotdb_cluster.cli.import_export.files.date_orders import OrderChoice, choose_order
 from iotdb_cluster.cli.import_export.files.day_hours import HOUR_CELL
+from iotdb_cluster.cli.import_export.files.decisions import decide
 from iotdb_cluster.cli.import_export.files.headers import (
     allows_packed_dates,
     declared_categories,
     is_complete_date,
     packed_clock_digits,
+    stated_time_units,
 )
 from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, DateOrder, Options
 from iotdb_cluster.cli.import_export.files.packed_dates import PackedDate, packed_form
-from iotdb_cluster.cli.import_export.files.redundant_columns import order_from_other_column
+from iotdb_cluster.cli.import_export.files.stated_orders import orders_in_headers
+from iotdb_cluster.cli.import_export.files.survey import FileSurvey
 from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns
 from iotdb_cluster.cli.import_export.files.time_words import TimeWords, format_advice
 from iotdb_cluster.cli.import_export.files.times import (
@@ -127,8 +131,11 @@ def needs_zone(layout: FileLayout, time: TimeColumns) -> bool:
     return 2 * (evidence.without_zone + evidence.compact) > evidence.cells
 
 
-def check_times(layout: FileLayout, time: TimeColumns, options: Options) -> None:
+def check_times(layout: FileLayout, time: TimeColumns, excluded: Collection[int], options: Options) -> None:
     """Raise `DataFileError` unless at least half of the sampled time cells parse with one of the candidate formats."""
+    used = [index for index in range(layout.width) if index in time.indexes or index not in excluded]
+    rows = [row for row in layout.sample if any(row[index].strip() for index in used if index < len(row))]
+    layout = replace(layout, sample=rows or layout.sample)
     strings = _sample(layout, time)
     rules = (TimeRule(UTC, order=order, pattern=_pattern(time, options)) for order in DateOrder)
     if all(2 * int(parse_times(strings, rule)[1].sum()) < len(strings) for rule in rules):
@@ -142,13 +149,15 @@ def _pattern(time: TimeColumns, options: Options) -> str:
     return options.time_pattern if time.words is None else time.words.pattern
 
 
-def infer_order(layout: FileLayout, time: TimeColumns, evidence: TimeEvidence, options: Options) -> OrderChoice | None:
+def infer_order(survey: FileSurvey, options: Options) -> OrderChoice | None:
     """Infer the order of a file's dates, unless it is evident or given. Raise `DataFileError` if it is ambiguous."""
-    if not evidence.dates or options.date_order or options.time_pattern:
+    dates = survey.time_evidence.dates
+    if not dates or options.date_order or options.time_pattern:
         return None
-    headers = [row[index] for row in (layout.names, *layout.units) for index in time.indexes if index < len(row)]
-    hint = order_from_other_column(layout, classify_columns(layout), time.indexes) or stated_order(headers)
-    return choose_order(evidence.dates, " ".join(time.names), hint, is_packed=time.packed is not None)
+    time = survey.time
+    in_headers = orders_in_headers(survey.table.layout, time.indexes)
+    in_columns = {order for comparison in survey.other_dates.values() for order in comparison.orders}
+    return choose_order(dates, " ".join(time.names), in_headers, in_columns, is_packed=time.packed is not None)
 
 
 def choose_time_rule(
@@ -163,7 +172,7 @@ def choose_time_rule(
         return replace(rule, number_unit=options.time_format)
     if not evidence.numbers:
         return rule
-    rule = _number_rule(rule, evidence, name, is_export)
+    rule = _number_rule(rule, evidence, name, stated_time_units(layout.headers_of(time.indexes)), is_export)
     if evidence.largest < _UNIX_TIME_MIN and not (rule.compact or rule.number_unit or is_export):
         _check_no_other_date(layout, time, options)
     return rule
@@ -186,8 +195,8 @@ def _check_no_other_date(layout: FileLayout, time: TimeColumns, options: Options
         raise DataFileError(f"the times would be in 1970, but {cells[0]} in column {name} may be a date: use {advice}")
 
 
-def _number_rule(rule: TimeRule, evidence: TimeEvidence, name: str, is_export: bool) -> TimeRule:
-    """Infer the unit of numeric times from their magnitude. The default is the server's precision.
+def _number_rule(rule: TimeRule, evidence: TimeEvidence, name: str, stated: Sequence[str], is_export: bool) -> TimeRule:
+    """Infer the unit of numeric times from their header or their magnitude. The default is the server's precision.
 
     Integers in an exported file get another unit only if all of them are recent dates in that unit.
     """
@@ -205,11 +214,12 @@ def _number_rule(rule: TimeRule, evidence: TimeEvidence, name: str, is_export: b
     if (
         1000 <= evidence.smallest <= evidence.largest < 3000
         and (evidence.fractions == 0 or evidence.smallest >= 1500)
-        and not is_export
+        and not (is_export or stated)
     ):
         return replace(rule, number_unit="year")
-    sizes = ((_UNIX_TIME_MIN, ""), (1e11, "s"), (1e14, "ms"), (1e17, "us"))
-    unit = next((unit for size, unit in sizes if evidence.largest < size), "ns")
+    usual = _unit_by_magnitude(evidence)
+    # A header in whose unit none of these recent Unix times makes sense does not describe them.
+    unit = decide([usual] if is_recent else [usual, *stated], stated=stated, usual=[usual]).reading
     is_serial = evidence.smallest >= 20_000 and evidence.largest <= 80_000
     if unit == "" and (evidence.fractions or (is_serial and not is_export)):
         raise DataFileError(
@@ -224,3 +234,21 @@ def _number_rule(rule: TimeRule, evidence: TimeEvidence, name: str, is_export: b
             f"use --time-format {unit} if the numbers are timestamps"
         )
     return replace(rule, number_unit=unit)
+
+
+def _unit_by_magnitude(evidence: TimeEvidence) -> str:
+    """Return the unit in which numeric times are after 1973, or "" if they are too small."""
+    sizes = ((_UNIX_TIME_MIN, ""), (1e11, "s"), (1e14, "ms"), (1e17, "us"))
+    return next((unit for size, unit in sizes if evidence.largest < size), "ns")
+
+
+def time_unit_warning(survey: FileSurvey, rule: TimeRule, options: Options) -> str:
+    """Return a warning if the header of numeric times and their magnitude suggest different units, or ""."""
+    stated = stated_time_units(survey.table.layout.headers_of(survey.time.indexes))
+    if options.time_format or rule.compact or not (stated and survey.time_evidence.numbers):
+        return ""
+    unit = rule.number_unit or rule.precision
+    others = {*stated, _unit_by_magnitude(survey.time_evidence) or rule.precision} - {unit}
+    if not others:
+        return ""
+    return f"the times are read as {unit} since 1970; if that is wrong, use --time-format {' or '.join(sorted(others))}"

@@ -6,8 +6,10 @@ import re
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
+from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
+from iotdb_cluster.cli.import_export.files.decisions import Basis, decide
 from iotdb_cluster.cli.import_export.files.headers import normalize_header, parse_header
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
@@ -143,28 +145,57 @@ def _stated_zone(text: str) -> tzinfo | None:
     return regions[0] if regions else _parse_zone(text)
 
 
-def default_zone(layout: FileLayout, time: Sequence[int], options: Options, *, is_needed: bool) -> tuple[tzinfo, str]:
-    """Return the zone of times without an offset, and a description of where it comes from.
+class ZoneChoice(NamedTuple):
+    """The zone of times without an offset, with a description of where it comes from."""
+
+    zone: tzinfo
+    description: str
+    warning: str = ""
+
+
+def default_zone(layout: FileLayout, time: Sequence[int], options: Options, *, is_needed: bool) -> ZoneChoice:
+    """Choose the zone of times without an offset.
 
     If the file has such times (`is_needed`), an unclear statement above the table raises `DataFileError`.
     """
-    if options.zone_given:
-        return options.zone, options.zone_name
-    headers = [row[index] for row in (layout.names, *layout.units) for index in time if index < len(row)]
-    for header in headers:
+    fallback = ZoneChoice(options.zone, options.zone_name)
+    try:
+        stated = _zone_of_file(layout, time, is_needed=is_needed)
+    except DataFileError:
+        if not options.zone_given:
+            raise
+        return fallback  # the option answers the question
+    decision = decide([fallback, *stated], option=[fallback] if options.zone_given else (), stated=stated)
+    if Basis.STATEMENT in decision.overruled and not _may_mean(stated[0].zone, options.zone):
+        warning = f"--zone {options.zone_name} overrides {stated[0].description}; if the file is right, omit --zone"
+        return fallback._replace(warning=warning)
+    return decision.reading
+
+
+def _may_mean(stated: tzinfo, given: tzinfo) -> bool:
+    """Return whether a stated zone may stand for the given one, as CET often does for Europe/Berlin all year."""
+    stated_offsets, given_offsets = (
+        {datetime(2025, month, 15, tzinfo=zone).utcoffset() for month in (1, 7)} for zone in (stated, given)
+    )
+    return stated_offsets == given_offsets or (stated != UTC and stated_offsets < given_offsets)
+
+
+def _zone_of_file(layout: FileLayout, time: Sequence[int], *, is_needed: bool) -> list[ZoneChoice]:
+    """Return the zone that the time's header or else a line above the table states, if any."""
+    for header in layout.headers_of(time):
         for text in _IN_HEADER.findall(header):
             if text in _AMBIGUOUS:
                 raise DataFileError(f"column {header}: {text} can mean several zones: use --zone")
             if (zone := _parse_zone(text)) is not None:
-                return UTC if zone == UTC else zone, f"{text}, from the column"
+                return [ZoneChoice(UTC if zone == UTC else zone, f"{text}, from the column")]
     stated = {_stated_zone(text): text for text in _zone_statements(layout.preamble)}
     regions: list[tzinfo | None] = [zone for zone in stated if isinstance(zone, ZoneInfo)]
     zones = regions or list(stated)
     if len(zones) == 1 and zones[0] is not None:
-        return zones[0], f"{stated[zones[0]]}, from the file"
+        return [ZoneChoice(zones[0], f"{stated[zones[0]]}, from the file")]
     if stated and is_needed:
         raise DataFileError(
             f"the file gives its time zone as {' and '.join(map(repr, stated.values()))}, which is unknown or "
             "ambiguous: use --zone, such as --zone Europe/Berlin or --zone +01:00"
         )
-    return options.zone, options.zone_name
+    return []

@@ -1,0 +1,116 @@
+"""Finds the columns that make up the time."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from iotdb_cluster.cli.import_export.files.clock_columns import TimeChoice, with_clock
+from iotdb_cluster.cli.import_export.files.column_roles import (
+    CellShape,
+    has_full_times,
+    is_export_header,
+    is_unix_time,
+    resolve_column,
+    sample_cells,
+)
+from iotdb_cluster.cli.import_export.files.headers import (
+    allows_numeric_times,
+    date_parts,
+    declared_categories,
+    is_complete_date,
+    is_date_header,
+    is_time_header,
+    parse_header,
+    time_rank,
+)
+from iotdb_cluster.cli.import_export.files.layout import FileLayout
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.signal_times import find_signals, signal_advice
+from iotdb_cluster.tables.catalog import Category
+
+
+def find_time_columns(layout: FileLayout, shapes: Sequence[CellShape], options: Options) -> TimeChoice:
+    """Return the columns that make up the time, in order. A column's name counts for more than its values."""
+    if options.time:
+        return TimeChoice(tuple(resolve_column(text, layout.names, "--time") for text in options.time))
+    if is_export_header(layout.names):
+        return TimeChoice((0,))
+    for index, category in declared_categories(layout.names).items():
+        if category is Category.TIME:
+            return TimeChoice((index,))
+
+    names = [parse_header(name).text for name in layout.names]
+    ranks = {index: rank for index, name in enumerate(names) if (rank := time_rank(name)) is not None}
+    ranked = sorted(ranks, key=ranks.__getitem__)
+    complete = [
+        index
+        for index in ranked
+        if shapes[index] is CellShape.DATETIME
+        or (allows_numeric_times(names[index]) and is_unix_time(layout, shapes, index))
+    ]
+    named_date = _date_and_clock(
+        layout, shapes, [index for index in ranked if shapes[index] is CellShape.DATE], options
+    )
+    date = named_date.indexes
+    if complete and (is_time_header(names[complete[0]]) or len(date) < 2):
+        return TimeChoice((complete[0],))
+    if len(date) > 1 or (date and is_time_header(names[date[0]])):
+        return named_date
+
+    guessed, warning = _guess_time_columns(layout, shapes, named_date, options)
+    named_time = next((index for index in ranked if is_time_header(names[index]) and sample_cells(layout, index)), None)
+    if named_time is not None and named_time not in guessed and shapes[named_time] is not CellShape.TIME_OF_DAY:
+        if guessed and not date and not (len(guessed) > 2 and shapes[named_time] is CellShape.OTHER):
+            raise DataFileError(
+                f"both {names[named_time]} and {names[guessed[0]]} may be the time of the row: "
+                f"use --time '{names[named_time]}' or --time '{','.join(names[index] for index in guessed)}'"
+            )
+        return TimeChoice(guessed or (named_time,), warning)
+
+    numbers = [index for index in ranked if shapes[index] is CellShape.NUMBER and allows_numeric_times(names[index])]
+    unreadable = [
+        index
+        for index in ranked
+        if allows_numeric_times(names[index]) and re.search(r"\d", "".join(sample_cells(layout, index)))
+    ]
+    indexes = guessed or tuple(numbers[:1]) or tuple(date_parts(names)) or tuple(unreadable[:1])
+    if not indexes:
+        raise DataFileError(f"no time column was found among {', '.join(names)}: use --time NAME")
+    return TimeChoice(indexes, warning)
+
+
+def _guess_time_columns(
+    layout: FileLayout, shapes: Sequence[CellShape], named_date: TimeChoice, options: Options
+) -> TimeChoice:
+    """Guess the time columns of a table that has none with a well-known name."""
+    names = layout.names
+    full = [index for index in range(layout.width) if has_full_times(layout, shapes, index)]
+    if len(full) > 1:
+        advice = f"select the time column, such as --time '{names[full[0]]}'"
+        if signals := find_signals(layout, shapes):
+            advice = f"select one for all values, or if each signal has its own, {signal_advice(layout, signals)}"
+        raise DataFileError(f"{', '.join(names[index] for index in full)} all contain times: {advice}")
+    if full:
+        return TimeChoice(tuple(full))
+    if named_date.indexes:
+        return named_date
+
+    parts = TimeChoice(tuple(date_parts(names)))
+    if is_complete_date([names[index] for index in parts.indexes]):
+        parts = with_clock(layout, shapes, parts.indexes, options)
+    dates = [index for index, shape in enumerate(shapes) if shape is CellShape.DATE]
+    if len(parts.indexes) > 2 or (len(parts.indexes) == 2 and not dates):
+        return parts
+    return _date_and_clock(layout, shapes, dates, options)
+
+
+def _date_and_clock(
+    layout: FileLayout, shapes: Sequence[CellShape], dates: Sequence[int], options: Options
+) -> TimeChoice:
+    """Return the best named of these date columns, and the column with its time of day if there is one."""
+    if not dates:
+        return TimeChoice(())
+    date = next((index for index in dates if is_date_header(layout.names[index])), dates[0])
+    date = next((index for index in dates if is_time_header(layout.names[index])), date)
+    return with_clock(layout, shapes, (date,), options)

@@ -1,0 +1,214 @@
+"""Weaker evidence about a file never overrides stronger evidence; it can only cause a warning or a question."""
+
+import shlex
+from datetime import UTC, date, datetime, timedelta
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from iotdb_cluster.cli.import_export.files import date_orders, records
+from iotdb_cluster.cli.import_export.files.options import DataFileError
+
+BERLIN = {"zone": ZoneInfo("Europe/Berlin"), "zone_name": "Europe/Berlin", "zone_given": True}
+MONTHLY = "2025-01-05 2025-02-05 2025-03-05"
+YEARLY = "2023-06-21 2024-06-21 2025-06-21"
+
+
+@pytest.fixture(autouse=True)
+def _fixed_today(monkeypatch):
+    monkeypatch.setattr(date_orders, "current_day", lambda: (date(2026, 3, 1) - date(1970, 1, 1)).days)
+
+
+def ms(text):
+    return datetime.fromisoformat(text).replace(tzinfo=UTC).timestamp() * 1000
+
+
+def profile(header, form, days, minutes=60):
+    """Return a file with readings throughout these days, and its true points."""
+    times = [
+        datetime.fromisoformat(day) + timedelta(minutes=m) for day in days.split() for m in range(0, 1440, minutes)
+    ]
+    content = f"{header};v\n" + "".join(f"{time:{form} %H:%M};{row}\n" for row, time in enumerate(times))
+    return content, {"root.f.v": {ms(str(time)): row for row, time in enumerate(times)}}
+
+
+@pytest.mark.parametrize(
+    ("header", "form", "days"),
+    [
+        ("Datum (TT.MM.JJJJ)", "%d.%m.%Y", MONTHLY),
+        ("Date [M/D/Y]", "%m/%d/%Y", MONTHLY),
+        ("Date (JJ/MM/AA)", "%d/%m/%y", YEARLY),
+        ("Datum (JJ.MM.TT)", "%y.%m.%d", YEARLY),
+        ("Date (yy/mm/dd)", "%y/%m/%d", "2030-01-05"),
+        ("# Date format: dd/mm/yyyy\ntime", "%d/%m/%Y", MONTHLY),
+        ("day;time", "%F;%d/%m/%Y", MONTHLY),
+    ],
+)
+def test_a_stated_order_outranks_continuity(load, header, form, days):
+    content, points = profile(header, form, days)
+    assert load(content).points == points
+
+
+def test_another_column_decides_even_if_it_differs_only_in_a_later_part(load, monkeypatch):
+    monkeypatch.setattr(records, "BLOCK_BYTES", 20_000)
+    content, points = profile("day;time", "%F;%d/%m/%Y", "2025-01-01 2025-02-01", minutes=2)
+    loaded = load(content)
+    assert (loaded.points, loaded.warnings) == (points, [])
+
+
+def test_an_option_outranks_the_file_and_keeps_the_column_that_it_contradicts(load):
+    loaded = load("time (dd/mm/yyyy),day\n05/03/2025 00:00,2025-03-05\n", time_format="month-first")
+    assert loaded.points == {"root.f.day": {ms("2025-05-03"): "2025-03-05"}}
+
+
+@pytest.mark.parametrize(
+    ("header", "form", "days", "example"),
+    [
+        ("Datum", "%d.%m.%Y", MONTHLY, "2025-01-05 or 2025-05-01"),
+        ("Datum", "%d.%m.%y", YEARLY, "2023-06-21 or 2021-06-23"),
+        ("Date", "%d/%m/%Y", "2025-01-01 2025-01-07", "2025-01-07 or 2025-07-01"),
+        ("Date (mm/dd/yyyy)", "%d/%m/%Y", "2025-03-12 2025-03-13", "not all dates fit"),
+    ],
+)
+def test_conflicting_or_missing_evidence_is_a_question(load, header, form, days, example):
+    content, points = profile(header, form, days)
+    with pytest.raises(DataFileError, match=f"{example}.*--time-format.* day-first"):
+        load(content)
+    assert load(content, time_format="day-first").points == points
+
+
+@pytest.mark.parametrize(
+    ("form", "days"),
+    [
+        ("%d.%m.%Y", " ".join(f"2025-{month:02}-01" for month in range(1, 13))),
+        ("%d.%m.%y", "2015-03-25"),
+        ("%m/%d/%Y", "2025-10-03 2025-10-04"),
+    ],
+)
+def test_a_guessed_order_has_a_warning(load, form, days):
+    content, points = profile("time", form, days)
+    loaded = load(content)
+    assert loaded.points == points
+    assert "--time-format" in loaded.warnings[0]
+
+
+def test_yearly_readings_keep_the_usual_order(load):
+    content, points = profile("time", "%d.%m.%y", " ".join(f"{year}-10-15" for year in range(2019, 2026)), 1440)
+    assert load(content).points == points
+
+
+@pytest.mark.parametrize(
+    ("headers", "cells", "values", "warnings"),
+    [
+        ("LNG pump;Roof E/W;Long string", "750W;3200W;410W", [750, 3200, 410], 0),
+        ("LNG pump;Coordinator;wind;wind 2", "75W;1.2W;270°W;90.5°W", [75, 1.2, 270, 90.5], 0),
+        ("Roof E/W;LNG;vane", "32.5W;75W;90°W", [32.5, 75, 90], 3),
+        ("output;Long string", "1.2345W;41.2345W", [1.2345, 41.2345], 2),
+        ("motor;thrust", "80.5W;12.5N", [80.5, 12.5], 1),
+        ("lat;long;LNG pump", "33S;70W;75W", [-33, -70, 75], 0),
+        ("wind farm lat;wind farm lon", "33,4S;70,6W", [-33.4, -70.6], 0),
+        ("y;x", "33.4489S;70.6693W", [-33.4489, -70.6693], 2),
+        ("longitude", "7040.158W", [-7040.158], 1),
+        ("energy", "1,234 kWh", [1234], 1),
+        ("a;b;c", "1.5;1,5;1,234", [1.5, 1.5, 1234], 1),
+    ],
+)
+def test_signs_and_decimal_separators(load, headers, cells, values, warnings):
+    loaded = load(f"time;{headers}\n2025-03-01;{cells}\n")
+    assert [value for (value,) in loaded.values.values()] == values
+    assert len(loaded.warnings) == warnings
+
+
+def test_a_late_value_rules_out_a_longitude(load, monkeypatch):
+    monkeypatch.setattr(records, "BLOCK_BYTES", 4_000)
+    watts = [70.5] * 600 + [180.5]
+    content = "time,LNG\n" + "".join(f"{row},{value}W\n" for row, value in enumerate(watts))
+    assert load(content).values == {"root.f.LNG": watts}
+
+
+@pytest.mark.parametrize(("name", "value"), [("power", 70.5), ("root.power.plant.x", -70.5)])
+def test_a_new_name_outranks_the_header(load, name, value):
+    assert list(load("time,lon\n1,70.5W\n", rename={"lon": name}).values.values()) == [[value]]
+
+
+@pytest.mark.parametrize(
+    "clocks", ["UTC time,Time", "GPS time,Time", "Log time,Time", "Time (UTC),Time", "UTC time,Local time"]
+)
+def test_a_date_gets_its_own_clock(load, clocks):
+    loaded = load(f"Date,{clocks},v\n2025-03-02,23:30:00,00:30:00,2.5\n", **BERLIN)
+    assert (loaded.points["root.f.v"], loaded.warnings) == ({ms("2025-03-01T23:30"): 2.5}, [])
+
+
+def test_numbers_under_a_qualified_name_are_a_clock_only_if_the_date_is_not_enough(load):
+    daily = load("Date,Log time,v\n2025-03-01,130,1\n2025-03-02,145,2\n")
+    assert daily.points["root.f.Log_time"] == {ms("2025-03-01"): 130, ms("2025-03-02"): 145}
+    assert daily.warnings[0].endswith("--time 'Date,Log time'")
+    frequent = load("Date,Log time,v\n2025-03-01,130,1\n2025-03-01,145,2\n")
+    assert frequent.points == {"root.f.v": {ms("2025-03-01T01:30"): 1, ms("2025-03-01T01:45"): 2}}
+
+
+@pytest.mark.parametrize(("zone", "warnings"), [("UTC", 1), ("CET", 0)])
+def test_a_zone_option_that_contradicts_the_header_has_a_warning(load, zone, warnings):
+    loaded = load(f"Time ({zone}),v\n2025-03-01 10:00,1\n", **BERLIN)
+    assert loaded.points == {"root.f.v": {ms("2025-03-01T09:00"): 1}}
+    assert len(loaded.warnings) == warnings
+
+
+@pytest.mark.parametrize(
+    ("header", "number", "time"),
+    [("Time (s)", 2000, 2e6), ("Time [ms]", 200_000_000, 2e8), ("Time [ms]", 1_710_000_000, 1.71e12)],
+)
+def test_a_header_gives_the_unit_of_numbers_that_are_not_recent_unix_times(load, header, number, time):
+    loaded = load(f"{header},v\n{number},1\n")
+    assert loaded.points == {"root.f.v": {time: 1}}
+    assert "--time-format" in loaded.warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("header", "form"),
+    [
+        ("Flow Time,Flow ValueY,Valve Time,Valve ValueY", "{date} {clock},{value}"),
+        ("Time,Value,Time,Value", "{date} {clock},{value}"),
+        ("Date,Time,Flow,Date,Time,Valve", "{date},{clock},{value}"),
+        ("flow,flow_ts,valve,valve_ts", "{value},{unix:.0f}"),
+    ],
+)
+def test_the_advice_for_a_time_column_per_signal_stores_each_at_its_own_times(load, header, form):
+    signals = [{f"08:0{minute}": minute + 0.5 for minute in range(5)}, {"08:00": 0, "16:45": 100}]
+    flow, valve = (
+        [
+            form.format(date="2025-03-14", clock=clock, unix=ms(f"2025-03-14T{clock}"), value=v)
+            for clock, v in signal.items()
+        ]
+        for signal in signals
+    )
+    valve += ["," * form.count(",")] * 3
+    content = "\n".join([header, *map(",".join, zip(flow, valve, strict=True))])
+    with pytest.raises(DataFileError) as error:
+        load(content)
+
+    points = {}
+    for command in str(error.value).partition("once for each, with ")[2].split("; then with "):
+        time, *renamed = shlex.split(command)[1::2]
+        columns = tuple(time.split(","))
+        loaded = load(content, time=columns, rename=dict(text.split("=") for text in renamed))
+        assert (loaded.reasons, loaded.warnings) == ([], [])
+        if not points:
+            assert command in load(content, time=columns).warnings[0]
+        points |= loaded.points
+    assert list(points.values()) == [{ms(f"2025-03-14T{clock}"): v for clock, v in each.items()} for each in signals]
+
+
+def test_signals_with_equal_times_need_no_option(load):
+    loaded = load("Time,a,Time,b\n2025-03-14 08:00,1,2025-03-14 08:00,2\n")
+    assert (loaded.values, loaded.warnings) == ({"root.f.a": [1], "root.f.b": [2]}, [])
+
+
+@pytest.mark.parametrize(("direction", "offset", "days"), [(1, "", 3), (-1, "", 3), (1, "+01:00", 1)])
+@pytest.mark.parametrize(("hours", "warnings"), [((6, 12, 18, 0), 1), ((6, 12, 18, 24), 0), ((0, 6, 12, 18), 0)])
+def test_a_midnight_that_follows_its_day_has_a_warning(load, direction, offset, days, hours, warnings):
+    rows = [
+        f"2025-03-1{day} {hour:02}:00{offset},{device},1\n" for day in range(days) for hour in hours for device in "ab"
+    ]
+    loaded = load("time,device,kwh\n" + "".join(rows[::direction]), **BERLIN)
+    assert [warning.endswith("24:00") for warning in loaded.warnings] == [True] * warnings
