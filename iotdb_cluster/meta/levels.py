@@ -46,6 +46,7 @@ class Features(NamedTuple):
     exclusive_restores: bool  # clients cannot write until a full restore is complete
     exact_counts: bool  # a replica counts points as of exactly the log index that it reports
     outvoted_remains: bool  # a salvage falls back on the files of outvoted replicas
+    overwrite_checks: bool  # a backup records the shards whose overlapping files hold no overwritten value
 
 
 FEATURE_LEVELS: Final = {
@@ -63,6 +64,7 @@ FEATURE_LEVELS: Final = {
     "exclusive_restores": 10,
     "exact_counts": 10,
     "outvoted_remains": 10,
+    "overwrite_checks": 10,
 }
 
 

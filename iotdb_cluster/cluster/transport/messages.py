@@ -25,6 +25,7 @@ from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.rpc.published_messages import RejectedTopic, RuleCounts
 from iotdb_cluster.rpc.rejected_writes import RejectedKind
+from iotdb_cluster.storage.types import ShardId
 
 
 class GroupRequest(PeerMessage, frozen=True):
@@ -325,6 +326,7 @@ class BackedUpGroup(FileListing, frozen=True, kw_only=True, omit_defaults=True):
     term: int
     corrections: tuple[PartialCorrection, ...] = ()
     shard_maps: dict[int, ShardMap] = msgspec.field(default_factory=dict)  # by database with buckets; since level 9
+    without_overwrites: tuple[ShardId, ...] = ()  # shards whose overlapping files have no point twice; since level 10
 
 
 class OpenBackup(PeerMessage, frozen=True, omit_defaults=True):
