@@ -44,6 +44,7 @@ class RejectedWrites:
         self._wall_ms = wall_ms
         self._kinds: dict[tuple[str, int], RejectedKind] = {}
         self._dropped: dict[tuple[str, str], RejectedKind] = {}
+        self._repeated_ms: dict[tuple[str, str], int] = {}  # when a rejection last followed another within an hour
         # The requests with rows that can never be stored, by interface and reason.
         self.final_counts: dict[tuple[str, str], int] = dict.fromkeys(product(get_args(WriteInterface), _REMEDIES), 0)
 
@@ -73,7 +74,10 @@ class RejectedWrites:
             key = interface, "permission" if cause.code is Status.NO_PERMISSION else "invalid"
             self.final_counts[key] += 1
             if not is_itemized:
-                self._dropped[key] = _after(self._dropped.get(key), latest)
+                earlier = self._dropped.get(key)
+                if earlier is not None and latest.last_ms - earlier.last_ms < PROBLEM_MS:
+                    self._repeated_ms[key] = latest.last_ms
+                self._dropped[key] = _after(earlier, latest)
 
     def add_statements(self, statements: Sequence[str], session: Session | None, error: CallerError) -> None:
         """Count a request with one statement or a batch, if an INSERT among them has failed."""
@@ -85,13 +89,17 @@ class RejectedWrites:
             self.add("SQL", session, cause)
 
     def findings(self) -> Iterator[Finding]:
-        """Yield a finding for each interface and reason with a recent final rejection."""
+        """Yield a finding for each interface and reason with a recent final rejection.
+
+        A single one is only advice, because it is probably a typing error whose author has seen the response.
+        """
         for (interface, reason), kind in list(self._dropped.items()):
             if (age_ms := max(self._wall_ms() - kind.last_ms, 0)) < REPORTED_MS:
                 message = kind.message if kind.message.isprintable() else repr(kind.message)
                 summary = f"{count_of(kind.requests, 'writes')} rejected ({interface}, {reason})"
                 text = f"{summary}; last {age_ms // 60_000} min ago, from {kind.sender}: {message}"
-                yield Finding(age_ms < PROBLEM_MS, text, _REMEDIES[reason])
+                is_repeated = self._repeated_ms.get((interface, reason)) == kind.last_ms
+                yield Finding(is_repeated and age_ms < PROBLEM_MS, text, _REMEDIES[reason])
 
     def kinds(self) -> list[RejectedKind]:
         return list(self._kinds.values())

@@ -171,10 +171,10 @@ def test_many_small_copies_run_at_once(postgres: PostgresNode, table: str) -> No
 
 @pytest.mark.slow
 def test_doctor_reports_rejected_writes_but_not_failed_queries(postgres: PostgresNode, table: str) -> None:
-    def problem(interface: str) -> str:
+    def finding(interface: str) -> dict:
         report = CliRunner().invoke(doctor, ["-p", str(postgres.cluster.member(1).nodetool_port), "--json"]).output
         found = json.loads(report)["findings"]
-        return next(each["what"] for each in found if each["wrong"] and f"({interface}, invalid)" in each["what"])
+        return next(each for each in found if f"({interface}, invalid)" in each["what"])
 
     insert = f"INSERT INTO {table} VALUES"
     for data, message in (
@@ -189,10 +189,11 @@ def test_doctor_reports_rejected_writes_but_not_failed_queries(postgres: Postgre
         with RawClient(postgres.port).log_in() as client:
             assert states(client.exchange(data))
             assert states(client.exchange(raw.query(f"{insert} (now()); SELECT 1 / 0")))
-        assert message in problem("PostgreSQL")
+        assert message in finding("PostgreSQL")["what"]
+    assert finding("PostgreSQL")["wrong"]
     with pytest.raises(RequestRefused):
         table_session(postgres, "missing", [(START, "a", 1)])
-    assert "plant.missing" in problem("SQL")
+    assert "plant.missing" in finding("SQL")["what"]
 
 
 def test_every_status_keeps_its_outcome_as_a_sqlstate() -> None:
@@ -202,7 +203,7 @@ def test_every_status_keeps_its_outcome_as_a_sqlstate() -> None:
         assert is_final(reported) or state_of(reported) in ("53200", "57P03"), error
 
 
-def test_a_final_rejection_is_a_problem_for_an_hour_and_advice_for_a_day() -> None:
+def test_repeated_rejections_are_a_problem_for_an_hour_and_advice_for_a_day() -> None:
     now_ms = 0
     rejected = RejectedWrites(lambda: now_ms)
     denied = CallerError(Status.NO_PERMISSION, "denied")
@@ -216,6 +217,10 @@ def test_a_final_rejection_is_a_problem_for_an_hour_and_advice_for_a_day() -> No
         ("MQTT", "permission"),
         ("SQL", "permission"),
     }
+    assert [finding.wrong for finding in rejected.findings()] == [False]
+    rejected.add("SQL", None, denied)
     for hours, expected in (0, [True]), (2, [False]), (25, []):
         now_ms = hours * 3_600_000
         assert [finding.wrong for finding in rejected.findings()] == expected
+    rejected.add("SQL", None, denied)  # long after the others
+    assert [finding.wrong for finding in rejected.findings()] == [False]
