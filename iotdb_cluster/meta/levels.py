@@ -47,6 +47,8 @@ class Features(NamedTuple):
     exact_counts: bool  # a replica counts points as of exactly the log index that it reports
     outvoted_remains: bool  # a salvage falls back on the files of outvoted replicas
     overwrite_checks: bool  # a backup records the shards whose overlapping files hold no overwritten value
+    statement_remainders: bool  # the remainder of a truncated time records whether a SQL statement wrote the row
+    operands_without_nan: bool  # a fragment can remove NaN from counters without a query
 
 
 FEATURE_LEVELS: Final = {
@@ -65,6 +67,8 @@ FEATURE_LEVELS: Final = {
     "exact_counts": 10,
     "outvoted_remains": 10,
     "overwrite_checks": 10,
+    "statement_remainders": 10,
+    "operands_without_nan": 10,
 }
 
 
