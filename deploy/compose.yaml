@@ -2,6 +2,7 @@
 #   docker compose -f deploy/compose.yaml up -d --build
 #   docker compose -f deploy/compose.yaml exec node1 iotdb nodetool status
 # All ports are published on the host's loopback interface only. Read docs/security.md before you change that.
+# Give clients all three client ports, 55560 to 55562. The nodes do not announce their names, which only Compose resolves.
 name: iotdb
 
 x-node: &node

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import ipaddress
+from typing import TypeAlias
+
+HostPort: TypeAlias = tuple[str, int]
 
 
 def normalize_host(text: str) -> str:
@@ -14,6 +17,11 @@ def normalize_host(text: str) -> str:
         return str(ipaddress.IPv6Address(host)) if ":" in host else host
     except ValueError:
         return host
+
+
+def plain_ip(host: str) -> str:
+    """Return an IPv4 address that an IPv6 socket reports as `::ffff:10.0.0.1` as `10.0.0.1`, and others unchanged."""
+    return str(ipaddress.IPv6Address(host).ipv4_mapped or host) if host.startswith("::ffff:") else host
 
 
 def is_ip_address(host: str) -> bool:

@@ -9,7 +9,6 @@ from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
@@ -24,6 +23,7 @@ from iotdb_cluster.coordinator.links.receiver import SiteReceiver
 from iotdb_cluster.coordinator.links.statements import AWAIT_TIMEOUT_MS
 from iotdb_cluster.coordinator.mqtt.clients import MqttClients
 from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
+from iotdb_cluster.coordinator.read.announced_addresses import announced_address
 from iotdb_cluster.coordinator.read.fetch_metadata import MetadataFetcher
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
@@ -170,7 +170,7 @@ class CoordinatorHandler:
         failures = await self._writes.write_blocks(session, batch, aligned, self._node.write_deadline())
         if failures:
             raise request_error(failures, blocks, kind)
-        return self._redirect(batch[0].block) if kind.one_device else None
+        return await self._redirect(session, batch[0].block) if kind.one_device else None
 
     async def insert_table(self, session: Session, tablet: Tablet, categories: bytes) -> None:
         session.require_open()
@@ -222,18 +222,18 @@ class CoordinatorHandler:
         if any(errors):
             raise CallerError(Status.MULTIPLE_ERROR, "some messages were not completely written", errors)
 
-    def _redirect(self, block: Block) -> Redirect | None:
+    async def _redirect(self, session: Session, block: Block) -> Redirect | None:
         """Return a redirect to the leader that stores the block, if redirects are enabled and it is another node."""
         settings = self._node.settings
         location = self._writer.leader_hint(block) if settings.redirect_clients else None
         address = self._queries.leader_address(location.group) if location is not None else None
         if address is None:
             return None
-        internal_address = (address.host, address.client_port)
         # another process behind the same port
-        if internal_address == (settings.address.host, settings.address.client_port):
+        if (address.host, address.client_port) == (settings.address.host, settings.address.client_port):
             return None
-        return Redirect(*settings.client_addresses.get(format_host_ports(*internal_address), internal_address))
+        announced = await announced_address(self._node, session, address)
+        return None if announced is None else Redirect(*announced)
 
     # --- schema -------------------------------------------------------------------------------------------------------
 

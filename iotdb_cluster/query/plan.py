@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, tzinfo
 from functools import cached_property
@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 import numpy as np
 
+from iotdb_cluster.common.addresses import HostPort
 from iotdb_cluster.common.columns import Column, RowBatch, concat_rows
 from iotdb_cluster.common.limits import QUERY_SERIES_MAX, RESPONSE_BYTES_MAX, RESULT_COLUMNS_MAX
 from iotdb_cluster.common.tunables import tunable
@@ -40,6 +41,7 @@ class QueryContext:
     now_ms: int = 0
     user: str = ""
     state_reader: StateReader | None = None  # set by the planner for a part of a plan
+    announced_nodes: Mapping[int, HostPort] = field(default_factory=dict, hash=False)  # that the client can use, by id
 
     @property
     def columns_max(self) -> int:

@@ -481,6 +481,7 @@ class MemberInfo:
     host: str
     meta_port: int
     data_port: int
+    client_host: str
     client_port: int
     alive: bool
     leads_meta: bool

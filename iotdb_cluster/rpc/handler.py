@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Any, Literal, Protocol, TypeAlias
 
+from iotdb_cluster.common.addresses import HostPort
 from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError
@@ -23,9 +24,19 @@ from iotdb_cluster.rpc.accounts import SessionEnded, UserAccount
 from iotdb_cluster.rpc.deliveries import Delivery
 from iotdb_cluster.rpc.mqtt_clients import MqttClientStore
 from iotdb_cluster.rpc.prepared import NamedStatements, prepared_error
+from iotdb_cluster.runtime.origins import Origin
 
 StatementKind: TypeAlias = Literal["any", "query", "update"]
 MetadataKind: TypeAlias = Literal["METADATA_IN_JSON", "COLUMN", "ALL_COLUMNS"]
+
+
+@dataclass(slots=True)
+class ClientRoute:
+    """The two ends of a client's connection, as the node sees them. `origin` is None until it has been looked up."""
+
+    peer: HostPort
+    local: HostPort
+    origin: Origin | None = None
 
 
 @dataclass(eq=False, slots=True)
@@ -45,6 +56,7 @@ class Session:
     password_hash: str = field(default="", repr=False)  # if set, the session also ends when the password changes
     delivery: Delivery | None = None  # of the response to the current statement, if a port will send one
     prepared: NamedStatements | None = None  # only sessions of the Thrift port have them
+    route: ClientRoute | None = None  # set if the client may connect to the addresses that it is told
 
     def named_statements(self) -> NamedStatements:
         """Return the session's prepared statements. Raises CallerError if it cannot use any."""

@@ -30,11 +30,13 @@ from typing import Any, Protocol, TypeVar
 from crc32c import crc32c
 
 from iotdb_cluster.common import limits
+from iotdb_cluster.common.addresses import HostPort
 from iotdb_cluster.common.cache import NoCaches, ProcessCaches
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.runtime import names
 from iotdb_cluster.runtime.cancellation import InlineWork, SharedWork, Work, WorkSlots
 from iotdb_cluster.runtime.channels import Channel, Endpoint, no_channel
+from iotdb_cluster.runtime.origins import Origin, find_origin
 from iotdb_cluster.runtime.sockets import check_outgoing, unacknowledged_bytes
 from iotdb_cluster.runtime.threads import Threads
 from iotdb_cluster.runtime.tls import Tls, TlsServer
@@ -139,6 +141,10 @@ class Network(Protocol):
 
     def uses_reserved_descriptor(self, transport: asyncio.BaseTransport) -> bool:
         """Return whether an accepted connection uses one of the last file descriptors, reserved for files and peers."""
+        ...
+
+    def find_origin(self, peer: HostPort, local: HostPort) -> Origin:
+        """Return where an accepted connection comes from. Call it on a worker thread."""
         ...
 
     def has_unacknowledged_data(self, transport: asyncio.WriteTransport) -> bool:
@@ -467,6 +473,9 @@ class _RealNetwork:
         # The system gives the lowest free number.
         descriptor: int = transport.get_extra_info("socket").fileno()
         return limit != resource.RLIM_INFINITY and descriptor >= limit * limits.CLIENT_DESCRIPTORS_SHARE
+
+    def find_origin(self, peer: HostPort, local: HostPort) -> Origin:
+        return find_origin(peer, local)
 
     def has_unacknowledged_data(self, transport: asyncio.WriteTransport) -> bool:
         if transport.is_closing():

@@ -11,7 +11,6 @@ import errno
 import itertools
 import logging
 import socket
-import struct
 import time
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
@@ -19,6 +18,7 @@ from typing import Any, NamedTuple
 
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.runtime import names
+from iotdb_cluster.runtime.origins import parse_proc_address
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.runtime.world import resolve_listen_address
 
@@ -143,13 +143,5 @@ def _holder_of(port: int) -> _Connection | None:
             if state == _LISTEN_STATE:
                 return None
             if holder is None or not holder.is_open:
-                holder = _Connection(_parse_address(remote), state in _OPEN_STATES)
+                holder = _Connection(format_host_ports(*parse_proc_address(remote)), state in _OPEN_STATES)
     return holder
-
-
-def _parse_address(text: str) -> str:
-    """Parse an address from /proc/net/tcp: hexadecimal words in host byte order, and a hexadecimal port."""
-    words, _, port = text.partition(":")
-    packed = b"".join(struct.pack("=I", int(words[offset : offset + 8], 16)) for offset in range(0, len(words), 8))
-    host = socket.inet_ntop(socket.AF_INET if len(packed) == 4 else socket.AF_INET6, packed)
-    return format_host_ports(host, int(port, 16))

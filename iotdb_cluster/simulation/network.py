@@ -18,7 +18,9 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
+from iotdb_cluster.common.addresses import HostPort
 from iotdb_cluster.common.errors import check
+from iotdb_cluster.runtime.origins import Origin
 from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.simulation.loop import RESOLUTION_S, VirtualLoop
 from iotdb_cluster.simulation.names import SimulatedNames
@@ -259,6 +261,10 @@ class NodeNetwork:
     def uses_reserved_descriptor(self, _: asyncio.BaseTransport) -> bool:
         """Return False: a simulated node never runs out of file descriptors."""
         return False
+
+    def find_origin(self, peer: HostPort, local: HostPort) -> Origin:
+        """Classify a connection. The simulated network has no routers or relays."""
+        return Origin.LOCAL_CLIENT if peer[0] in (self._node, local[0]) else Origin.NEIGHBOR
 
     def has_unacknowledged_data(self, transport: asyncio.WriteTransport) -> bool:
         return transport.get_write_buffer_size() > 0

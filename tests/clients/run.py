@@ -121,6 +121,20 @@ def run_java_programs(
     }
 
 
+def run_across_networks(cluster: Processes, scratch: Path) -> dict[str, Any]:
+    require_tools("ip", "unshare", "socat")
+    if os.geteuid() != 0:
+        raise MissingToolError("network namespaces need root")
+    versions = {"newest": (), "earlier": EARLIER_JAVA}
+    classpaths = [java_command("newest_java", "", scratch / name, options)[-2] for name, options in versions.items()]
+    program = [sys.executable, "-m", "tests.clients.across_networks"]
+    outcomes = {layout: run([*program, layout, *classpaths], cluster) for layout in ("subnet", "loopback")}
+    return {
+        "ok": all(outcome["ok"] for outcome in outcomes.values()),
+        "said": {layout: outcome["said"] for layout, outcome in outcomes.items()},
+    }
+
+
 def run_registry_go(cluster: Processes, scratch: Path) -> dict[str, Any]:
     require_tools("go")
     sources = scratch / "sources"
@@ -261,6 +275,7 @@ TARGETS: dict[str, Callable[[Processes, Path], dict[str, Any]]] = {
     "earlier-java": partial(run_java_programs, ("Newest", "Tables", "Failover"), EARLIER_JAVA),
     "newest-go": partial(run_go, "newest_go"),
     "newest-python": run_newest_python,
+    "networks": run_across_networks,
     "documents": run_documents,
     "pgjdbc": partial(run_postgres_client, partial(java_command, "postgres_java", "Postgres")),
     "pgx": partial(run_postgres_client, partial(go_command, "postgres_go")),

@@ -1,8 +1,11 @@
 """Typed RPCs of stock clients on a real cluster: redirects, partial failures and unsupported calls."""
 
 import json
+import multiprocessing
+import socket
 import struct
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -68,12 +71,22 @@ def clients(cluster: Processes) -> Iterator[list[Client]]:
         client.close()
 
 
-def test_insert_through_a_follower_returns_a_redirect_to_the_leader(clients: list[Client], cluster: Processes) -> None:
-    hints = []
-    for time, client in enumerate(clients):
-        status = client.record("root.hint.d1", ["s"], [DOUBLE], [1.0], time)
-        assert status.code == 200
-        hints.append(status.redirectNode)
+def redirect_from(port: int) -> Any:
+    with closing(Client(port)) as client:
+        status = client.record("root.hint.d1", ["s"], [DOUBLE], [1.0], port)
+    assert status.code == 200
+    return status.redirectNode
+
+
+def test_a_process_that_may_forward_connections_gets_no_redirect(cluster: Processes) -> None:
+    with socket.create_server(("127.0.0.1", 0)):
+        assert [redirect_from(port) for port in cluster.ports] == [None] * 3
+
+
+def test_insert_through_a_follower_returns_a_redirect_to_the_leader(cluster: Processes) -> None:
+    # The sockets of the test runner would make it look like a relay.
+    with multiprocessing.get_context("spawn").Pool(1) as pool:
+        hints = pool.map(redirect_from, cluster.ports)
     assert [hint is None for hint in hints].count(True) == 1
     leader = cluster.ports[[hint is None for hint in hints].index(True)]
     assert {hint.port for hint in hints if hint is not None} == {leader}

@@ -249,7 +249,8 @@ def test_reads_and_write_redirects_for_a_device_go_to_the_owner_of_its_shard(mon
         return points(self, share, *rest)
 
     monkeypatch.setattr(GroupReader, "read_points", watched)
-    with cluster_of(3, redirect_clients=True) as cluster:
+    addresses = {f"{name}:{CLIENT_PORT}": (name, CLIENT_PORT) for name in map(node_name, (1, 2, 3))}
+    with cluster_of(3, redirect_clients=True, client_addresses=addresses) as cluster:
         cluster.write([(device, 5) for device in DEVICES])
         assert len(cluster.nodetool("partition", path="root.f", start=5, end=5)["partitions"]) == 3
         writer, owners = SimulatedClient(cluster.world, "node1", CLIENT_PORT), set()

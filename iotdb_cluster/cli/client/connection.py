@@ -204,6 +204,7 @@ class ServerConnection:
         self.properties = self.call("getProperties")  # a port that uses another protocol times out here
         self.socket.settimeout(LOGIN_TIMEOUT_S)
         configuration = {"version": dialect.login_name} | ({"sql_dialect": "table"} if tables else {})
+        configuration["follows_addresses"] = "false"  # so the node need not withhold any from SHOW DATANODES
         request = client().TSOpenSessionReq(PROTOCOL_V3, zone, user, password, configuration)
         response = self.call("openSession", request)
         self.socket.settimeout(None)

@@ -265,7 +265,8 @@ _CLUSTER: list[ConfigKey] = [
         "",
         "client_addresses",
         "addresses",
-        "address mapping for redirect_clients, if clients and nodes use different addresses: "
+        "the address at which all clients reach each node, for failover and redirects (see Addresses for clients in "
+        "deployment.md): "
         "node1:6667=db1.example.com:16667,...",
     ),
     _c("nodetool_port", "31999", "nodetool_port", "port", "port for iotdb nodetool, on loopback"),

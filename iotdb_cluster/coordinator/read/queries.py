@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import tzinfo
 from functools import partial
 from typing import Any, Protocol, TypeAlias, TypeVar
@@ -20,6 +20,7 @@ from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.coordinator.buffered_result import BufferedResult, non_null_points, result_header
 from iotdb_cluster.coordinator.read.active_query import ActiveQuery, Requeue
+from iotdb_cluster.coordinator.read.announced_addresses import announced_nodes
 from iotdb_cluster.coordinator.read.dependencies import DependencyRecorder
 from iotdb_cluster.coordinator.read.local_queries import LocalQueries, only_reads_points
 from iotdb_cluster.coordinator.read.memory_watch import MemoryWatch
@@ -34,6 +35,7 @@ from iotdb_cluster.coordinator.read.statement_statistics import RowsRead, Statem
 from iotdb_cluster.coordinator.read.tracing import QueryTrace
 from iotdb_cluster.query import QueryContext, QueryPlan, Steps, prepare
 from iotdb_cluster.query.budget import MemoryAccount, MemoryShortage, shortage_key
+from iotdb_cluster.query.metadata.show import announces_nodes
 from iotdb_cluster.query.requests import (
     Aggregate,
     Concurrent,
@@ -249,6 +251,9 @@ class QueryExecutor:
             await runner.with_timeout(partial(self.queue.acquire, runner.query, needed, needed))
         context = self._context(call, runner.start_ms)
         node, transport = self._services.node, runner.reads.transport
+        if announces_nodes(statement):
+            announced = await runner.with_timeout(partial(announced_nodes, node, call.session))
+            context = replace(context, announced_nodes=announced)
         if only_reads_points(statement) and node.settings.consistency == "strong":  # otherwise it may read older data
             transport.recorder = DependencyRecorder(node)
         plan = await runner.run(prepare(statement, context))

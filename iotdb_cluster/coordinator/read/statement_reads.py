@@ -18,6 +18,7 @@ from iotdb_cluster.cluster.transport import ROLLUP_STATUS, Deadline, messages
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.coordinator.read.announced_addresses import client_address
 from iotdb_cluster.coordinator.read.group_reader import MID_TIMEOUT_MS, GroupReader
 from iotdb_cluster.coordinator.read.node_listings import collect_listing
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
@@ -184,7 +185,16 @@ async def _describe_cluster(node: NodeContext) -> ClusterInfo:
     leader = node.leaders.guess(0)
     slots = Counter(state.table.counts())
     members = [
-        MemberInfo(record.id, *record.address, record.id in alive, record.id == leader) for record in state.nodes
+        MemberInfo(
+            record.id,
+            record.address.host,
+            record.address.meta_port,
+            record.address.data_port,
+            *client_address(node.settings, record.address),
+            record.id in alive,
+            record.id == leader,
+        )
+        for record in state.nodes
     ]
     groups = [
         GroupInfo(record.id, record.nodes, node.leaders.guess(record.id), slots[record.id]) for record in state.groups

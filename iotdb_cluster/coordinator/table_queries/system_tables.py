@@ -107,5 +107,5 @@ def _data_node_rows(cluster: ClusterInfo) -> list[Row]:
     rows: list[Row] = []
     for node in cluster.members:
         groups = sum(node.id in group.members for group in cluster.groups)
-        rows.append((node.id, groups, groups, node.host, node.client_port, *[node.data_port] * 3))
+        rows.append((node.id, groups, groups, node.client_host, node.client_port, *[node.data_port] * 3))
     return rows

@@ -363,15 +363,27 @@ def _member_details(cluster: ClusterInfo, context: QueryContext) -> ShowRows:
         if kind == "ConfigNode":
             ports: tuple[str, ...] = (str(port), "", "", "", "", "")
         else:
-            ports = ("", host, str(member.client_port), data, data, data)
+            ports = ("", member.client_host, str(member.client_port), data, data, data)
         rows.append((identifier, kind, status, host, port, *ports, version, build))
     return rows
 
 
-def _data_nodes(cluster: ClusterInfo, _: QueryContext) -> ShowRows:
+def announces_nodes(statement: Statement) -> bool:
+    """Return whether client libraries find nodes with this statement, which then needs `context.announced_nodes`."""
+    return isinstance(statement, st.ShowSystem) and statement.topic in ("available urls", "datanodes")
+
+
+def _available_urls(cluster: ClusterInfo, context: QueryContext) -> ShowRows:
+    announced = context.announced_nodes
+    return [announced[node.id] for node in cluster.members if node.alive and node.id in announced]
+
+
+def _data_nodes(cluster: ClusterInfo, context: QueryContext) -> ShowRows:
+    """Return a row for each node. An address that is withheld appears as 0.0.0.0, which client libraries skip."""
+    addresses = {node.id: ("0.0.0.0", node.client_port) for node in cluster.members} | dict(context.announced_nodes)
     counts = {node.id: sum(node.id in group.members for group in cluster.groups) for node in cluster.members}
     return [
-        (node.id, _status(node.alive), node.host, node.client_port, counts[node.id], counts[node.id])
+        (node.id, _status(node.alive), *addresses[node.id], counts[node.id], counts[node.id])
         for node in cluster.members
     ]
 
@@ -390,7 +402,7 @@ def _regions(cluster: ClusterInfo, _: QueryContext) -> ShowRows:
     for group in cluster.groups:
         for node in (nodes[member] for member in group.members if member in nodes):
             role = "Leader" if node.id == group.leader else "Follower"
-            address = (node.id, node.host, node.client_port, node.host)
+            address = (node.id, node.client_host, node.client_port, node.host)
             status = _status(node.alive)
             rows.append((group.id, "DataRegion", status, "root.**", group.slots, 0, *address, role, "", ""))
     return rows
@@ -402,7 +414,7 @@ _CLUSTER_TABLES: dict[str, Callable[[ClusterInfo, QueryContext], ShowRows]] = {
     "cluster": lambda cluster, context: member_rows(cluster, context.dialect),
     "cluster details": _member_details,
     "datanodes": _data_nodes,
-    "available urls": lambda cluster, _: [(node.host, node.client_port) for node in cluster.members if node.alive],
+    "available urls": _available_urls,
     "confignodes": _config_nodes,
     "regions": _regions,
 }

@@ -19,7 +19,7 @@ from iotdb_cluster.rpc.clients.cursors import LoginState
 from iotdb_cluster.rpc.clients.replies import EXECUTED, NOT_LOGGED_IN, status, unambiguous_error
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.deliveries import Delivery
-from iotdb_cluster.rpc.handler import ClientHandler, Completion, SeriesRequest, Session
+from iotdb_cluster.rpc.handler import ClientHandler, ClientRoute, Completion, SeriesRequest, Session
 from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS
 from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.runtime.world import Workers
@@ -86,6 +86,9 @@ class CallContext(Protocol):
 
     @property
     def address(self) -> str: ...
+
+    @property
+    def route(self) -> ClientRoute: ...
 
     @property
     def is_encrypted(self) -> bool: ...
@@ -206,6 +209,7 @@ async def _create_session(caller: CallContext, req: Any) -> Session:
         raise CallerError(Status.UNSUPPORTED_SQL_DIALECT, f"sql_dialect={model} is not supported: use tree or table")
     session = Session(caller.next_session_id(), req.username, zone, caller.address, dialect, caller.now_ms())
     session.account = account
+    session.route = None if configuration.get("follows_addresses") == "false" else caller.route
     session.sent_version = bool(configuration.get("version"))
     session.database = configuration.get("db", "").lower() or None
     if model == "table":

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
-from iotdb_cluster.common.addresses import client_host
+from iotdb_cluster.common.addresses import client_host, plain_ip
 from iotdb_cluster.common.budget_accounts import BudgetAccount, unlimited_account
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.common.limits import (
@@ -57,7 +57,7 @@ from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.codec.structs import decode
 from iotdb_cluster.rpc.codec.wire import Buffer, MalformedMessage, MessageHead, MessageKind, Wire, read_checked, wire_of
 from iotdb_cluster.rpc.deliveries import Delivery
-from iotdb_cluster.rpc.handler import ClientHandler, InsertKind, Redirect, Session
+from iotdb_cluster.rpc.handler import ClientHandler, ClientRoute, InsertKind, Redirect, Session
 from iotdb_cluster.rpc.ingest.decoder import HOT_CALLS, InsertDecoder
 from iotdb_cluster.rpc.ingest.values import InsertCall
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES, LimitLog, SessionLimit
@@ -68,6 +68,7 @@ from iotdb_cluster.rpc.session_memory import GUARANTEED_BYTES, PortMemory, Sessi
 from iotdb_cluster.rpc.transfer_buffers import TransferBuffers
 from iotdb_cluster.rpc.zones import canonical_zone, is_offset
 from iotdb_cluster.runtime.offload import run_by_cost
+from iotdb_cluster.runtime.origins import Origin
 from iotdb_cluster.runtime.tasks import cancel_and_wait, completes_within
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import ListeningServer, Pool, World
@@ -90,6 +91,7 @@ class _Connection(FramedConnection):
         self.logins: dict[int, LoginState] = {}
         self.refusal: CallerError | None = None
         self.address = ""
+        self.route = ClientRoute(("", 0), ("", 0), Origin.UNKNOWN)
         self._waiting: deque[Buffer] = deque()
         self._waiting_bytes = 0
         self._arrived: asyncio.Future[None] | None = None
@@ -187,6 +189,9 @@ class _Connection(FramedConnection):
     def on_open(self) -> None:
         peer = self.transport.get_extra_info("peername")
         self.address = f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else str(peer or "")
+        local = self.transport.get_extra_info("sockname")
+        if isinstance(peer, tuple) and isinstance(local, tuple):
+            self.route = ClientRoute((plain_ip(peer[0]), peer[1]), (plain_ip(local[0]), local[1]))
         refusal = self._service.admit(self)
         if refusal:
             self.record_refusal("limit", refusal)

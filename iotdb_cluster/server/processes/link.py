@@ -15,6 +15,8 @@ from typing import Any
 
 import msgspec
 
+from iotdb_cluster.common.addresses import HostPort
+from iotdb_cluster.runtime.origins import Origin
 from iotdb_cluster.runtime.tls import Tls, TlsServer
 from iotdb_cluster.runtime.world import ListeningServer, Network
 from iotdb_cluster.server.exit_codes import UNREACHABLE
@@ -163,6 +165,9 @@ class SupervisedNetwork:
 
     def uses_reserved_descriptor(self, transport: asyncio.BaseTransport) -> bool:
         return self._network.uses_reserved_descriptor(transport)
+
+    def find_origin(self, peer: HostPort, local: HostPort) -> Origin:
+        return self._network.find_origin(peer, local)
 
     def has_unacknowledged_data(self, transport: asyncio.WriteTransport) -> bool:
         return self._network.has_unacknowledged_data(transport)
