@@ -23,7 +23,6 @@ from iotdb_cluster.cli.shell.formatting import format_page, repaginate
 from iotdb_cluster.cli.shell.times import TimeFormat, check_pattern
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.zones import zone_info
-from iotdb_cluster.server.local_zone import machine_zone
 
 PROMPT = "IoTDB> "
 CONNECTION_ERROR_MESSAGE = "Connection Error, please check whether the network is available or the server has started."
@@ -322,7 +321,7 @@ class Shell:
         self.print_lines(path)
         if not Path(path).exists():
             return self._fail("File not found!")
-        zone = self.connection.zone() if self._zone else machine_zone()
+        zone = self.connection.zone()
         return import_path(lambda: self._connect(DEFAULT_DIALECT), path, self._precision, zone, self.print_lines)
 
 

@@ -234,6 +234,13 @@ def test_shell_import_accepts_file_names_with_spaces_and_quotes(
     assert " 222|" in out
 
 
+def test_shell_import_reads_times_in_the_zone_of_the_session(iotdb: Run, tmp_path: Path) -> None:
+    file = tmp_path / "local.csv"
+    file.write_text("Time,root.zoned.d.v(INT32)\n2025-03-03 10:00:00,1\n")
+    _, out, _ = iotdb("sql", "--zone", "+05:45", "-e", f"import {file}\nSELECT v FROM root.zoned.d")
+    assert "2025-03-03T10:00:00.000+05:45" in out
+
+
 # --- text -------------------------------------------------------------------------------------------------------------
 
 
