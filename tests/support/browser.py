@@ -33,9 +33,9 @@ def chromium() -> Iterator[Any]:
         yield browser
 
 
-def new_page(browser: Any) -> Any:
+def new_page(browser: Any, zone: str = "UTC") -> Any:
     # Without a GPU, the animation of the progress line would cost more than the tests.
-    page = browser.new_page(viewport={"width": 1280, "height": 800}, timezone_id="UTC", reduced_motion="reduce")
+    page = browser.new_page(viewport={"width": 1280, "height": 800}, timezone_id=zone, reduced_motion="reduce")
     page.set_default_timeout(TIMEOUT_MS)
     return page
 

@@ -59,6 +59,7 @@ from iotdb_cluster.tables.errors import RejectedLines
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
+ZONE_HEADER = "IoTDB-Time-Zone"
 _JSON = "application/json"
 _REALM = {"WWW-Authenticate": 'Basic realm="IoTDB"'}
 
@@ -192,6 +193,18 @@ class _Site:
         connection.log_in(authorization, session)
         return session
 
+    async def _statement_session(self, request: web.Request) -> Session:
+        """Log in, and apply the request's time zone to a copy, because browser tabs share connections."""
+        session = await self.session(request, request.headers.get("Authorization"))
+        name = request.headers.get(ZONE_HEADER)
+        if name is None:
+            return session
+        try:
+            return replace(session, zone=await self.on_node(self.clients().canonical_zone(name)))
+        except ValueError:
+            text = f"the node does not know the time zone {name!r}: choose another, such as UTC or Europe/Berlin"
+            raise HttpError(400, Status.ILLEGAL_PARAMETER, text) from None
+
     def _accepts_passwords(self, connection: HttpConnection) -> bool:
         return self._node.settings.web_plain_passwords or is_encrypted(connection.transport) or connection.is_local
 
@@ -265,7 +278,7 @@ class _Site:
 
     async def _statement(self, path: str, call: RestCall, request: web.Request) -> web.StreamResponse:
         clients = self.clients()
-        session = await self.session(request, request.headers.get("Authorization"))
+        session = await self._statement_session(request)
         _require_json(request)
         connection = self.connections.of(request)
         with self._responses.transfer(connection.client) as transfer, self._delivery(connection) as delivery:
@@ -296,7 +309,7 @@ class _Site:
 
     async def _query(self, path: str, call: QueryCall, request: web.Request) -> web.StreamResponse:
         clients = self.clients()
-        session = await self.session(request, request.headers.get("Authorization"))
+        session = await self._statement_session(request)
         _require_json(request)
 
         async def execute(parsed: Any, consume: Consumer) -> ResultTail:

@@ -37,6 +37,10 @@ class CallService(Protocol):
 
     def next_query_id(self) -> int: ...
 
+    async def canonical_zone(self, text: str) -> str:
+        """Return the canonical name of a time zone. Raises ValueError if it is unknown."""
+        ...
+
     async def track_call(self, method: str, session: Session, work: Awaitable[T]) -> T:
         """Await `work`, and record it in the node's metrics as a call of `method`."""
         ...

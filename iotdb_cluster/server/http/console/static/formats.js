@@ -1,5 +1,7 @@
 // Formats numbers, sizes and times for display.
 
+import { occurrencesOf, offsetAt, timeZone, wallClock } from "./zone.js";
+
 const decimalFormat = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 6 });
 const integerFormat = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
 const UNITS = ["B", "kB", "MB", "GB", "TB", "PB"];
@@ -79,26 +81,48 @@ export function age(ms) {
 
 const twoDigits = (value) => String(value).padStart(2, "0");
 
-/** Formats a time in ms in the browser's zone, as 2026-12-24 18:30:05 with any fraction of a second. */
-export const formatTime = (ms) =>
-  Number.isInteger(ms) ? formatTimestamp(ms, 1) : formatTimestamp(Math.round(ms * 1000), 1000);
+/**
+ * Formats a time in ms in the selected zone, as 2026-12-24 18:30:05 with any fraction of a second. A time that clocks
+ * show twice also has its offset.
+ */
+export function formatTime(ms) {
+  const { local, offset } = Number.isInteger(ms) ? localParts(ms, 1) : localParts(Math.round(ms * 1000), 1000);
+  return occurrencesOf(wallClock(ms).getTime()).length > 1 ? local + offset : local;
+}
 
 /** Formats a time like `formatTime`, without the fraction. */
 export const formatSecond = (ms) => formatTime(Math.floor(ms / 1000) * 1000);
 
-/** Formats a timestamp in the browser's zone at full precision. */
+/**
+ * Formats a stored timestamp at full precision. Outside UTC it always has its offset, so that it identifies its row
+ * in a statement even if the node has other rules for the zone than the browser.
+ */
 export function formatTimestamp(time, unitsPerMs) {
-  const [dateTime, fraction] = splitTimestamp(time, unitsPerMs);
-  if (Number.isNaN(dateTime.getTime())) return String(time);
-  const day = `${dateTime.getFullYear()}-${twoDigits(dateTime.getMonth() + 1)}-${twoDigits(dateTime.getDate())}`;
-  const clock = [dateTime.getHours(), dateTime.getMinutes(), dateTime.getSeconds()].map(twoDigits).join(":");
-  return `${day} ${clock}${fraction}`;
+  const { local, offset } = localParts(time, unitsPerMs, true);
+  return timeZone() === "UTC" ? local : local + offset;
 }
 
-/** Formats a timestamp for exported files: 2026-12-24T17:30:05.25Z. */
+/** Formats a timestamp for exported files: 2026-12-24T18:30:05.25+01:00. */
 export function isoTimestamp(time, unitsPerMs) {
-  const [dateTime, fraction] = splitTimestamp(time, unitsPerMs);
-  return Number.isNaN(dateTime.getTime()) ? String(time) : `${dateTime.toISOString().slice(0, -5)}${fraction}Z`;
+  const { local, offset } = localParts(time, unitsPerMs, true);
+  return local.replace(" ", "T") + offset.replace("+00:00", "Z");
+}
+
+/**
+ * Returns a timestamp's `local` time and `offset` as strings. Some historical offsets have seconds, which ISO 8601
+ * cannot express; with `isLiteral`, the local time then follows the offset in whole minutes.
+ */
+function localParts(time, unitsPerMs, isLiteral = false) {
+  const [second, fraction] = splitTimestamp(time, unitsPerMs);
+  const offsetMs = offsetAt(second.getTime());
+  const minutes = Math.trunc(offsetMs / 60_000);
+  const wall = new Date(second.getTime() + (isLiteral ? minutes * 60_000 : offsetMs));
+  if (Number.isNaN(wall.getTime())) return { local: String(time), offset: "" };
+  const size = Math.abs(minutes);
+  return {
+    local: wall.toISOString().slice(0, -5).replace("T", " ") + fraction,
+    offset: `${minutes < 0 ? "-" : "+"}${twoDigits(Math.floor(size / 60))}:${twoDigits(size % 60)}`,
+  };
 }
 
 /** Splits a timestamp into [its whole second as a Date, its fraction as a string]. */
@@ -115,18 +139,18 @@ const MONTHS = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split(" ");
 
 /** Formats time axis ticks that are `step` ms apart, showing only the parts that change. */
 export function ticks(times, step) {
-  let [day, year] = ["", new Date().getFullYear()];
+  let [day, year] = ["", wallClock(Date.now()).getUTCFullYear()];
   return times.map((ms) => {
-    const dateTime = new Date(ms);
-    const date = `${dateTime.getDate()} ${MONTHS[dateTime.getMonth()]}`;
-    const newYear = dateTime.getFullYear() === year ? "" : dateTime.getFullYear();
-    year = dateTime.getFullYear();
+    const dateTime = wallClock(ms);
+    const date = `${dateTime.getUTCDate()} ${MONTHS[dateTime.getUTCMonth()]}`;
+    const newYear = dateTime.getUTCFullYear() === year ? "" : dateTime.getUTCFullYear();
+    year = dateTime.getUTCFullYear();
     if (step >= 360 * 86_400_000) return String(year);
-    if (step >= 27 * 86_400_000) return `${MONTHS[dateTime.getMonth()]}\n${newYear}`;
+    if (step >= 27 * 86_400_000) return `${MONTHS[dateTime.getUTCMonth()]}\n${newYear}`;
     if (step >= 86_400_000) return `${date}\n${newYear}`;
-    const seconds = step < 60_000 ? `:${twoDigits(dateTime.getSeconds())}` : "";
-    const fraction = step < 1000 ? `.${String(dateTime.getMilliseconds()).padStart(3, "0")}` : "";
-    const clock = `${twoDigits(dateTime.getHours())}:${twoDigits(dateTime.getMinutes())}${seconds}${fraction}`;
+    const seconds = step < 60_000 ? `:${twoDigits(dateTime.getUTCSeconds())}` : "";
+    const fraction = step < 1000 ? `.${String(dateTime.getUTCMilliseconds()).padStart(3, "0")}` : "";
+    const clock = `${twoDigits(dateTime.getUTCHours())}:${twoDigits(dateTime.getUTCMinutes())}${seconds}${fraction}`;
     const line = date === day ? clock : `${clock}\n${date} ${newYear}`.trim();
     day = date;
     return line;

@@ -3,7 +3,7 @@
 import { currentLocation, go } from "./address.js";
 import { showClients } from "./clients.js";
 import { showCluster } from "./cluster/cluster.js";
-import { button, fill, make } from "./dom.js";
+import { button, dropDown, fill, make, note, refill } from "./dom.js";
 import { showExplore } from "./explore/explore.js";
 import { keepCurrent } from "./freshness.js";
 import { showLogin, showTlsRequired } from "./login.js";
@@ -11,6 +11,7 @@ import { showMqtt } from "./mqtt/mqtt.js";
 import { showQuery } from "./query/query.js";
 import { showReplication } from "./replication.js";
 import { forgetLogin, loginRules, mayMaintain, refreshAccount, user } from "./server.js";
+import { BROWSER_ZONE, isZone, rememberZone, timeZone, useZone } from "./zone.js";
 
 const VIEWS = {
   explore: ["Explore", showExplore],
@@ -25,7 +26,8 @@ const ACCOUNT_POLL_MS = 30_000;
 const RETRY_MS = 5_000;
 const bar = document.getElementById("bar");
 const view = document.getElementById("view");
-let activeView = null; // { name, leave(), follow(params) }
+const zoneChoice = make("span", { class: "zone", title: "times are shown and read in this zone" });
+let activeView = null; // { name, leave(), follow(params), zoneChanged() }
 let stopAccountPolls = null;
 
 function tabs() {
@@ -53,7 +55,39 @@ function logout() {
   location.replace(location.pathname);
 }
 
+function showZones() {
+  const names = new Set([BROWSER_ZONE, "UTC", ...Intl.supportedValuesOf("timeZone"), timeZone()]);
+  const choices = [...names].map((name) => [name, name]);
+  refill(zoneChoice, dropDown("Console zone", choices, timeZone(), chooseZone));
+}
+
+/** Switches to a zone. A view that cannot adapt is closed, so that no time of the previous zone stays visible. */
+function switchZone(name) {
+  useZone(name);
+  if (activeView?.zoneChanged) return activeView.zoneChanged();
+  activeView?.leave?.();
+  activeView = null;
+}
+
+function chooseZone(name) {
+  switchZone(name);
+  rememberZone();
+  const { view: current, params } = currentLocation();
+  go(current, params, false);
+  if (!activeView) route();
+}
+
+/** Applies the zone of a link to this tab, without changing the user's default. */
+function followZone(name) {
+  if (name === null || name === timeZone()) return;
+  if (!isZone(name)) return note(`The link has the unknown time zone ${name}. Times are in ${timeZone()}.`, true);
+  switchZone(name);
+  showZones();
+  note(`Times are now in ${name}, the zone of this link.`);
+}
+
 function showBar() {
+  showZones();
   fill(
     bar,
     make(
@@ -63,6 +97,7 @@ function showBar() {
       "IoTDB",
     ),
     tabs(),
+    zoneChoice,
     make("span", { class: "who", title: "logged in as" }, user()),
     button("Toggle dark mode", () => window.switchTheme(), { symbol: "moon", bare: true, class: "quiet" }),
     button("Log out", logout, { symbol: "out", bare: true, class: "quiet" }),
@@ -75,7 +110,8 @@ let lastParams = {}; // the last URL parameters of each view, restored when the 
 
 function route() {
   if (user() === null || bar.hidden) return;
-  const { view: requested, params } = currentLocation();
+  const { view: requested, params, zone } = currentLocation();
+  followZone(zone);
   const name = Object.hasOwn(VIEWS, requested) ? requested : "explore";
   if (activeView?.name === name) {
     activeView.follow?.(params);

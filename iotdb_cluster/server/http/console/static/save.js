@@ -1,6 +1,7 @@
 // Exports data as file downloads.
 
 import { make } from "./dom.js";
+import { wallClock } from "./zone.js";
 
 export function save(name, content, type) {
   const address = URL.createObjectURL(content instanceof Blob ? content : new Blob([content], { type }));
@@ -43,7 +44,6 @@ export function csv(names, columns) {
 
 /** Returns a file name with the current time: iotdb-chart-20261224-183005.csv. */
 export function fileName(subject, extension) {
-  const now = new Date();
-  const local = new Date(now - now.getTimezoneOffset() * 60_000).toISOString();
+  const local = wallClock(Date.now()).toISOString();
   return `iotdb-${subject}-${local.slice(0, 19).replaceAll(/[-:]/g, "").replace("T", "-")}.${extension}`;
 }

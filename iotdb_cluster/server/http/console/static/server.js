@@ -2,6 +2,7 @@
 // and a restart of the node. Unlike a cookie, it is never added to requests from other sites.
 
 import { parse } from "./json.js";
+import { timeZone } from "./zone.js";
 
 const LOGIN = "iotdb.login";
 export const DENIED = 803; // the code of a missing privilege
@@ -83,8 +84,8 @@ async function send(path, options) {
   }
 }
 
-function post(path, key, body, signal) {
-  const headers = { Authorization: key, "Content-Type": "application/json" };
+function post(path, key, body, signal, moreHeaders = {}) {
+  const headers = { Authorization: key, "Content-Type": "application/json", ...moreHeaders };
   return send(path, { method: "POST", headers, body: JSON.stringify(body), signal });
 }
 
@@ -103,7 +104,7 @@ async function readResponse(response) {
 /** Calls the node and returns its response. Aborting `signal` cancels the call there and throws AbortError. */
 export async function call(path, body = {}, signal = undefined) {
   if (user() === null) throw new RequestError("you are logged out", undefined, 401);
-  const response = await post(path, storedLogin().key, body, signal);
+  const response = await post(path, storedLogin().key, body, signal, { "IoTDB-Time-Zone": timeZone() });
   // After 403 the port no longer accepts passwords on this connection, so they must not be sent again.
   if ([401, 403].includes(response.status) && user() !== null) {
     forgetLogin();

@@ -2,6 +2,7 @@
 
 import { fill, make } from "../dom.js";
 import { formatTime, hasValue, number, ticks } from "../formats.js";
+import { timeZone } from "../zone.js";
 import { drawBars } from "./bars.js";
 import { axisStyle, axisWidth, placeTooltip, pngOf, sizeOf } from "./canvas.js";
 import { colorOf, css } from "./colors.js";
@@ -11,6 +12,7 @@ import { Legend } from "./legend.js";
 import { addNavigation, addTouch } from "./navigation.js";
 import { PANEL_PX_MIN, drawPanels, layOut, panelsOf, scaleRange, ticksOf, titleOf } from "./panels.js";
 import { clampRange, labelOf } from "./picture.js";
+import { tickTimes } from "./time_axis.js";
 
 const COLORED_BANDS_MAX = 3; // more would hide the lines
 const TOP_PX = 12;
@@ -190,7 +192,13 @@ export class Chart {
   axes() {
     const panelTicks = () => ticksOf(this.panels, this.panelsHeight());
     return [
-      { ...axisStyle(), space: 76, size: TIME_AXIS_PX, values: (_, times, __, ___, step) => ticks(times, step) },
+      {
+        ...axisStyle(),
+        space: 76,
+        size: TIME_AXIS_PX,
+        splits: (_, __, from, to, step) => tickTimes(from, to, step),
+        values: (_, times, __, ___, step) => ticks(times, step),
+      },
       {
         ...axisStyle(),
         scale: "position",
@@ -281,6 +289,6 @@ export class Chart {
   /** Renders the chart as a PNG image, with the names of its series below. */
   png() {
     const caption = ({ series, at }) => ({ text: `${labelOf(series)} ${series.unit}`, color: colorOf(at) });
-    return pngOf(this.plot, this.drawn.map(caption));
+    return pngOf(this.plot, [...this.drawn.map(caption), { text: `Times in ${timeZone()}`, color: css("--soft") }]);
   }
 }

@@ -1,22 +1,21 @@
-// Loads the increase of counters per hour, day or month of the browser's time zone, as a picture of bars.
+// Loads the increase of counters per hour, day or month of the selected time zone, as a picture of bars.
 
 import { assemble } from "../chart/picture.js";
 import { number } from "../formats.js";
+import { fromWall, offsetAt, timeZone, wallClock } from "../zone.js";
 import { DAY, HOUR, MINUTE } from "./ranges.js";
 
 export const PERIODS = { hour: HOUR, day: DAY, month: 30 * DAY }; // their usual lengths
 const PERIODS_MAX = 2_500;
 const LOOKBACK_MS_MIN = 2 * DAY;
 const LOOKBACK_MS_MAX = 32 * DAY;
-const BROWSER_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 
 /** Returns the start of the period that is `count` periods after the one of a time. */
 function periodStart(period, ms, count = 0) {
-  const date = new Date(ms);
-  const offset = date.getTimezoneOffset() * MINUTE;
-  if (period === "hour") return (Math.floor((ms - offset) / HOUR) + count) * HOUR + offset;
-  const [year, month] = [date.getFullYear(), date.getMonth()];
-  return (period === "day" ? new Date(year, month, date.getDate() + count) : new Date(year, month + count)).getTime();
+  const date = wallClock(ms);
+  if (period === "hour") return (Math.floor(date.getTime() / HOUR) + count) * HOUR - offsetAt(ms);
+  const [year, month] = [date.getUTCFullYear(), date.getUTCMonth()];
+  return fromWall(period === "day" ? Date.UTC(year, month, date.getUTCDate() + count) : Date.UTC(year, month + count));
 }
 
 /** Loads the picture of the whole periods that cover a range. */
@@ -28,7 +27,7 @@ export async function loadIncreases(source, plan, bounds, signal) {
     throw new Error(`the range has more than ${number(PERIODS_MAX)} ${period}s: choose a shorter one`);
   // The first reading of the range grows from one that precedes it, so earlier periods are read and then dropped.
   const read = { from: from - Math.min(LOOKBACK_MS_MAX, Math.max(LOOKBACK_MS_MIN, to - from)), to };
-  const { samples, sql } = await source.increases(plan, read, BROWSER_ZONE, signal);
+  const { samples, sql } = await source.increases(plan, read, timeZone(), signal);
   const data = assemble(
     plan.series,
     samples.filter(({ time }) => time >= from),

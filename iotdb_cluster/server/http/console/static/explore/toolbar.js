@@ -1,14 +1,21 @@
 // The toolbar above the chart, for choosing the time range, exporting and sharing.
 
-import { linkTo } from "../address.js";
+import { currentLocation, go, linkTo } from "../address.js";
 import { zoomedOut } from "../chart/navigation.js";
 import { clampRange, labelOf } from "../chart/picture.js";
 import { button, fill, make, note } from "../dom.js";
-import { formatSecond, isoTimestamp, span } from "../formats.js";
+import { isoTimestamp, span } from "../formats.js";
 import { csv, fileName, save } from "../save.js";
+import { parseLocal, wallClock } from "../zone.js";
 import { RECENT_RANGES } from "./ranges.js";
 
-const local = (ms) => formatSecond(ms).replace(" ", "T");
+const local = (ms) => wallClock(ms).toISOString().slice(0, -5);
+
+/** Reads a bound of the range. If it still shows `current`, it stays on its side of a clock change. */
+function boundOf(input, current, occurrence) {
+  const isUnchanged = current !== undefined && parseLocal(input.value) === parseLocal(local(current));
+  return isUnchanged ? Math.floor(current / 1000) * 1000 : parseLocal(input.value, occurrence);
+}
 
 function saveCsv({ times, step, lines, bars }) {
   const names = ["time"];
@@ -22,6 +29,7 @@ function saveCsv({ times, step, lines, bars }) {
 }
 
 async function share() {
+  go("explore", currentLocation().params, false); // adds the zone if the page was opened without one
   try {
     await navigator.clipboard.writeText(location.href);
     note("Link copied.");
@@ -68,7 +76,8 @@ export function makeToolbar(parent, chart, { chosen, back }) {
 
   function onCustomRange(event) {
     event.preventDefault();
-    const [from, to] = times.map((input) => new Date(input.value).getTime());
+    const from = boundOf(times[0], extent?.from, 0);
+    const to = boundOf(times[1], extent?.to, -1);
     times[1].setCustomValidity(from < to ? "" : "the end must be after the start");
     if (from < to) chosen(clampRange({ from, to }));
     else if (from >= to) times[1].reportValidity();

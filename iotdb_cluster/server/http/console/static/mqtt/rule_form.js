@@ -5,10 +5,10 @@ import { columnsOf, tableOf } from "../query/result.js";
 import { SYSTEM_DATABASE, quoteName, quoteString } from "../schema/tables.js";
 import { executeUpdate, perMs, rows } from "../server.js";
 import { debounce } from "../ticking.js";
+import { timeZone } from "../zone.js";
 
 const PREVIEW_ROWS = 20;
 const ERROR_COLUMN = "Rejected";
-const BROWSER_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 const REQUIRED = { pattern: "Topic pattern", name: "Rule name", database: "Database", table: "Table" };
 // option -> [label, placeholder]
 const OPTIONS = {
@@ -17,7 +17,7 @@ const OPTIONS = {
   tags: ["Tags from the payload", "path AS name"],
   time: ["Path of the time", "time of arrival"],
   time_unit: ["Time unit (s, ms, us, ns)", "automatic"],
-  time_zone: ["Time zone", BROWSER_ZONE],
+  time_zone: ["Time zone", "that of the console"],
   ignore: ["Topics to ignore", "filters with + and #"],
   max_columns: ["New columns per device", "200"],
 };
@@ -26,7 +26,7 @@ const PATTERN_HELP =
   "At the end, {name#} and {field#} take the rest of the topic.";
 
 function clausesOf(draft) {
-  const timing = draft.time ? { time_zone: draft.time_zone || BROWSER_ZONE } : { time_zone: "", time_unit: "" };
+  const timing = draft.time ? { time_zone: draft.time_zone || timeZone() } : { time_zone: "", time_unit: "" };
   const options = Object.entries({ ...draft, ...timing })
     .filter(([name, value]) => name in OPTIONS && value)
     .map(([name, value]) => `${name}=${quoteString(value)}`);

@@ -7,6 +7,7 @@ import { databaseRowId } from "../schema/table_nodes.js";
 import { SYSTEM_DATABASE, listDatabases, quoteString } from "../schema/tables.js";
 import { lastNode, parentPath } from "../schema/paths.js";
 import { RequestError, executeUpdate, rows } from "../server.js";
+import { timeZone } from "../zone.js";
 import { FIRST_ROWS, rowLimitOf, showResult } from "./result.js";
 import { Completion } from "./completion.js";
 import { Editor } from "./editor.js";
@@ -150,12 +151,17 @@ export function showQuery(view, params, updateUrl) {
     }
   }
 
+  function recall({ sql, database: target, zone }) {
+    take(sql, target);
+    if (zone && zone !== timeZone()) note(`This statement ran in ${zone}. Times are now read in ${timeZone()}.`, true);
+  }
+
   function showHistory() {
-    const entries = loadHistory().map(({ sql, database: target }) =>
+    const entries = loadHistory().map((entry) =>
       make(
         "li",
         {},
-        button(sql, () => take(sql, target), { class: "code", title: sql }),
+        button(entry.sql, () => recall(entry), { class: "code", title: entry.sql }),
       ),
     );
     const clear = entries.length > 0 && button("Clear", () => (clearHistory(), showHistory()), { class: "link" });
@@ -291,6 +297,12 @@ export function showQuery(view, params, updateUrl) {
   editor.field.focus();
   return {
     follow,
+    zoneChanged() {
+      running?.abort(); // the rest of a script would be read in another zone than its start
+      closeResult();
+      closeResult = () => {};
+      fill(resultPanel, empty("Run a query", make("p", { class: "soft" }, `Times are now in ${timeZone()}.`)));
+    },
     leave() {
       sidebar.close();
       running?.abort();

@@ -10,6 +10,7 @@ import { lastNode, unquote } from "../schema/paths.js";
 import { isLabel } from "../schema/tables.js";
 import { fileName, save } from "../save.js";
 import { toMs } from "../server.js";
+import { parseLocal } from "../zone.js";
 
 const LINES_PER_PAGE = 50;
 const TOGGLES_MAX = 24; // columns that get a button for each role
@@ -100,7 +101,7 @@ function axisOf(column) {
 
 function pictureOf(seriesList, time, unitsPerMs) {
   const toTime = (cell) =>
-    time.type === "DATE" ? new Date(`${isoDate(cell)}T00:00`).getTime() : toMs(cell, unitsPerMs);
+    time.type === "DATE" ? parseLocal(`${isoDate(cell)}T00:00`) : toMs(cell, unitsPerMs);
   const times = time.cells.map((cell) => (cell === null ? NaN : toTime(cell)));
   const isDrawable = (ms) => ms >= TIME_MIN && ms <= TIME_MAX;
   const samples = seriesList.flatMap((series) =>
