@@ -52,6 +52,15 @@ groups:
           description: >-
             This is extrapolated from the last six hours. Set a TTL, add a node, or get a larger disk.
 
+      - alert: IotdbTransferStalled
+        expr: iotdb_transfers_stalled > 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "A transfer of files on {{ $labels.instance }} keeps failing or waits for disk space"
+          description: >-
+            A replica may be missing until it ends. `iotdb doctor` has the reason. See docs/recovery.md, A stalled transfer.
+
       - alert: IotdbScrubOverdue
         expr: iotdb_scrub_overdue > 0
         for: 1h

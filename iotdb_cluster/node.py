@@ -28,7 +28,15 @@ from iotdb_cluster.cluster.membership.rollback_guard import RollbackGuard, Witne
 from iotdb_cluster.cluster.membership.upgrade_guard import UpgradeGuard
 from iotdb_cluster.cluster.multiraft import Channel, PeerOutbox, RaftDriver, RaftGroup
 from iotdb_cluster.cluster.multiraft.outbox import read_progress
-from iotdb_cluster.cluster.replicas import ClusterClock, MetaAccess, MetaMachine, NodeContext, Replicas
+from iotdb_cluster.cluster.replicas import (
+    ClusterClock,
+    CopyFailures,
+    CopySpace,
+    MetaAccess,
+    MetaMachine,
+    NodeContext,
+    Replicas,
+)
 from iotdb_cluster.cluster.replicas.data_replica import Machines
 from iotdb_cluster.cluster.replicas.lifecycle import TICKS_PER_HEARTBEAT
 from iotdb_cluster.cluster.slot_moves import SlotMoveServices
@@ -369,6 +377,8 @@ class ClusterNode:
             addresses=known_nodes.addresses,
             fault=self._fault,
             exit_stack=self._exit_stack,
+            copy_space=CopySpace(identity.identifier, world.files, settings),
+            copy_failures=CopyFailures(world),
         )
 
     async def _end_tasks(self, log: DurableLog, writer: asyncio.Task[None]) -> None:

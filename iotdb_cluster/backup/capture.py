@@ -7,14 +7,13 @@ files are copied.
 from __future__ import annotations
 
 import asyncio
-import posixpath
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import dataclass
 
 from msgspec import structs
 
-from iotdb_cluster.backup.archive import ArchivedFile, ArchivedShard, manifest_paths
+from iotdb_cluster.backup.archive import ArchivedFile
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.maintenance import corrupt_replica_error
@@ -47,7 +46,6 @@ from iotdb_cluster.data.shards import ShardMap, SpreadPartition
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import RaftSnapshot
 from iotdb_cluster.runtime.tasks import gather_all
-from iotdb_cluster.storage import Store
 
 OPEN_MS = 600_000  # includes flushing the group
 BARRIER_MS = 30_000
@@ -213,12 +211,7 @@ class Capturer:
             until_released.callback(copy.release)
             files, release = [(0, file) for file in copy.files], until_released.pop_all().close
         data = self._node.machines[group.id].data
-
-        def verify(_: int, path: str) -> None:
-            if len(group.nodes) > 1:  # the only replica cannot be repaired, and the mark would hide its intact files
-                _mark_if_corrupt(data.store, copy, path)
-
-        shared = self._shared.share(files, release, verify, idle_ms_max=COPY_IDLE_MS_MAX)
+        shared = self._shared.share(files, release, idle_ms_max=COPY_IDLE_MS_MAX)
         self._last_copies[request] = shared.copy
         corrections = _merge_corrections(earlier, corrections_of(data))
         return BackedUpGroup(
@@ -257,13 +250,3 @@ def _merge_corrections(
         for item in earlier + later
     }
     return tuple(merged.values())
-
-
-def _mark_if_corrupt(store: Store, copy: GroupCopy, path: str) -> None:
-    """Verify a file of a copy in the store, which marks its shards for repair if it is corrupt. Blocks."""
-    manifests = {file.path: file.data for file in copy.files}
-    for manifest_path in manifest_paths(manifests):
-        shard = ArchivedShard(posixpath.dirname(manifest_path), manifests[manifest_path], {})
-        for info in shard.infos():
-            if info.path == path:
-                store.verify_file(shard.id, info.name)

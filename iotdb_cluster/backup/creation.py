@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 
 from msgspec import UNSET
@@ -13,9 +12,10 @@ from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.repository.layout import Repository
 from iotdb_cluster.backup.repository.locks import locked
 from iotdb_cluster.backup.repository.writer import SnapshotWriter, cluster_id_of
+from iotdb_cluster.backup.retries import retry_copy
 from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.nodetool import BackupResult
 from iotdb_cluster.coordinator.corrections.findings import backup_warnings
 from iotdb_cluster.meta import commands
@@ -23,8 +23,8 @@ from iotdb_cluster.meta.backups import CompletedBackup
 
 logger = logging.getLogger("iotdb_cluster.cluster.backup.creation")
 
-BACKUP_ATTEMPTS_MAX, BACKUP_RETRY_PAUSE_S = 3, 2.0
-REPAIR_ATTEMPTS_MAX = 15  # of a backup, while a leader with a corrupt file hands over to another replica
+BACKUP_ATTEMPTS_MAX = 3
+REPAIR_ATTEMPTS_MAX = 9  # of a backup, while a leader with a corrupt file hands over to another replica
 _REPLICA_FAILURES = (Status.INTERNAL_SERVER_ERROR, Status.WRITE_PROCESS_REJECT)  # it is corrupt, or being repaired
 _NODE_FAILURES = (Status.NO_CONNECTION, Status.TIME_OUT, Status.PARTITION_NOT_READY)  # a restart releases pinned files
 
@@ -95,23 +95,23 @@ class BackupCreation:
     ) -> tuple[CompletedBackup, int]:
         """Capture the cluster and write it. Return the backup and its number of groups.
 
-        If another node fails, or a replica is corrupt and there are others, capture the cluster again.
+        Capture it again if another node fails, the disk is full, or a replica is corrupt and there are others.
         """
         node_failures = replica_failures = 0
-        while True:
-            try:
-                async with self._capturer.capture(self._job, local_replicas=local_replicas) as capture:
-                    corrections = [item for copy in capture.copies for item in copy.listing.corrections]
-                    self._capture_warnings = backup_warnings(capture.meta, corrections)
-                    return await writer.write(capture), len(capture.copies)
-            except (CallerError, CorruptPinnedFile) as error:
-                if isinstance(error, CorruptPinnedFile) or error.code in _REPLICA_FAILURES:
-                    replica_failures += 1
-                    may_retry = self._node.meta.state.replication > 1 and replica_failures < REPAIR_ATTEMPTS_MAX
-                else:
-                    node_failures += 1
-                    may_retry = error.code in _NODE_FAILURES and node_failures < BACKUP_ATTEMPTS_MAX
-                if not may_retry:
-                    raise
-                logger.warning("retrying the backup: %s", error)
-            await asyncio.sleep(BACKUP_RETRY_PAUSE_S)
+
+        async def attempt() -> tuple[CompletedBackup, int]:
+            async with self._capturer.capture(self._job, local_replicas=local_replicas) as capture:
+                corrections = [item for copy in capture.copies for item in copy.listing.corrections]
+                self._capture_warnings = backup_warnings(capture.meta, corrections)
+                return await writer.write(capture), len(capture.copies)
+
+        def may_retry(error: CallerError | CorruptData) -> bool:
+            nonlocal node_failures, replica_failures
+            code = error.code if isinstance(error, CallerError) else None
+            if isinstance(error, CorruptPinnedFile) or code in _REPLICA_FAILURES:
+                replica_failures += 1
+                return self._node.meta.state.replication > 1 and replica_failures < REPAIR_ATTEMPTS_MAX
+            node_failures += 1
+            return code in _NODE_FAILURES and node_failures < BACKUP_ATTEMPTS_MAX
+
+        return await retry_copy(self._node, self._job, "the backup", attempt, may_retry)

@@ -36,7 +36,7 @@ from iotdb_cluster.backup.capture import PIECE_BYTES, Capture, PinnedCopy, read_
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.mounts import backup_files
 from iotdb_cluster.backup.workers import TRANSFERS_MAX, blocking, for_each
-from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.replicas import NodeContext, SpaceClaim
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.shards import ShardMap
@@ -69,10 +69,13 @@ class FullCopyWriter:
         make_durable_directories(self._files, self._directory)
 
     async def write(self, capture: Capture) -> CompletedBackup:
-        total = sum(size for copy in capture.copies for _, _, size, _ in copy.listing.files)
+        sizes = [size for copy in capture.copies for _, _, size, _ in copy.listing.files]
+        total = sum(sizes)
         self._job.begin_phase("copying", total, "bytes")
         await blocking(self._node.world, self._remove_earlier_attempt)
-        await for_each(capture.copies, self._copy_group, len(capture.copies))
+        with closing(self._node.copy_space.claim(self._directory)) as claim:
+            await blocking(self._node.world, claim.require, sizes)
+            await for_each(capture.copies, partial(self._copy_group, claim), len(capture.copies))
         total += await blocking(self._node.world, self._commit, capture)
         return CompletedBackup(capture.taken_ms, "", self._directory, total, total)
 
@@ -82,27 +85,29 @@ class FullCopyWriter:
                 self._files.remove_tree(directory)
         self._group_directories.clear()
 
-    async def _copy_group(self, copy: PinnedCopy) -> None:
+    async def _copy_group(self, claim: SpaceClaim, copy: PinnedCopy) -> None:
         self._group_directories.append(f"{self._directory}/group-{copy.group}")
-        await for_each(copy.files().values(), partial(self._copy_file, copy))
+        await for_each(copy.files().values(), partial(self._copy_file, claim, copy))
 
-    async def _copy_file(self, copy: PinnedCopy, file: ArchivedFile) -> None:
+    async def _copy_file(self, claim: SpaceClaim, copy: PinnedCopy, file: ArchivedFile) -> None:
         path, crc = f"{self._directory}/group-{copy.group}/{file.parts[0]}", 0
         for piece in copy.pieces(file):
             async with self._transfers:
                 data = await read_piece(self._node, copy.node, piece)
-                crc = await blocking(self._node.world, self._append, path, piece.offset, data, crc)
+                crc = await blocking(self._node.world, self._append, claim, path, piece.offset, data, crc)
                 del data  # it would stay in memory while this file waits for its next turn
             self._job.done += piece.length
         copy.check(file, crc)
 
-    def _append(self, path: str, offset: int, data: bytes, crc: int) -> int:
+    def _append(self, claim: SpaceClaim, path: str, offset: int, data: bytes, crc: int) -> int:
         """Write a piece of a file durably, and return the file's checksum so far."""
+        claim.check(len(data))
         if not offset:
             make_durable_directories(self._files, posixpath.dirname(path))
         with closing(self._files.open(path, create=True)) as file:
             file.write(offset, data)
             file.sync()
+        claim.consume(len(data))
         if not offset:
             self._files.sync_directory(posixpath.dirname(path))
         return crc32c(data, crc)

@@ -154,6 +154,13 @@ class Moved(CallerError):
         super().__init__(Status.PARTITION_NOT_READY, message)
 
 
+class NoRoom(CallerError):
+    """A copy of files does not fit above a node's disk reserve. It can be repeated once space has been freed."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(Status.QUERY_PROCESS_ERROR, message)
+
+
 class StaleSchema(CallerError):
     """A write used a schema epoch older than its shard accepts. Resolve it again, with a new request id."""
 

@@ -49,6 +49,7 @@ class Features(NamedTuple):
     overwrite_checks: bool  # a backup records the shards whose overlapping files hold no overwritten value
     statement_remainders: bool  # the remainder of a truncated time records whether a SQL statement wrote the row
     operands_without_nan: bool  # a fragment can remove NaN from counters without a query
+    copy_reports: bool  # a node reports its room for copies of files, and its stalled transfers
 
 
 FEATURE_LEVELS: Final = {
@@ -69,6 +70,7 @@ FEATURE_LEVELS: Final = {
     "overwrite_checks": 10,
     "statement_remainders": 10,
     "operands_without_nan": 10,
+    "copy_reports": 10,
 }
 
 

@@ -120,6 +120,7 @@ class Checkup:
                 *correction_findings(node),
                 *self._maintenance.comparison.findings(),
                 *(finding for machine in node.machines.values() for finding in machine.damage.findings()),
+                *node.copy_failures.findings(),
                 *self._maintenance.scrubber.findings(),
                 *self._maintenance.compaction.findings(),
             ],

@@ -347,6 +347,8 @@ class MetricsCollector:
         yield _scalar("disk_reserve_bytes", text, settings.disk_free_min_bytes)
         text = "Snapshots being sent from this node to lagging replicas"
         yield _scalar("snapshots_sending", text, len(self._maintenance.sender.progress()))
+        text = "Snapshots, slot moves, repairs, backups and restores that keep failing or wait for disk space"
+        yield _scalar("transfers_stalled", text, len(node.copy_failures.stalled()))
 
     def _scrub_metrics(self) -> Iterator[Metric]:
         scrubber = self._maintenance.scrubber

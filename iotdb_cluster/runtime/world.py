@@ -97,6 +97,10 @@ class FileSystem(Protocol):
         """Give a file a second name, which must not exist yet. Raises OSError if hard links are not supported."""
         ...
 
+    def device(self, path: str) -> int:
+        """Return a number that is equal for paths on the same file system."""
+        ...
+
     def drop_cache(self, path: str) -> None:
         """Evict a file's unmodified pages from the system's cache, if possible, so that reads reach the disk."""
         ...
@@ -401,6 +405,9 @@ class RealFileSystem:
     def free_bytes(self, path: str) -> int:
         space = os.statvfs(path)
         return space.f_bavail * space.f_frsize
+
+    def device(self, path: str) -> int:
+        return os.stat(path).st_dev
 
     def overwrite_in_place(self, path: str) -> None:
         """Set the no-copy-on-write attribute (`chattr +C`) on a directory. On btrfs, its new files inherit it."""

@@ -239,6 +239,11 @@ class SimulatedDisk:
     def drop_cache(self, path: str) -> None:
         """Do nothing: a flipped bit is visible to reads at once."""
 
+    def device(self, path: str) -> int:
+        """Return the same number for every path: a node has one disk."""
+        del path
+        return 0
+
     def free_bytes(self, path: str) -> int:
         self._check_read("open", path)
         if self.capacity is None:
@@ -635,6 +640,9 @@ class DiskMount:
 
     def free_bytes(self, path: str) -> int:
         return self._live_disk().free_bytes(path)
+
+    def device(self, path: str) -> int:
+        return self._live_disk().device(path)
 
     def overwrite_in_place(self, path: str) -> None:
         self._live_disk().overwrite_in_place(path)

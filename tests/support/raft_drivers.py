@@ -19,7 +19,7 @@ from iotdb_cluster.cluster.multiraft.fast_path import AckRow, Acks, AppendRow, A
 from iotdb_cluster.cluster.multiraft.group import ApplyOutcome, RaftGroup
 from iotdb_cluster.cluster.multiraft.heartbeats import CommitNotices, GroupHeartbeat
 from iotdb_cluster.cluster.multiraft.outbox import NodeMessage
-from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.replicas import CopyFailures, CopySpace, NodeContext
 from iotdb_cluster.cluster.replicas.cluster_clock import ClusterClock
 from iotdb_cluster.cluster.transport import Calls
 from iotdb_cluster.common.limits import KIB, LOG_CACHE_BYTES_MAX
@@ -358,5 +358,7 @@ def context_of(world: Any, **parts: Any) -> NodeContext:
     defaults = dict.fromkeys(field.name for field in fields(NodeContext))
     calls = parts.pop("calls", None) or Calls(1, None)  # type: ignore[arg-type]
     parts.setdefault("proposals", SimpleNamespace())
+    parts.setdefault("copy_failures", CopyFailures(world))
+    parts.setdefault("copy_space", CopySpace(1, getattr(world, "files", None), parts.get("settings")))
     del defaults["write_latencies"], defaults["query_latencies"]
     return NodeContext(**{**defaults, "world": world, "clock": ClusterClock(world.clock), "calls": calls, **parts})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from datetime import UTC, datetime
 
 import msgspec
@@ -16,7 +17,7 @@ from iotdb_cluster.backup.repository.locks import check_lock
 from iotdb_cluster.backup.repository.reuse import BaseSnapshot
 from iotdb_cluster.backup.repository.stores import is_shared
 from iotdb_cluster.backup.workers import blocking, for_each
-from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.replicas import NodeContext, SpaceClaim
 from iotdb_cluster.cluster.transport.messages import BACKUP_STORE, StoreObject
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import MetaState
@@ -103,12 +104,9 @@ class SnapshotWriter:
             uploads.append(await blocking(world, _GroupUpload, capture, copy, await self._manifests(copy), base))
             self._job.done += 1
 
-        async def copy_group(upload: _GroupUpload) -> None:
-            await for_each(upload.missing, lambda file: self._store(upload, file, base.candidates(file)))
-
         await for_each(capture.copies, plan)
         self._job.begin_phase("copying", sum(file.size for upload in uploads for file in upload.missing), "bytes")
-        await for_each(uploads, copy_group, len(uploads))
+        await self._store_missing(uploads)
         (meta, *indexes), total = await blocking(world, self._store_metadata, capture, uploads)
         name = (
             f"{datetime.fromtimestamp(capture.taken_ms // 1000, UTC):%Y%m%dT%H%M%SZ}-{world.random.getrandbits(32):08x}"
@@ -131,7 +129,21 @@ class SnapshotWriter:
         await for_each(manifest_paths(files), fetch)
         return manifests
 
-    async def _store(self, upload: _GroupUpload, file: ArchivedFile, candidates: tuple[str, ...]) -> None:
+    async def _store_missing(self, uploads: list[_GroupUpload]) -> None:
+        """Store the files that the repository lacks. Raises NoRoom if they would use this node's disk reserve."""
+        location = self._repository.location
+
+        async def copy_group(upload: _GroupUpload) -> None:
+            await for_each(upload.missing, lambda file: self._store(claim, upload, file))
+
+        with closing(self._node.copy_space.claim(location)) as claim:
+            if not is_shared(location):
+                sizes = (file.size for upload in uploads for file in upload.missing if not self._base.candidates(file))
+                await blocking(self._node.world, claim.require, sizes)
+            await for_each(uploads, copy_group, len(uploads))
+
+    async def _store(self, claim: SpaceClaim, upload: _GroupUpload, file: ArchivedFile) -> None:
+        candidates = self._base.candidates(file)
         node, source, location = self._node, upload.copy.node, self._repository.location
         uploader = source if is_shared(location) else node.id
         names, crc = [], 0
@@ -139,7 +151,10 @@ class SnapshotWriter:
             request = StoreObject(
                 location, self._lock, self._generation, source, piece, crc, candidates[number : number + 1]
             )
+            if not candidates:  # otherwise the repository has this content already
+                await blocking(node.world, claim.check, piece.length)
             stored = await node.send(uploader, BACKUP_STORE, request, STORE_MS)
+            claim.consume(stored.added_bytes)
             names.append(stored.name)
             crc = stored.crc32c
             self._added_bytes += stored.added_bytes

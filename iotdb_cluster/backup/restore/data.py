@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from itertools import chain
 from typing import Any, NamedTuple
@@ -24,11 +25,13 @@ from iotdb_cluster.backup.restore.inspection import ShardInspector
 from iotdb_cluster.backup.restore.installation import FileInstallation, RestoreServices
 from iotdb_cluster.backup.restore.metadata import COMMAND_MS
 from iotdb_cluster.backup.restore.reasons import InsertReason
+from iotdb_cluster.backup.restore.room import check_room, least_size
 from iotdb_cluster.backup.restore.rows import RestoredCounts, RowReader, TypedSeries
 from iotdb_cluster.backup.restore.salvage import RebuiltSchema, intact_shards, salvaged_table
 from iotdb_cluster.backup.restore.scratch import ScratchFiles, readable_together
 from iotdb_cluster.backup.restore.series import check_new_path, count_series, schema_checksum, series_batches
 from iotdb_cluster.backup.restore.steps import InsertStep, plan_steps
+from iotdb_cluster.backup.retries import retry_copy
 from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
@@ -42,7 +45,7 @@ from iotdb_cluster.data.checkpoints import load_schema
 from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.schema import SchemaTree
-from iotdb_cluster.storage import ShardId
+from iotdb_cluster.storage import ShardId, ShardReader
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.display import DisplayNames
 from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER, field_series
@@ -174,6 +177,12 @@ class DataRestore:
         total = await blocking(world, self._plan, index.shards)
         self._job.begin_phase("restoring", total, "bytes")
 
+    async def check_room(self) -> None:
+        """Raise NoRoom if the prepared databases cannot fit. It assumes that nothing of them is restored yet."""
+        partitions = chain.from_iterable(partitions.values() for partitions in self._partitions.values())
+        size = await blocking(self._node.world, least_size, partitions, self._insert_reason is not None)
+        await check_room(self._node, size)
+
     def definition_of(self, table: Table) -> Table:
         """Return the definition with which a table of the backup is restored. Call `prepare` first."""
         return salvaged_table(self.archive.meta, table, self._missing)
@@ -298,7 +307,7 @@ class DataRestore:
             partitions = self._partitions[source.id]
             for step in await blocking(world, plan_steps, partitions, dict.fromkeys(partitions, InsertReason.SALVAGE)):
                 for shards in readable_together(step.shards):
-                    async with self._scratch[source.id].open(shards) as (_, readers):
+                    async with self._open(shards) as readers:
                         await blocking(world, rebuilt.add, readers)
             return rebuilt.tree
         if (file := archive.index.schemas.get(source.id)) is None:
@@ -335,7 +344,7 @@ class DataRestore:
         running: deque[asyncio.Future[None]] = deque()
         try:
             for shards in readable_together(step.shards):
-                async with self._scratch[shards[0].id.database_id].open(shards) as (_, readers):
+                async with self._open(shards) as readers:
                     inserts = rows.inserts(readers, [gap for shard in shards for gap in self._gaps.get(shard.id, ())])
                     while tablets := await blocking(self._node.world, next, inserts, None):
                         if len(running) >= INSERTS_MAX:
@@ -347,6 +356,17 @@ class DataRestore:
                 await running.popleft()
         finally:
             await cancel_and_wait(*running)
+
+    @asynccontextmanager
+    async def _open(self, shards: Sequence[ArchivedShard]) -> AsyncIterator[list[ShardReader]]:
+        """Yield the readers of a batch from `readable_together`, once there is room to download it."""
+        scratch = self._scratch[shards[0].id.database_id]
+        name = f"the restore of shard {shards[0].id}"
+        async with AsyncExitStack() as stack:
+            opened = await retry_copy(
+                self._node, self._job, name, lambda: stack.enter_async_context(scratch.open(shards))
+            )
+            yield opened.readers
 
     async def _compare(self, name: str, target: DatabaseRecord, span: tuple[int, int] | None, expected: int) -> None:
         for _ in range(COMPARISONS_MAX):

@@ -8,11 +8,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from iotdb_cluster.cluster.multiraft import Channel
-from iotdb_cluster.cluster.replicas import Health, NodeContext
+from iotdb_cluster.cluster.replicas import Health, NodeContext, file_damage
 from iotdb_cluster.cluster.slot_moves import CopyServer, FileFetcher
 from iotdb_cluster.cluster.transport import STAGE_SHARD, Deadline, StageShard
 from iotdb_cluster.cluster.transport.messages import READ_INDEX, GroupRequest
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.data.copies import CopiedFile
 from iotdb_cluster.data.entries import EntryHeader, InstallShard
@@ -27,6 +27,12 @@ CALL_MS = 30_000
 BYTES_PER_MS_MIN = 100  # a slower copy times out; a node's lowest rate is shared by all its transfers
 GRACE_MS = 3_000  # for the other replicas, once a majority has the files
 CHECK_MS = 200
+# A replica that reports a damaged file gets the first status. That ends the copy, so the others get the second.
+_SOURCE_FAILURES = (Status.INTERNAL_SERVER_ERROR, Status.PARTITION_NOT_READY)
+
+
+class DamagedDownload(CorruptData):
+    """A file in the scratch directory was damaged after it had been downloaded and verified."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +45,10 @@ class ShardDelivery:
     _health: Health
 
     async def install(self, shard: ShardId, slot: int, files: Sequence[FileInfo], body: InstallShard) -> bool:
-        """Make one attempt to install a shard, and return the outcome of its entry. Raises CallerError."""
+        """Make one attempt to install a shard, and return the outcome of its entry.
+
+        Raises CallerError or DamagedDownload.
+        """
         node = self._node
         group, epoch = node.meta.state.owner_of_slot(slot)
         await self.stage(group, RestoredCopy(*shard, slot, epoch, body.token), files)
@@ -64,6 +73,11 @@ class ShardDelivery:
         }
         try:
             await self._wait_for_majority(group, calls)
+        except CallerError as error:
+            for info in files if error.code in _SOURCE_FAILURES else ():
+                if damage := await file_damage(node.world, info):
+                    raise DamagedDownload(damage) from None
+            raise
         finally:
             await cancel_and_wait(*calls.values())
             await self._fetcher.end(node.id, listing.copy)

@@ -20,6 +20,8 @@ async def restore_cluster(node: NodeContext, data: DataRestore) -> RestoreResult
     archive, databases = data.archive, data.archive.meta.databases(hidden=True)
     node.meta.state.check_restorable(archive.fingerprint)  # before a large backup is read
     await data.prepare(databases)
+    if not node.meta.state.restoring:
+        await data.check_room()
     tables = list(map(data.definition_of, archive.meta.tables.all_tables()))
     metadata = MetadataRestore(node, archive.meta, tables, without_ttl=data.options.without_ttl)
     await metadata.begin(archive.fingerprint)

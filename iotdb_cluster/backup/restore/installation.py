@@ -12,11 +12,12 @@ from typing import NamedTuple, TypeVar
 from iotdb_cluster.backup.archive import Archive, ArchivedShard
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.restore.checksums import COMPARISON_PAUSE_S, COMPARISONS_MAX, StoredChecksums
-from iotdb_cluster.backup.restore.delivery import ShardDelivery, is_transient
+from iotdb_cluster.backup.restore.delivery import DamagedDownload, ShardDelivery, is_transient
 from iotdb_cluster.backup.restore.inspection import ShardInspector
 from iotdb_cluster.backup.restore.reasons import InsertReason
 from iotdb_cluster.backup.restore.rows import RestoredCounts
 from iotdb_cluster.backup.restore.scratch import ScratchFiles, readable_together
+from iotdb_cluster.backup.retries import retry_copy
 from iotdb_cluster.backup.workers import TRANSFERS_MAX, blocking, for_each
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import RestoredShard
@@ -40,6 +41,7 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 CONCURRENT_BYTES_MAX = 256 * MIB  # of the shards in the scratch directory, unless there is only one
 RETRY_MS = 60_000  # how long a step is repeated after its first failure
+DOWNLOADS_MAX = 3  # of a batch whose files this node's disk keeps damaging
 _BACKOFF = Backoff(first_ms=200, longest_ms=1_000)
 
 
@@ -75,6 +77,8 @@ class FileInstallation:
         self._renamer = DeviceRenamer(self._node.world.files, self._source.path, self._target.path)
         self._layouts: dict[int, BucketLayout] = {}
         self._sizes: dict[int, int] = {}  # by shard key, of the shards to install
+        # A repeated step keeps its token, so that a replica that has the files does not stage them again.
+        self._token = self._node.world.random.getrandbits(63)
 
     async def run(self, partitions: Mapping[int, Sequence[ArchivedShard]]) -> None:
         """Install and verify the shards of these time partitions, except those that an earlier attempt installed."""
@@ -158,15 +162,37 @@ class FileInstallation:
 
         placements = {shard.id: place for shard in batch if (place := await self._place(shard.id)) is not None}
         if shards := [shard for shard in batch if shard.id in placements]:
-            async with self._scratch.open(shards, on_download) as (store, readers):
+            await self._download_and_install(shards, placements, on_download)
+        await self._scratch.finish(shard for shard in shards if key_partition(shard.id.shard_key) not in self.reasons)
+        self._job.done += remaining_bytes
+
+    async def _download_and_install(
+        self,
+        shards: Sequence[ArchivedShard],
+        placements: Mapping[ShardId, ShardPlacement],
+        on_download: Callable[[int], None],
+    ) -> None:
+        """Install a batch. While it waits for space, it keeps no files of its own, which other batches may need."""
+        remaining = list(shards)
+        damaged_downloads = 0
+
+        async def attempt() -> None:
+            self._loader.target()  # raises if the restore was aborted meanwhile
+            async with self._scratch.open(tuple(remaining), on_download) as (store, readers):
                 contents = [readers[0].snapshot]
-                if len(readers) > 1:
+                if len(shards) > 1:  # not `remaining`: all files with one token must be divided in the same way
                     contents = await blocking(self._node.world, separate_shards, store, readers)
                 for reader, content in zip(readers, contents, strict=True):
                     if reason := await self._try_install(store, reader, content, placements[content.shard]):
                         self.reasons[key_partition(content.shard.shard_key)] = reason
-        await self._scratch.finish(shard for shard in shards if key_partition(shard.id.shard_key) not in self.reasons)
-        self._job.done += remaining_bytes
+                    del remaining[0]
+
+        def may_retry(error: Exception) -> bool:
+            nonlocal damaged_downloads
+            damaged_downloads += 1
+            return isinstance(error, DamagedDownload) and damaged_downloads < DOWNLOADS_MAX
+
+        await retry_copy(self._node, self._job, f"the restore of shard {shards[0].id}", attempt, may_retry)
 
     async def _place(self, shard: ShardId) -> ShardPlacement | None:
         """List a shard in the target's schema slot. Return None if its time partition needs inserts."""
@@ -189,10 +215,10 @@ class FileInstallation:
         if isinstance(prepared, InsertReason):
             return prepared
         files, counts = prepared
-        body = InstallShard(placement.opening, world.random.getrandbits(63), counts)
+        body = InstallShard(placement.opening, self._token, counts)
         target = ShardId(self._target.id, content.shard.shard_key)
         install = partial(self._services.delivery.install, target, placement.slot, files, body)
-        return None if await self._retry(install) else InsertReason.IN_USE
+        return None if await self._retry(install, f"the delivery of shard {target}") else InsertReason.IN_USE
 
     def _prepare(
         self, store: Store, reader: ShardReader, content: ShardSnapshot, placement: ShardPlacement
@@ -224,18 +250,23 @@ class FileInstallation:
     async def _stored_shards(self) -> dict[int, RestoredShard]:
         return await self._retry(partial(self._services.checksums.shards_of, self._target.id))
 
-    async def _retry(self, step: Callable[[], Awaitable[T]]) -> T:
+    async def _retry(self, step: Callable[[], Awaitable[T]], name: str = "a step of the restore") -> T:
         """Repeat a step while leaders change, slots move or replicas are repaired."""
         patience = None
         failures = 0
         while True:
             self._loader.target()
             try:
-                return await step()
+                result = await step()
             except CallerError as error:
                 patience = patience or self._node.deadline(RETRY_MS)
                 if patience.passed or not is_transient(error):
                     raise
                 logger.info("a step of the restore is repeated: %s", error.message)
-            failures += 1
-            await asyncio.sleep(_BACKOFF.pause_ms(failures, self._node.world.random) / 1000)
+                failures += 1
+                usual_ms = _BACKOFF.pause_ms(failures, self._node.world.random)
+                pause_ms = self._node.copy_failures.record(name, error, usual_ms, lambda: not self._job.ended)
+            else:
+                self._node.copy_failures.clear(name)
+                return result
+            await asyncio.sleep(pause_ms / 1000)

@@ -13,8 +13,7 @@ from typing import NamedTuple
 from iotdb_cluster.backup.archive import Archive, ArchivedFile, ArchivedShard
 from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.cluster.replicas import NodeContext, set_file_format
-from iotdb_cluster.common.errors import CallerError, CorruptData, Status
-from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.errors import CorruptData, NoRoom
 from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage import FileInfo, ShardId, ShardReader, Store, StoreOptions
@@ -69,6 +68,7 @@ class ScratchFiles:
     def __init__(self, node: NodeContext, archive: Archive, shards: Iterable[ArchivedShard]) -> None:
         self._node = node
         self._archive = archive
+        self._files = node.copy_space.claiming_files()
         # The shards may be from several replicas, whose shared files have equal names and different contents.
         self._shared: dict[tuple[str, ArchivedFile], _Download] = {}
         for shard in shards:
@@ -89,7 +89,7 @@ class ScratchFiles:
         node = self._node
         first = shards[0].id
         directory = f"{scratch_directory(node)}/{first.database_id}.{first.shard_key}"
-        store = Store(node.world.files, directory, StoreOptions())
+        store = Store(self._files, directory, StoreOptions())
         set_file_format(store, node.meta.state, node.settings)
         by_shard = await blocking(node.world, lambda: [self._downloads_of(shard, directory) for shard in shards])
         downloads = list(dict.fromkeys(download for files in by_shard for download in files.values()))
@@ -126,20 +126,14 @@ class ScratchFiles:
         return downloads
 
     async def _make_room(self, directory: str, downloads: Sequence[_Download]) -> None:
-        """Create a batch's directory. Raises CallerError if its files do not fit even without those kept for later."""
+        """Create a batch's directory. Raises NoRoom if its files do not fit even without those kept for later."""
         node = self._node
-
-        def spare_bytes() -> int:
-            node.world.files.make_directories(directory)
-            return node.world.files.free_bytes(directory) - node.settings.disk_free_min_bytes
-
+        await blocking(node.world, node.world.files.make_directories, directory)
         size = sum(download.source.size for download in downloads if not download.is_complete)
-        if await blocking(node.world, spare_bytes) >= COPIES_PER_DOWNLOAD * size:
+        if await blocking(node.world, node.copy_space.room_bytes) >= COPIES_PER_DOWNLOAD * size:
             return
         await for_each(self._shared.values(), self._remove_if_unused)
-        if await blocking(node.world, spare_bytes) < size:
-            text = f"a shard needs {size / MIB:.0f} MiB in {directory}: free some space, or resume through another node"
-            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
+        await blocking(node.world, node.copy_space.check, directory, size)
 
     async def _download(self, download: _Download, on_progress: Callable[[int], None]) -> None:
         world = self._node.world
@@ -149,11 +143,14 @@ class ScratchFiles:
             pieces = self._archive.read(download.source)
             offset = 0
             try:
-                while size := await blocking(world, _write_next, world.files, download.path, offset, pieces):
+                while size := await blocking(world, _write_next, self._files, download.path, offset, pieces):
                     offset += size
                     on_progress(size)
             except CorruptData as error:
                 self._archive.damage.files[download.source] = str(error)
+                raise
+            except NoRoom:
+                await blocking(world, world.files.remove, download.path)  # or the next attempt would lack its space
                 raise
             download.is_complete = True
 

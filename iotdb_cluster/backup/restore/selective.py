@@ -133,6 +133,8 @@ class SelectiveRestore:
     async def _begin(self, sources: list[DatabaseRecord], database: str, table: str = "", tree_path: str = "") -> None:
         await self._data.prepare(sources)
         subject = RestoreSubject(self._data.archive.fingerprint, database, table, tree_path)
+        if all(restore.subject != subject for restore in self._node.meta.state.partial_restores.pending):
+            await self._data.check_room()
         hashed_path = self._data.hashed_path(sources[0], tree_path) if tree_path else ""
         self._attempt = (await _propose(self._node, commands.BeginPartialRestore(subject, hashed_path)))["attempt"]
         await self._node.meta.settle(self._node.deadline(COMMAND_MS))  # stops an earlier attempt on another node

@@ -41,8 +41,9 @@ def migration(client: NodetoolClient, wait: bool) -> None:
 
 def _change_lines(response: nodetool.Migration) -> list[str]:
     change = response.change
+    waiting = [f"waiting: {text}" for text in response.waiting]
     if change is None:
-        return [NO_MOVES_MESSAGE, *map(_loss_line, response.losses)]
+        return [NO_MOVES_MESSAGE, *waiting, *map(_loss_line, response.losses)]
     lines = [f"Some slots are in the state of data migration: {response.slots_left} are left."]
     paused = ", paused" if change.paused else ""
     lines.append(f"Change {change.id}: {change.kind} of node {change.node}{paused}; replicas: {response.replication}")
@@ -52,8 +53,7 @@ def _change_lines(response: nodetool.Migration) -> list[str]:
     for move in response.moves:
         lines.append(f"move {move.move}: slots {_format_ranges(move.slots)}{_format_progress(move)}")
     lines += [f"pending: {step}" for step in response.steps]
-    lines += [f"waiting: {text}" for text in response.waiting]
-    return [*lines, *map(_loss_line, response.losses)]
+    return [*lines, *waiting, *map(_loss_line, response.losses)]
 
 
 def _loss_line(loss: nodetool.AcceptedLoss) -> str:

@@ -39,7 +39,7 @@ from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.query.requests import FlushTasksInfo
 from iotdb_cluster.raft import ConfState, RaftSnapshot
 from iotdb_cluster.runtime.tasks import completes_within, gather_all
-from iotdb_cluster.runtime.world import World, disk_is_full
+from iotdb_cluster.runtime.world import World, disk_is_full, is_file_damage
 from iotdb_cluster.storage import AnyFlushJob, PinnedShard, ShardId, Store
 from iotdb_cluster.storage.maintenance.spill_job import SpillJob
 
@@ -622,7 +622,7 @@ class Checkpointer:
                 raise CallerError(
                     Status.NO_LEADER, f"group {group_id} has no checkpoint after a repair or a snapshot yet, try again"
                 )
-            stored = await self._node.world.workers.run(data.read_checkpoint)
+            stored = await self._read_checkpoint(data)
             check(
                 stored[0] == checkpointed[0],
                 "group %d: checkpoint is %d, but %d was published",
@@ -632,6 +632,16 @@ class Checkpointer:
             )
             copy = data.copy(stored)
         return RaftSnapshot(copy.index, copy.term, checkpointed[1]), copy
+
+    async def _read_checkpoint(self, data: DataGroup) -> tuple[int, int, list[tuple[str, bytes]]]:
+        """Read a replica's checkpoint for a copy. If it is damaged, have it written again from memory."""
+        try:
+            return await self._node.world.workers.run(data.read_checkpoint)
+        except SystemFault as error:
+            if is_file_damage(error):
+                logger.warning("group %d: replacing its damaged checkpoint: %s", data.number, error)
+                data.request_full_checkpoint()
+            raise CallerError(Status.PARTITION_NOT_READY, f"node {self._node.id}: {error}") from None
 
     async def _remove_replaced(self) -> None:
         """Delete replicas that a snapshot has replaced, once their files are no longer in use."""

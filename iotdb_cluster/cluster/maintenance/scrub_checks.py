@@ -14,13 +14,12 @@ from functools import partial
 from iotdb_cluster.cluster.log import verify_segment
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.maintenance.scrub_progress import LOG_ITEM, ScrubItem
-from iotdb_cluster.cluster.replicas import DataMachine, MetaMachine, NodeContext, describe_shard
+from iotdb_cluster.cluster.replicas import DataMachine, MetaMachine, NodeContext, describe_shard, proven_damage
 from iotdb_cluster.cluster.transport import Pacer
 from iotdb_cluster.common.errors import SystemFault
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import META_GROUP
-from iotdb_cluster.runtime.world import is_file_damage
 from iotdb_cluster.storage import FileInfo, ShardId
 from iotdb_cluster.storage.disk.verification import verify_chunk_file
 
@@ -77,26 +76,12 @@ class ScrubChecks:
     async def _read_locked(self, group_id: int, read: Callable[[DataGroup], int]) -> None:
         await self._charge(await self._checkpointer.run_between_flushes(group_id, read) or 0)
 
-    async def _damage(self, read: Callable[[], Awaitable[None]]) -> str:
-        """Return why a read fails twice, or "" if it succeeds. Raises errors that say nothing about the file."""
-        damage = ""
-        for _ in range(2):
-            try:
-                await read()
-            except (OSError, SystemFault) as error:
-                if not is_file_damage(error):
-                    raise
-                damage = str(error)
-            else:
-                return ""
-        return damage
-
     async def _repair(self, read: Callable[[], Awaitable[None]], rewrite: Callable[[], Awaitable[object]]) -> str:
         """Rewrite a file from memory if it is damaged. Return the damage that remains."""
-        if not (damage := await self._damage(read)):
+        if not (damage := await proven_damage(read)):
             return ""
         await rewrite()
-        if not (remaining := await self._damage(read)):
+        if not (remaining := await proven_damage(read)):
             self._on_repair(damage)
         return remaining
 
@@ -134,7 +119,9 @@ class ScrubChecks:
     async def _file_damage(self, info: FileInfo) -> str:
         if info.path in self._shared_files:
             return self._shared_files[info.path]
-        damage = await self._damage(partial(self._read_steps, partial(verify_chunk_file, self._node.world.files, info)))
+        damage = await proven_damage(
+            partial(self._read_steps, partial(verify_chunk_file, self._node.world.files, info))
+        )
         if info.part_of is not None:
             self._shared_files[info.path] = damage
         return damage
@@ -182,7 +169,7 @@ class ScrubChecks:
         log, damages = self._node.log, list[str]()
         for content in log.segment_contents():
             read = partial(self._read_steps, partial(verify_segment, self._node.world.files, content))
-            if (damage := await self._damage(read)) and log.retire_segment(content):
+            if (damage := await proven_damage(read)) and log.retire_segment(content):
                 damages.append(damage)
 
         def is_repaired() -> bool:

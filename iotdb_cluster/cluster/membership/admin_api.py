@@ -22,6 +22,7 @@ from iotdb_cluster.cluster.membership.join import warn_of_loss
 from iotdb_cluster.cluster.membership.remaining_work import RemainingWork, slots_left
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
+from iotdb_cluster.cluster.transport.copy_messages import STALLED_COPIES
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.addresses import format_host_ports, normalize_host, parse_host_ports
 from iotdb_cluster.common.errors import CallerError, Status
@@ -374,8 +375,12 @@ class MembershipApi:
         change, view = state.change, cluster_view(state)
         plan = await self._remaining.plan(view)
         counts = state.table.counts()
-        estimate = self._remaining.estimate(view)
-        is_leader = leader == self._node.id
+        waiting: list[str] = []
+        stalled: list[str] = []
+        if leader == self._node.id:
+            stalled, of_groups = await asyncio.gather(self._stalled_transfers(), self._group_wait_reasons())
+            waiting = [*stalled, *self._controller.wait_reasons(), *of_groups]
+        estimate = self._remaining.estimate(view, is_stalled=bool(stalled))
         return nodetool.Migration(
             leader=leader,
             nodes=[nodetool.Member(node.id, node.address.text, str(node.state), node.dead) for node in state.nodes],
@@ -389,13 +394,18 @@ class MembershipApi:
             left_s=estimate.left_s,
             slots={str(group.id): counts.get(group.id, 0) for group in state.groups},
             steps=[describe_step(step) for step in plan],
-            waiting=[*self._controller.wait_reasons(), *await self._group_wait_reasons()] if is_leader else [],
+            waiting=waiting,
             moves=await self._describe_moves(),
             losses=[
                 nodetool.AcceptedLoss(loss.meta_index, loss.node, list(loss.groups), loss.slots)
                 for loss in state.losses
             ],
         )
+
+    async def _stalled_transfers(self) -> list[str]:
+        """Describe the transfers of all nodes that keep failing or waiting, whether or not a change needs them."""
+        responses = await self._node.poll(self._node.registered, STALLED_COPIES, PROBE_MS)
+        return [f"node {node}: {text}" for node, texts in sorted(responses.items()) for text in texts]
 
     async def _group_wait_reasons(self) -> list[str]:
         """Return what each group's reconfiguration is waiting for, as reported by its leader."""

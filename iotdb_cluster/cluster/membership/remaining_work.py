@@ -19,6 +19,7 @@ logger = logging.getLogger(__name__)
 
 SAMPLE_MS = 1_000
 SAMPLES_MAX = 120  # the speed is the mean over this many samples
+IDLE_SAMPLES_MAX = 10  # without progress in this many samples, that mean predicts nothing
 SIZES_AGE_MS_MAX = 60_000  # collecting the sizes of all slots is too expensive for every sample
 REQUEST_TIMEOUT_MS = 1_000
 
@@ -64,11 +65,13 @@ class RemainingWork:
             self._planned = view, await self._node.world.workers.run(complete_plan, view)
         return self._planned[1]
 
-    def estimate(self, view: ClusterView) -> Estimate:
+    def estimate(self, view: ClusterView, is_stalled: bool) -> Estimate:
+        """Return the estimate. It has no rate or time while a transfer is stalled, or nothing is being copied."""
         left = speed = left_s = None
         if self._samples and view.change == self._change:
             (first_ms, first_left), (last_ms, left) = self._samples[0], self._samples[-1]
-            if first_left > left and not view.paused:
+            recent_left = max(size for _, size in list(self._samples)[-IDLE_SAMPLES_MAX:])
+            if min(first_left, recent_left) > left and not view.paused and not is_stalled:
                 speed = 1000 * (first_left - left) / (last_ms - first_ms)
                 left_s = left / speed
         return Estimate(left, speed, left_s)

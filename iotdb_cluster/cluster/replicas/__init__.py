@@ -22,6 +22,15 @@ from iotdb_cluster.cluster.replicas.comparison import (
 )
 from iotdb_cluster.cluster.replicas.confirmed_reads import ConfirmedReads, ReplicasDiffer, confirm_databases
 from iotdb_cluster.cluster.replicas.context import NodeContext
+from iotdb_cluster.cluster.replicas.copy_failures import CopyFailures
+from iotdb_cluster.cluster.replicas.copy_sources import (
+    SuspectSource,
+    file_damage,
+    proven_damage,
+    read_source,
+    verify_source,
+)
+from iotdb_cluster.cluster.replicas.copy_space import CopySpace, SpaceClaim
 from iotdb_cluster.cluster.replicas.damage import NO_COPY_REMEDY
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.replicas.file_format import set_file_format
@@ -49,6 +58,8 @@ __all__ = [
     "Cause",
     "ClusterClock",
     "ConfirmedReads",
+    "CopyFailures",
+    "CopySpace",
     "DataMachine",
     "DiskSpace",
     "ForcedRecovery",
@@ -66,22 +77,28 @@ __all__ = [
     "SnapshotProgress",
     "SnapshotReceiver",
     "SnapshotSender",
+    "SpaceClaim",
     "StepDown",
+    "SuspectSource",
     "Symptom",
     "Vitals",
     "barrier_at_leader",
     "caught_up_replica",
     "confirm_databases",
     "describe_shard",
+    "file_damage",
     "has_applied",
     "leader_replica",
     "local_replica",
     "median_time",
     "promise_ms",
+    "proven_damage",
     "read_buffer",
     "read_pinned",
+    "read_source",
     "run_syncs",
     "set_file_format",
+    "verify_source",
     "wait_until_applied",
     "wait_until_current",
 ]

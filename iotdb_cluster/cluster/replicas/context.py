@@ -12,6 +12,8 @@ from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
 from iotdb_cluster.cluster.log import DurableLog
 from iotdb_cluster.cluster.multiraft import Channel, RaftDriver
 from iotdb_cluster.cluster.replicas.cluster_clock import ClusterClock
+from iotdb_cluster.cluster.replicas.copy_failures import CopyFailures
+from iotdb_cluster.cluster.replicas.copy_space import CopySpace
 from iotdb_cluster.cluster.replicas.data_replica import Machines
 from iotdb_cluster.cluster.replicas.meta_access import MetaAccess
 from iotdb_cluster.cluster.transport import (
@@ -67,6 +69,8 @@ class NodeContext:
     addresses: dict[int, NodeAddress]  # by member; available before the meta state lists the member
     fault: Callable[[BaseException], None]  # stops the node with a failure
     exit_stack: AsyncExitStack  # callbacks for the node's stop, run in reverse order
+    copy_space: CopySpace
+    copy_failures: CopyFailures
     query_budget: NodeBudget = field(default_factory=NodeBudget)  # memory that queries and scans share
     link_buffers: RowBufferPool = field(default_factory=RowBufferPool)
     line_counters: LineCounters = field(default_factory=LineCounters)

@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 import crc32c
@@ -26,6 +27,8 @@ from iotdb_cluster.cluster.replicas.bandwidth import Bandwidth
 from iotdb_cluster.cluster.replicas.barriers import wait_until_applied
 from iotdb_cluster.cluster.replicas.comparison import ReplicaComparison
 from iotdb_cluster.cluster.replicas.context import NodeContext
+from iotdb_cluster.cluster.replicas.copy_sources import SuspectSource, read_source, verify_source
+from iotdb_cluster.cluster.replicas.copy_space import SpaceClaim
 from iotdb_cluster.cluster.replicas.data_replica import DataMachine
 from iotdb_cluster.cluster.replicas.file_format import set_file_format
 from iotdb_cluster.cluster.replicas.kept_shards import KeptShards, find_unchanged, unflushed_matches
@@ -43,7 +46,7 @@ from iotdb_cluster.cluster.transport import (
     ResponseT,
     messages,
 )
-from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
+from iotdb_cluster.common.errors import CallerError, CorruptData, NoRoom, Status, SystemFault
 from iotdb_cluster.common.limits import (
     COPY_CALLS_IN_FLIGHT,
     COPY_FILE_BYTES_MIN,
@@ -66,8 +69,9 @@ PIECE_TIMEOUT_MS = 30_000
 QUEUED_PIECE_MS = 1_000  # added to a piece's timeout for each one ahead of it, which the member may have to sync
 PIECES_PER_READ = COPY_CALLS_IN_FLIGHT // 4  # the pieces of small files are read together
 VERIFY_TIMEOUT_MS = 300_000  # timeout of a match, offer or finish request, which may read many files
-RETRY_MS = 1_000  # pause after a failed transfer
+RETRY_MS = 1_000  # pause after a failed transfer, until it counts as stalled
 SWEEP_MS = 5_000
+CLAIM_IDLE_MS_MAX = 2 * PIECE_TIMEOUT_MS  # the space of an abandoned transfer goes to other copies after this long
 STAGE_IDLE_MS_MAX = 600_000  # staged files are deleted after this long without new data
 
 
@@ -140,17 +144,29 @@ class SnapshotSender:
         await cancel_and_wait(*self._pin_tasks)
 
     async def _run(self, group: RaftGroup, message: Message) -> None:
-        async with self._semaphore:
-            sent = await self._send(group, message)
+        node = group.nodes.get(message.to, 0)
+        name = f"the snapshot of group {group.id} for node {node}"
+        sent = None
+        pause_ms: float = RETRY_MS
+        try:
+            async with self._semaphore:
+                sent = await self._send(group, message, node)
+            self._node.copy_failures.clear(name)
+        except (CallerError, CorruptData, OSError) as error:
+            reason = str(error) or "timed out"
+            logger.warning("group %d: sending a snapshot to node %d failed: %s", group.id, node, reason)
+            if isinstance(error, SuspectSource):
+                await verify_source(self._node, error.path)
+            pause_ms = self._node.copy_failures.record(name, error, RETRY_MS, partial(_is_needed, group, message))
         if sent is None:
-            await asyncio.sleep(RETRY_MS / 1000)
+            await asyncio.sleep(pause_ms / 1000)
             self._node.driver.snapshot_failed(group, message.to)
         elif _is_still_leader(group, message):
             self._node.driver.deliver_snapshot(group, replace(message, snapshot=sent))
 
-    async def _send(self, group: RaftGroup, message: Message) -> RaftSnapshot | None:
-        """Transfer a snapshot's files to a member. Return the snapshot, or None if the transfer failed."""
-        node = group.nodes.get(message.to, 0)
+    async def _send(self, group: RaftGroup, message: Message, node: int) -> RaftSnapshot | None:
+        """Transfer a snapshot's files to a member. Return the snapshot, or None if the time ran out part of the way."""
+        progress: SnapshotProgress | None = None
         copy: GroupCopy | None = None
         try:
             await self._comparison.confirm_group(group.id, recipient=node)
@@ -165,9 +181,10 @@ class SnapshotSender:
             async with asyncio.timeout(self._timeout_s):
                 await self._transfer(transfer, copy, kept, progress)
             logger.info("group %d: node %d has snapshot %d", group.id, node, snapshot.index)
-        except (CallerError, CorruptData, OSError) as error:
-            reason = str(error) or f"timed out after {self._timeout_s:.0f} s; the next attempt resumes the transfer"
-            logger.warning("group %d: sending a snapshot to node %d failed: %s", group.id, node, reason)
+        except TimeoutError:
+            if progress is None or not progress.sent:
+                raise
+            logger.info("group %d: the snapshot for node %d timed out; the next attempt resumes it", group.id, node)
             return None
         finally:
             self._progress.pop((group.id, node), None)
@@ -285,7 +302,7 @@ class SnapshotSender:
                         **transfer.common_fields(), file=piece.file_index, offset=piece.offset, crc=crc, buffers=[data]
                     )
                     timeout_ms = PIECE_TIMEOUT_MS + len(in_flight) * QUEUED_PIECE_MS
-                    call = self._call(transfer, messages.SNAPSHOT_PIECE, request, timeout_ms)
+                    call = self._send_piece(transfer, piece, request, timeout_ms)
                     in_flight.append((piece.size, asyncio.get_running_loop().create_task(call)))
                 progress.done += batch_bytes
                 progress.sent += batch_bytes
@@ -294,6 +311,17 @@ class SnapshotSender:
                 await in_flight.popleft()[1]
         finally:
             await cancel_and_wait(*(call for _, call in in_flight))
+
+    async def _send_piece(
+        self, transfer: _Transfer, piece: _Piece, request: messages.SnapshotPiece, timeout_ms: float
+    ) -> None:
+        try:
+            await self._call(transfer, messages.SNAPSHOT_PIECE, request, timeout_ms)
+        except CallerError as error:
+            # The member compares a file's checksum when it stores the last piece.
+            if error.code == Status.INTERNAL_SERVER_ERROR and piece.offset + piece.size == piece.file.size:
+                raise SuspectSource(piece.file.source, error.message) from None
+            raise
 
     def _bytes_per_s(self, transfer: _Transfer) -> float:
         """Return a snapshot's current rate limit. One that restores redundancy yields less to clients."""
@@ -343,6 +371,14 @@ def _is_still_leader(group: RaftGroup, message: Message) -> bool:
     return group.leads and group.raw.term == message.term
 
 
+def _is_needed(group: RaftGroup, message: Message) -> bool:
+    """Return whether the recipient of a snapshot message still depends on a snapshot from this node."""
+    if group.closed or not _is_still_leader(group, message):
+        return False
+    progress = group.raw.status().progress.get(message.to)
+    return progress is not None and progress.match + 1 < group.log.first_index()
+
+
 class _Piece(NamedTuple):
     """A byte range of a snapshot file. `file_index` is the file's position in the offer."""
 
@@ -353,12 +389,10 @@ class _Piece(NamedTuple):
 
 
 def _read_pieces(world: World, pieces: Sequence[_Piece]) -> list[tuple[bytes, int]]:
-    """Return the bytes and the CRC32C of each piece. Runs on a worker; raises CorruptData if a file is truncated."""
+    """Return the bytes and the CRC32C of each piece. Runs on a worker; raises SuspectSource."""
     contents = []
     for file, _, offset, size in pieces:
-        data = file.read(world.files, offset, size)
-        if len(data) != size:
-            raise CorruptData(f"{file.source or file.path}: {len(data)} bytes at {offset}, its size is {file.size}")
+        data = read_source(world.files, file, offset, size)
         contents.append((data, crc32c.crc32c(data)))
     return contents
 
@@ -372,6 +406,7 @@ class _IncomingSnapshot:
 
     base: str
     stage: SnapshotStage
+    claim: SpaceClaim
     used_ms: float
     transfer: int = 0
     index: int = 0
@@ -411,12 +446,14 @@ class SnapshotReceiver:
     def register(self, group_id: int, base: str) -> None:
         """Start accepting snapshots for a group's replica, whose directories have the prefix `base`."""
         stage = SnapshotStage(self._node.world.files, base)
-        self._incoming[group_id] = _IncomingSnapshot(base, stage, self._node.world.clock.monotonic_ms())
+        claim = self._node.copy_space.claim()
+        self._incoming[group_id] = _IncomingSnapshot(base, stage, claim, self._node.world.clock.monotonic_ms())
 
     async def forget(self, group_id: int) -> None:
         """Stop accepting snapshots for a group that was closed on this node, and delete its staged files."""
         incoming = self._incoming.pop(group_id, None)
         if incoming is not None:
+            incoming.claim.close()
             async with incoming.lock:
                 incoming.release_kept()
                 await self._node.world.workers.run(incoming.stage.abandon)
@@ -483,8 +520,8 @@ class SnapshotReceiver:
                     reopen_stage(self._node.world.files, incoming.base, previous.directory)
                 local = kept.local_files(files, request.kept if isinstance(request, PartialOffer) else ())
                 received_bytes = incoming.stage.begin(files, local)
-                needed_bytes = sum(file.size for file in (*files, *local.manifests))
-                self._check_space(incoming, needed_bytes - sum(received_bytes))
+                missing = [file.size - size for file, size in zip(files, received_bytes, strict=True)]
+                incoming.claim.require([*missing, *(file.size for file in local.manifests)])
                 try:
                     incoming.stage.add_local(local)
                 except OSError:
@@ -497,15 +534,6 @@ class SnapshotReceiver:
             finally:
                 kept.unpin()
 
-    def _check_space(self, incoming: _IncomingSnapshot, missing: int) -> None:
-        """Check that `missing` more bytes fit on the disk without using the reserve, or raise SystemFault."""
-        free, reserve = (
-            self._node.world.files.free_bytes(incoming.stage.directory),
-            self._node.settings.disk_free_min_bytes,
-        )
-        if free - missing < reserve:
-            raise SystemFault(f"{missing} bytes are needed, the disk has {free} free and keeps {reserve} in reserve")
-
     async def _handle_piece(self, request: messages.SnapshotPiece, _: Deadline) -> None:
         (data,) = request.buffers
         incoming = self._find(request)[2]
@@ -515,7 +543,9 @@ class SnapshotReceiver:
             def write() -> None:
                 if crc32c.crc32c(data) != request.crc:
                     raise CorruptData(f"a block of {len(data)} bytes does not match its checksum")
+                incoming.claim.check(len(data))
                 incoming.stage.write(request.file, request.offset, data, self._bandwidth.unsynced_bytes_max)
+                incoming.claim.consume(len(data))
 
             await self._run_on_worker(incoming, write)
             if incoming.stage.unsynced_bytes >= self._bandwidth.unsynced_bytes_max:
@@ -528,6 +558,7 @@ class SnapshotReceiver:
         async with incoming.lock:
             self._check_current(request, incoming)
             incoming.transfer = 0
+            incoming.claim.release()
             await self._sync(incoming, [*incoming.stage.file_syncs(), *incoming.stage.directory_syncs()])
 
             def finish() -> DataGroup:
@@ -583,8 +614,11 @@ class SnapshotReceiver:
                 data = machine.drop_candidate()
                 if data is not None:
                     await self._node.world.workers.run(self._discard, data)
-            idle = self._node.world.clock.monotonic_ms() - incoming.used_ms > STAGE_IDLE_MS_MAX
+            idle_ms = self._node.world.clock.monotonic_ms() - incoming.used_ms
+            idle = idle_ms > STAGE_IDLE_MS_MAX
             is_obsolete = 0 < incoming.index <= group.raw.commit
+            if is_obsolete or idle_ms > CLAIM_IDLE_MS_MAX:
+                incoming.claim.release()
             if idle or group.raw.commit > incoming.verified_for:
                 incoming.verified.clear()
             if idle or is_obsolete:
@@ -599,10 +633,13 @@ def _aborting_on_fault(incoming: _IncomingSnapshot) -> Iterator[None]:
     """Make a disk error or corrupt data abort the transfer instead of stopping the node."""
     try:
         yield
-    except (OSError, SystemFault) as error:
+    except (OSError, SystemFault, NoRoom) as error:
         incoming.transfer = 0
+        incoming.claim.release()
         incoming.release_kept()
         logger.warning("receiving a snapshot in %s failed: %s", incoming.stage.directory, error)
+        if isinstance(error, NoRoom):
+            raise
         raise CallerError(Status.INTERNAL_SERVER_ERROR, f"the snapshot cannot be stored: {error}") from None
 
 

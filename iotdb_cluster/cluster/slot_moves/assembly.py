@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.slot_moves.copy_reports import CopyReports
 from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer, FileFetcher
 from iotdb_cluster.cluster.slot_moves.moves import SlotMoves
 from iotdb_cluster.cluster.slot_moves.repair import ShardRepair
@@ -30,4 +31,5 @@ class SlotMoveServices:
         restores = RestoreTarget(node, self.fetcher)
         node.exit_stack.callback(self.copies.close)
         node.exit_stack.push_async_callback(target.close)
-        self.loops = [service.run for service in (self.copies, repair, self.moves, source, target, restores)]
+        services = (self.copies, repair, self.moves, source, target, restores, CopyReports(node))
+        self.loops = [service.run for service in services]

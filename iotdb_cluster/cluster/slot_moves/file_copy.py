@@ -8,10 +8,10 @@ module implements the steps that they have in common: fetching pieces, ending a 
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -19,7 +19,15 @@ import crc32c
 from msgspec.structs import replace
 
 from iotdb_cluster.cluster.multiraft import Channel
-from iotdb_cluster.cluster.replicas import Bandwidth, NodeContext, run_syncs
+from iotdb_cluster.cluster.replicas import (
+    Bandwidth,
+    NodeContext,
+    SpaceClaim,
+    SuspectSource,
+    read_source,
+    run_syncs,
+    verify_source,
+)
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import COPY_END, COPY_PIECE, EndOfCopy, FileListing, FileRangeRequest
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
@@ -31,7 +39,6 @@ from iotdb_cluster.common.limits import (
 )
 from iotdb_cluster.common.packing import pack, unpack
 from iotdb_cluster.data.copies import CopiedFile
-from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.runtime.tasks import cancel_and_wait, shielded
 from iotdb_cluster.runtime.world import File, Pool, World
 from iotdb_cluster.storage import PinnedShard, ShardId
@@ -44,7 +51,7 @@ SWEEP_MS = 300
 
 
 class ChecksumMismatch(CorruptData):
-    """A received file does not match the checksum in the source's listing."""
+    """A received file does not match the size or checksum in the source's listing."""
 
     def __init__(self, shard_index: int, name: str, message: str) -> None:
         super().__init__(message)
@@ -73,7 +80,6 @@ class _OpenCopy:
 
     files: dict[tuple[int, str], CopiedFile]
     release: Callable[[], None]
-    verify: Callable[[int, str], None] | None
     idle_ms_max: float
     used_ms: float
 
@@ -88,6 +94,7 @@ class CopyServer:
     """Serves pinned files to the nodes that are copying them."""
 
     def __init__(self, node: NodeContext, bandwidth: Bandwidth) -> None:
+        self._node = node
         self._world = node.world
         self._bandwidth = bandwidth
         self._copies: dict[int, _OpenCopy] = {}
@@ -100,26 +107,22 @@ class CopyServer:
         self,
         files: Sequence[tuple[int, CopiedFile]],
         release: Callable[[], None],
-        verify: Callable[[int, str], None] | None = None,
         idle_ms_max: float = COPY_IDLE_MS_MAX,
     ) -> FileListing:
         """Offer pinned files, given as (shard index, file), to another node. Return the listing to send to it.
 
         The files are released when that node ends the copy, or has fetched nothing for `idle_ms_max`. If it reports a
-        file that did not match the listing, or a file cannot be read, `verify(shard_index, name)` runs on a worker.
+        file that did not match the listing, or a file cannot be read, `verify_source` checks it.
         """
         copy_id, self._next_id = self._next_id, self._next_id + 1
         by_name = {(shard_index, file.path): file for shard_index, file in files}
-        self._copies[copy_id] = _OpenCopy(by_name, release, verify, idle_ms_max, self._world.clock.monotonic_ms())
+        self._copies[copy_id] = _OpenCopy(by_name, release, idle_ms_max, self._world.clock.monotonic_ms())
         return FileListing(
             copy=copy_id, files=[(shard_index, file.path, file.size, file.crc32c) for shard_index, file in files]
         )
 
-    def share_shards(self, data: DataGroup, shards: Sequence[tuple[ShardId, PinnedShard]]) -> FileListing:
-        """Offer pinned shards to another node. Return the listing, which has their manifests as buffers.
-
-        A shard that turns out to be corrupt is marked for repair.
-        """
+    def share_shards(self, shards: Sequence[tuple[ShardId, PinnedShard]]) -> FileListing:
+        """Offer pinned shards to another node. Return the listing, which has their manifests as buffers."""
 
         def release() -> None:
             for _, pinned in shards:
@@ -130,9 +133,7 @@ class CopyServer:
             for shard_index, (_, pinned) in enumerate(shards)
             for file in pinned.files
         ]
-        listing = self.share(
-            files, release, lambda shard_index, name: data.store.verify_file(shards[shard_index][0], name)
-        )
+        listing = self.share(files, release)
         return replace(listing, buffers=[pinned.manifest for _, pinned in shards])
 
     async def run(self) -> None:
@@ -159,24 +160,23 @@ class CopyServer:
         length = min(request.length, SNAPSHOT_PIECE_BYTES)
         if not request.urgent:
             await self._bandwidth.sending.wait(max(length, COPY_FILE_BYTES_MIN), self._bandwidth.bytes_per_s)
-        verify = self._find(request.copy).verify  # the copy may have been released in the meantime
+        self._find(request.copy)  # the copy may have been released in the meantime
         try:
             return await self._world.workers.run(self._read, file, request.offset, length)
-        except OSError as error:
-            if verify is None or error.errno not in (errno.EIO, errno.ENOENT):
-                raise
-            await self._world.workers.run(verify, request.directory_index, request.file)
-            raise CallerError(Status.INTERNAL_SERVER_ERROR, f"{file.source} cannot be read: {error}") from None
+        except SuspectSource as error:
+            await verify_source(self._node, error.path)
+            raise CallerError(error.code, f"node {self._node.id}: {error.message}") from None
 
     def _read(self, file: CopiedFile, offset: int, length: int) -> bytes:
-        return pack(None, [file.read(self._world.files, offset, length)])
+        return pack(None, [read_source(self._world.files, file, offset, length)])
 
     async def _handle_end(self, request: EndOfCopy, _: Deadline) -> None:
         open_copy = self._find(request.copy)
         self._release(request.copy)
-        if request.corrupt and open_copy.verify is not None:
+        if request.corrupt:
             shard_index, name = request.corrupt
-            await self._world.workers.run(open_copy.verify, int(shard_index), str(name))
+            if file := open_copy.files.get((int(shard_index), str(name))):
+                await verify_source(self._node, file.source)
 
     def _release(self, copy_id: int) -> None:
         self._copies.pop(copy_id).release()
@@ -192,23 +192,31 @@ class CopyServer:
 class _IncomingFile:
     """A file being received, under a temporary name until it is complete and durable. Its methods block."""
 
-    def __init__(self, world: World, listed: ListedFile, path: str) -> None:
+    def __init__(self, world: World, listed: ListedFile, path: str, claim: SpaceClaim) -> None:
         self.listed = listed
+        self._claim = claim
         self._files = world.files
         self._path = path
         self._file: File | None = None
         self._crc = 0
         self.unsynced_bytes = 0
 
+    def remove_leftover(self) -> None:
+        """Free the space of an earlier attempt to receive this file."""
+        if self._files.exists(f"{self._path}.part"):
+            self._files.remove(f"{self._path}.part")
+
     def write(self, offset: int, data: memoryview, unsynced_max: int) -> None:
         """Write the next received piece of the file.
 
         At most `unsynced_max` bytes are left for the final sync: a large sync would delay the logs on the same disk.
         """
+        self._claim.check(len(data))
         if self._file is None:
             self._file = self._files.open(f"{self._path}.part", create=True)
             self._file.truncate(0)
         self._file.write(offset, data)
+        self._claim.consume(len(data))
         self._crc = crc32c.crc32c(data, self._crc)
         self.unsynced_bytes += len(data)
         if self.unsynced_bytes >= unsynced_max:
@@ -258,13 +266,37 @@ class FileFetcher:
         """Fetch each listed file from `node` into its local path. The caller must sync the directories.
 
         `on_progress(bytes)` is called as pieces arrive. An `urgent` copy ignores the bandwidth limit, because clients
-        or an operator are waiting for it. Raises CallerError, ChecksumMismatch, CorruptData or OSError. Incomplete
-        files are left as `<path>.part`.
+        or an operator are waiting for it. Raises CallerError, such as NoRoom, CorruptData or OSError. A file that does
+        not match the listing is reported to `node`, which ends the copy. Incomplete files are left as `<path>.part`.
         """
+        world = self._node.world
+        with closing(self._node.copy_space.claim()) as claim:
+            targets = [_IncomingFile(world, file, path, claim) for file, path in files]
+
+            def prepare() -> None:
+                for target in targets:
+                    target.remove_leftover()
+                claim.require(file.size for file, _ in files)
+
+            if targets:
+                await world.workers.run(prepare)
+            try:
+                await self._fetch_pieces(node, copy, targets, on_progress, urgent)
+            except ChecksumMismatch as error:
+                await self.end(node, copy, error)
+                raise
+
+    async def _fetch_pieces(
+        self,
+        node: int,
+        copy: int,
+        targets: Sequence[_IncomingFile],
+        on_progress: Callable[[int], None] | None,
+        urgent: bool,
+    ) -> None:
         in_flight: deque[tuple[_Piece, asyncio.Task[memoryview]]] = deque()
         syncs: deque[tuple[int, asyncio.Future[None]]] = deque()  # the unsynced bytes and the sync of each file
         loop = asyncio.get_running_loop()
-        targets = [_IncomingFile(self._node.world, file, path) for file, path in files]
         try:
             for piece in self._pieces(targets, urgent):
                 # Pieces that have arrived are stored at once, or a paced copy would show no progress until its end.
@@ -324,7 +356,8 @@ class FileFetcher:
         _, buffers = unpack(await response)
         data, name = buffers[0], piece.target.listed.name
         if len(data) != piece.length:
-            raise CorruptData(f"node {node}: {name} has {len(data)} bytes at {piece.offset}, not {piece.length}")
+            text = f"node {node}: {name} has {len(data)} bytes at {piece.offset}, not {piece.length}"
+            raise ChecksumMismatch(piece.target.listed.shard_index, name, text)
         await self._node.world.workers.run(piece.target.write, piece.offset, data, self._bandwidth.unsynced_bytes_max)
         if on_progress is not None:
             on_progress(piece.length)

@@ -154,17 +154,22 @@ class SlotMoves:
     async def _drive(self, move: Move, group: RaftGroup) -> None:
         """Drive a move, retrying failed steps, until the meta group has decided it or leadership is lost."""
         progress = self._progress[move.id]
+        name = f"move {move.id} from group {move.source} to group {move.target}"
         while self._node.meta.state.move(move.id) is not None and group.leads:
+            pause_ms: float = RETRY_MS
             try:
                 await self._attempt(move, group, progress)
             except CallerError as error:
                 logger.info("move %d will retry: %s", move.id, error.message)
                 progress.waits_for = error.message
+                progress.bytes_per_s = 0.0
+                progress.left_s = None
+                pause_ms = self._node.copy_failures.record(name, error, RETRY_MS, lambda: move.id in self._tasks)
                 if isinstance(error, NotLeader) and error.leader:
                     self._node.leaders.add_hints({move.source: error.leader})
                 elif error.code in (Status.NO_LEADER, Status.NO_CONNECTION, Status.TIME_OUT):
                     self._node.leaders.skip_guess(move.source)
-            await asyncio.sleep(RETRY_MS / 1000)
+            await asyncio.sleep(pause_ms / 1000)
 
     async def _attempt(self, move: Move, group: RaftGroup, progress: MoveProgress) -> None:
         if not self._is_ready(move):

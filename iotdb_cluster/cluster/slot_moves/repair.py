@@ -26,7 +26,7 @@ from iotdb_cluster.cluster.replicas import (
     local_replica,
     wait_until_applied,
 )
-from iotdb_cluster.cluster.slot_moves.file_copy import ChecksumMismatch, CopyServer, FileFetcher, listed_files
+from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer, FileFetcher, listed_files
 from iotdb_cluster.cluster.slot_moves.salvage import ShardSalvage
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import (
@@ -36,7 +36,7 @@ from iotdb_cluster.cluster.transport.messages import (
     GroupRequest,
     ShardCopyRequest,
 )
-from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
+from iotdb_cluster.common.errors import CallerError, CorruptData, NoRoom, Status, SystemFault
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.runtime.tasks import watched
 from iotdb_cluster.runtime.turns import TurnBudget
@@ -104,6 +104,8 @@ class ShardRepair:
         for member, node in sorted(group.nodes.items()):
             if node == self._node.id or member not in progress or not progress[member].active:
                 continue
+            if progress[member].match + 1 < group.log.first_index():  # it needs a snapshot, which this node cannot send
+                continue
             try:
                 corrupt = await self._node.send(
                     node, CORRUPT_SHARDS, GroupRequest(group.id), REQUEST_TIMEOUT_MS, Channel.SNAPSHOT
@@ -136,12 +138,19 @@ class ShardRepair:
             await turn.spend()
             if group.closed or machine.data is not data:
                 return
+            name = f"the repair of shard {shard} in group {group.id}"
+            if not node.copy_failures.is_due(name):
+                continue
             holders = [other for other in others if shard not in corrupt_by_node.get(other, ())]
             sources = [other for other in holders if other in responses]
-            if sources:
-                await self._repair(group, data, shard, sources)
-            if shard in damage.accepted and shard in data.store.corrupt:
-                await self._try_salvage(group, data, shard, corrupt_by_node)
+            error = await self._repair(group, data, shard, sources) if sources else None
+            # A copy that only lacks space is no reason to give up any points.
+            if shard in damage.accepted and shard in data.store.corrupt and not isinstance(error, NoRoom):
+                error = await self._try_salvage(group, data, shard, corrupt_by_node) or error
+            if error is None or shard not in data.store.corrupt:
+                node.copy_failures.clear(name)
+            else:
+                node.copy_failures.record(name, error, 0, partial(_needs_repair, group, machine, shard))
             if shard not in data.store.corrupt:
                 continue
             if damage.unrepaired.get(shard) != holders:
@@ -153,7 +162,7 @@ class ShardRepair:
                     shard,
                     damage.obstacle(shard),
                     reason,
-                    remedy,
+                    "Free some disk space" if isinstance(error, NoRoom) else remedy,
                 )
             if sources:
                 await self._checkpointer.spill_if_due(data)
@@ -164,30 +173,35 @@ class ShardRepair:
 
     async def _try_salvage(
         self, group: RaftGroup, data: DataGroup, shard: ShardId, corrupt_by_node: Mapping[int, set[tuple[int, int]]]
-    ) -> None:
-        """Salvage a shard if all other replicas respond, except those of nodes that were declared dead."""
+    ) -> Exception | None:
+        """Salvage a shard if all other replicas respond, except those of dead nodes. Return why that failed."""
         members = filter(None, map(self._node.meta.state.node, sorted(set(group.nodes.values()) - {self._node.id})))
         others = [member.id for member in members if not member.dead]
         if not corrupt_by_node.keys() >= set(others):
-            return
+            return None
         others.sort(key=lambda other: shard in corrupt_by_node[other])  # an intact replica refuses at no cost
         try:
             await self._salvage.salvage(group, data, shard, others)
         except (CallerError, OSError, SystemFault) as error:
             logger.warning("group %d: shard %s cannot be salvaged yet: %s", group.id, shard, error)
-        else:
-            data.needs_checkpoint = True
-            await self._checkpointer.collect_garbage(group.id)
+            return error
+        data.needs_checkpoint = True
+        await self._checkpointer.collect_garbage(group.id)
+        return None
 
-    async def _repair(self, group: RaftGroup, data: DataGroup, shard: ShardId, others: Collection[int]) -> None:
+    async def _repair(
+        self, group: RaftGroup, data: DataGroup, shard: ShardId, others: Collection[int]
+    ) -> Exception | None:
+        """Fetch a shard from the first of `others` that can provide it. Return the last error if none can."""
         reason = data.store.corrupt.get(shard)
         if reason is None:  # the shard was dropped while another one was fetched
-            return
+            return None
         logger.warning("group %d: shard %s is corrupt, fetching a copy: %s", group.id, shard, reason)
         candidates = set(others)
+        failure = None
         for node in sorted(others, key=lambda node: (not self._is_healthy(node), node != group.leader_node)):
             if shard not in data.store.corrupt:  # dropped while it was fetched
-                return
+                return None
             index, directory = data.applied, data.store.begin_repair(shard)
             try:
                 await self._fetch(node, group.id, data, shard, index, directory, candidates)
@@ -196,13 +210,17 @@ class ShardRepair:
                     candidates.remove(node)
                 logger.warning("group %d: cannot fetch shard %s from node %d: %s", group.id, shard, node, error)
                 await self._node.world.workers.run(self._remove, directory)
+                failure = error
+                if isinstance(error, NoRoom):  # the other copies have about the same size
+                    break
             else:
                 logger.warning("group %d: shard %s is repaired with a copy from node %d", group.id, shard, node)
                 data.needs_checkpoint = True
                 await self._checkpointer.collect_garbage(group.id)
-                return
+                return None
             finally:
                 data.store.end_repair(shard)
+        return failure
 
     def _remove(self, directory: str) -> None:
         if self._node.world.files.exists(directory):
@@ -233,7 +251,6 @@ class ShardRepair:
         opening = self._node.send(node, MIRROR_OPEN, request, OPEN_TIMEOUT_MS, Channel.SNAPSHOT)
         check_source = partial(self._check_source, node, candidates)
         listing = await watched(opening, check_source, ROUND_MS)
-        mismatch: ChecksumMismatch | None = None
         try:
             await self._node.world.workers.run(make_durable_directories, self._node.world.files, directory)
             files = [(file, f"{directory}/{file.name}") for file in listed_files(listing)]
@@ -242,11 +259,8 @@ class ShardRepair:
                 data.store.open_repaired, shard, directory, bytes(listing.buffers[0])
             )
             data.store.finish_repair(repaired)
-        except ChecksumMismatch as error:
-            mismatch = error
-            raise
         finally:
-            await self._fetcher.end(node, listing.copy, mismatch)
+            await self._fetcher.end(node, listing.copy)
 
     # --- the intact replica -------------------------------------------------------------------------------------------
 
@@ -266,4 +280,8 @@ class ShardRepair:
             raise CallerError(
                 Status.PARTITION_NOT_READY, f"shard {shard} is corrupt on this node too: {error}"
             ) from None
-        return self._copies.share_shards(data, [(shard, pinned)])
+        return self._copies.share_shards([(shard, pinned)])
+
+
+def _needs_repair(group: RaftGroup, machine: DataMachine, shard: ShardId) -> bool:
+    return not group.closed and shard in machine.data.store.corrupt

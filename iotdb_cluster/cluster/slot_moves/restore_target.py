@@ -9,7 +9,6 @@ from iotdb_cluster.cluster.replicas import NodeContext, local_replica
 from iotdb_cluster.cluster.slot_moves.file_copy import FileFetcher, listed_files
 from iotdb_cluster.cluster.transport import STAGE_SHARD, Deadline, StageShard
 from iotdb_cluster.common.errors import CallerError, Status, SystemFault
-from iotdb_cluster.common.wording import format_size
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.storage.disk.restore_stage import RestoredCopy, RestoreStage
 
@@ -24,7 +23,7 @@ class RestoreTarget:
     def __init__(self, node: NodeContext, fetcher: FileFetcher) -> None:
         self._node = node
         self._fetcher = fetcher
-        self._incoming: dict[str, int] = {}  # the final size of each directory that is being filled, by name
+        self._incoming: set[str] = set()  # the names of the directories that are being filled
         self._empty: set[str] = set()  # the staging areas that need no sweep
         node.calls.serve(STAGE_SHARD, self._handle_stage)
 
@@ -40,26 +39,19 @@ class RestoreTarget:
             raise CallerError(Status.INTERNAL_SERVER_ERROR, f"node {node.id}: {error}") from None
 
     async def fetch(self, stage: RestoreStage, request: StageShard) -> None:
-        """Copy the files of a shard into a staging area. Raises CallerError if the disk has no room for them."""
+        """Copy the files of a shard into a staging area. Raises NoRoom if the disk has no room for them."""
         world = self._node.world
         files = listed_files(request)
         name = f"incoming-{world.random.getrandbits(64):016x}"  # an abandoned request may still be writing
-        self._incoming[name] = sum(file.size for file in files)
+        self._incoming.add(name)
         try:
-            await world.workers.run(self._check_disk_space, sum(self._incoming.values()))
             directory = await world.workers.run(stage.begin, name)
             targets = [(file, f"{directory}/{file.name}") for file in files]
             await self._fetcher.fetch(request.source, request.copy, targets)
             await world.workers.run(stage.finish, directory, request.shard, bytes(request.buffers[0]))
         finally:
-            del self._incoming[name]
+            self._incoming.remove(name)
             self._empty.discard(stage.directory)
-
-    def _check_disk_space(self, size: int) -> None:
-        node = self._node
-        if node.world.files.free_bytes(node.settings.data_paths[0]) - size < node.settings.disk_free_min_bytes:
-            text = f"node {node.id} has no room for {format_size(size)}: free some space, and run the restore again"
-            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
 
     async def run(self) -> None:
         """Remove the leftovers of restores, until cancelled."""

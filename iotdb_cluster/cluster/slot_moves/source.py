@@ -209,7 +209,7 @@ class MoveSource:
             epochs, shards = self._pin_shards(data, move, slots, final)
         except CorruptData as error:
             raise CallerError(Status.PARTITION_NOT_READY, f"group {group.id}: a shard is corrupt: {error}") from None
-        copy = self._copies.share_shards(data, shards)
+        copy = self._copies.share_shards(shards)
         names = [(pinned.name, epoch) for (_, pinned), epoch in zip(shards, epochs, strict=True)]
         return messages.MovedShards(
             copy=copy.copy, files=copy.files, buffers=copy.buffers, shards=names, fenced=bool(data.fenced(move))

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.replicas import DataMachine, NodeContext, local_replica, wait_until_applied
-from iotdb_cluster.cluster.slot_moves.file_copy import ChecksumMismatch, FileFetcher, ListedFile, listed_files
+from iotdb_cluster.cluster.slot_moves.file_copy import FileFetcher, ListedFile, listed_files
 from iotdb_cluster.cluster.slot_moves.polling import next_round
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.cluster.transport.messages import FetchRound
@@ -176,11 +176,9 @@ class MoveTarget:
         request = messages.OpenMove(fetch_round.source, fetch_round.move, runs, fetch_round.final, fetch_round.slower)
         copy = await self._node.send(fetch_round.node, messages.MOVE_OPEN, request, OPEN_MS, Channel.SNAPSHOT)
         files, names, fetch.fenced = listed_files(copy), [name for name, _ in copy.shards], copy.fenced
-        mismatch: ChecksumMismatch | None = None
         try:
             missing = await self._node.world.workers.run(_missing_files, stage, staged, files, names)
             fetch.bytes, fetch.missing = sum(file.size for file in files), sum(file.size for file, _ in missing)
-            self._check_disk_space(stage, fetch.missing)
 
             def on_progress(size: int) -> None:
                 fetch.fetched += size
@@ -198,16 +196,8 @@ class MoveTarget:
             checksum: int = await self._node.world.workers.run(stage.finish, shards)
             await self._read_ahead(self._node.machines[group_id])
             return checksum
-        except ChecksumMismatch as error:
-            mismatch = error
-            raise
         finally:
-            await self._fetcher.end(fetch_round.node, copy.copy, mismatch)
-
-    def _check_disk_space(self, stage: MoveStage, missing: int) -> None:
-        free = self._node.world.files.free_bytes(stage.directory)
-        if missing and free - missing < self._node.settings.disk_free_min_bytes:
-            raise SystemFault(f"not enough disk space: {missing} more bytes are needed, {free} are free")
+            await self._fetcher.end(fetch_round.node, copy.copy)
 
     # --- periodic work ------------------------------------------------------------------------------------------------
 

@@ -13,6 +13,7 @@ from iotdb_cluster.common.errors import (
     CallerError,
     CorruptData,
     Moved,
+    NoRoom,
     NotLeader,
     OutcomeUnknown,
     OverBudget,
@@ -22,11 +23,12 @@ from iotdb_cluster.common.errors import (
 from iotdb_cluster.common.packing import Buffer, split
 from iotdb_cluster.data.outcomes import NotReady, Retiring, StaleRequest
 
-_MESSAGE_ONLY: dict[str, type[Moved | StaleSchema | OutcomeUnknown | StaleRequest]] = {
+_MESSAGE_ONLY: dict[str, type[Moved | StaleSchema | OutcomeUnknown | StaleRequest | NoRoom]] = {
     "moved": Moved,
     "stale schema": StaleSchema,
     "unknown": OutcomeUnknown,
     "stale request": StaleRequest,
+    "no room": NoRoom,
 }
 _KINDS: dict[type[CallerError], str] = {
     **{kind: name for name, kind in _MESSAGE_ONLY.items()},

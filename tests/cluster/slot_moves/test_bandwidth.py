@@ -31,7 +31,9 @@ class SourceNode:
     def __init__(self, megabytes: int, busy: bool) -> None:
         self.world = world_of(1)
         self.data = random.Random(1).randbytes(FILE_BYTES)
-        self._settings = SimpleNamespace(migration_bytes_per_s=megabytes * MIB)
+        self._settings = SimpleNamespace(
+            migration_bytes_per_s=megabytes * MIB, data_paths=["/v"], wal_path="/v", disk_free_min_bytes=0
+        )
         self._busy = busy
         self._calls = Calls(SOURCE_NODE, self)
         self.world.files.make_directories("/giver")
@@ -65,7 +67,7 @@ class SourceNode:
         released: list[int] = []
         info = FileInfo("f", "/giver/f", FILE_BYTES, crc32c(self.data), (0, 0), (0, 0), (0, 0), 0, 0)
         pinned = PinnedShard("u", (0, 0), b"", (info,), lambda: released.append(1))
-        listing = self.copies.share_shards(None, [(ShardId(1, 0), pinned)])  # type: ignore[arg-type]
+        listing = self.copies.share_shards([(ShardId(1, 0), pinned)])
         context = context_of(world, calls=Calls(number, self), settings=self._settings)
         fetcher = FileFetcher(context, self._bandwidth(context))
         await fetcher.fetch(SOURCE_NODE, listing.copy, [(listed_files(listing)[0], "/v/f")])
