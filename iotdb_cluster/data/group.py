@@ -235,7 +235,10 @@ class DataGroup:
 
     @property
     def last_deletions(self) -> dict[int, int]:
-        """The log index of each database's last deletion of points since this replica was opened."""
+        """The log index of each database's last deletion of rows since this replica was opened.
+
+        It tells cleanup when a search is worthwhile, and does not prove that no point was removed since.
+        """
         return self._erasures.deletions
 
     def is_dropped(self, database_id: int) -> bool:
@@ -529,7 +532,7 @@ class DataGroup:
                 self._change_rows(index, header, payload)
             else:
                 body = _decode_or_refuse(kind, payload)
-                outcome = HANDLERS[kind].apply(self._context(index, header, is_duplicate), body)
+                outcome = HANDLERS[kind].apply(self._context(kind, index, header, is_duplicate), body)
         except CallerError as error:
             return EntryResult(error=error)
         if request.node and not is_duplicate:
@@ -570,9 +573,10 @@ class DataGroup:
             written = RowsWritten(header.request, blocks, index, len(payload), nulls_remove=True)
             self._state.trackers.record(header.database_id, written)
 
-    def _context(self, index: int, header: EntryHeader, is_duplicate: bool = False) -> EntryContext:
+    def _context(self, kind: EntryKind, index: int, header: EntryHeader, is_duplicate: bool = False) -> EntryContext:
+        store = self.store if HANDLERS[kind].erases else None
         return EntryContext(
-            self._state, self.store, self.handoff, self.restore_stage, self._erasures, header, index, is_duplicate
+            self._state, store, self.handoff, self.restore_stage, self._erasures, header, index, is_duplicate
         )
 
     # --- before a proposal --------------------------------------------------------------------------------------------
@@ -629,7 +633,7 @@ class DataGroup:
             self._decoded.put(id(payload), (payload, headers, built))
 
     def _validate_body(self, header: EntryHeader, body: EntryBody[object]) -> None:
-        entry = self._context(self.applied + 1, header)
+        entry = self._context(body.kind, self.applied + 1, header)
         if body.scope >= EntryScope.DATABASE:
             self._state.check_exists(header.database_id)
         if body.scope >= EntryScope.SLOT:

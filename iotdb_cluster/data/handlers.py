@@ -12,8 +12,8 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
-from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.data import (
     cleanup,
     corrections,
@@ -53,6 +53,7 @@ from iotdb_cluster.data.state import DatabaseState, DataGroupState, ShardState
 from iotdb_cluster.schema import PathPattern, SchemaTree, split_path
 from iotdb_cluster.storage import ShardId, Store
 from iotdb_cluster.storage.disk.restore_stage import RestoreStage
+from iotdb_cluster.storage.tombstones import ALL_SERIES
 
 Outcome = TypeVar("Outcome")
 _CreationBody: TypeAlias = entries.EnsureSeries | entries.EnsureSets | entries.CreateSeriesEntry
@@ -71,13 +72,19 @@ class EntryContext:
     """An entry's header and log index, and the parts of the replica that it may change."""
 
     state: DataGroupState
-    store: Store
+    _store: Store | None  # None unless the entry's handler declares what it `erases`
     handoff: Handoff
     restore_stage: RestoreStage
     erasures: LastErasures
     header: entries.EntryHeader
     index: int
     is_duplicate: bool  # its request was applied before: return an outcome, but do not repeat the change
+
+    @property
+    def store(self) -> Store:
+        if self._store is None:
+            raise InvariantViolation("a handler that uses the store must declare which points it erases")
+        return self._store
 
     @property
     def database_id(self) -> int:
@@ -104,7 +111,16 @@ class EntryContext:
         self.state.trackers.record(self.database_id, change)
 
 
+class ErasedRange(NamedTuple):
+    """The points with low <= time <= high of the series that match a regular expression. By default, all points."""
+
+    pattern: str = ALL_SERIES
+    low: int = INT64_MIN
+    high: int = INT64_MAX
+
+
 _EntryFunction: TypeAlias = Callable[[EntryContext, Any], Outcome]
+_Erasure: TypeAlias = Callable[[entries.EntryHeader, Any, ShardId], ErasedRange | None]
 
 
 class EntryHandler(NamedTuple):
@@ -113,21 +129,28 @@ class EntryHandler(NamedTuple):
     apply: _EntryFunction[object]
     # Runs on the leader before the proposal, and changes nothing. The state may differ by the time of `apply`.
     check: _EntryFunction[object] | None
+    # Returns the points of a shard that an entry may overwrite or delete, whatever the state. A salvage relies on it,
+    # so a handler without it has no access to the store.
+    erases: _Erasure | None
 
 
 HANDLERS: Final[dict[EntryKind, EntryHandler]] = {}
 
 
 def _applies(
-    body: type[EntryBody[Outcome]], check: _EntryFunction[object] | None = None
+    body: type[EntryBody[Outcome]], check: _EntryFunction[object] | None = None, erases: _Erasure | None = None
 ) -> Callable[[_EntryFunction[Outcome]], _EntryFunction[Outcome]]:
     """Return a decorator that registers a function as the handler of a kind of entry."""
 
     def register(apply: _EntryFunction[Outcome]) -> _EntryFunction[Outcome]:
-        HANDLERS[body.kind] = EntryHandler(apply, check)
+        HANDLERS[body.kind] = EntryHandler(apply, check, erases)
         return apply
 
     return register
+
+
+def _no_points(*_: object) -> None:
+    """Declare that an entry only opens new shards, or closes empty ones."""
 
 
 # --- series -----------------------------------------------------------------------------------------------------------
@@ -223,7 +246,7 @@ def _open_if_closed(entry: EntryContext, body: entries.OpenShard) -> ShardState:
     return shard
 
 
-@_applies(entries.OpenShard, _check_opening)
+@_applies(entries.OpenShard, _check_opening, erases=_no_points)
 def _open_shard(entry: EntryContext, body: entries.OpenShard) -> None:
     _open_if_closed(entry, body)
 
@@ -232,7 +255,7 @@ def _check_installation(entry: EntryContext, body: entries.InstallShard) -> None
     restores.check_staged(entry.state, entry.restore_stage, entry.header, body)
 
 
-@_applies(entries.InstallShard, _check_installation)
+@_applies(entries.InstallShard, _check_installation, erases=_no_points)
 def _install_shard(entry: EntryContext, body: entries.InstallShard) -> bool:
     return restores.install_shard(entry.state, entry.store, entry.restore_stage, entry.index, entry.header, body)
 
@@ -247,7 +270,14 @@ def _delete_intent(entry: EntryContext, body: entries.DeleteIntent) -> StartedDe
     return schema_slot.add_intent(entry.schema(), entry.header, body)
 
 
-@_applies(entries.DeleteInShard, lambda entry, body: _check_opening(entry, body.opening))
+def _deleted_range(header: entries.EntryHeader, body: entries.DeleteInShard, shard: ShardId) -> ErasedRange | None:
+    if (header.database_id, header.shard_key) != shard:
+        return None
+    delete = body.delete
+    return ErasedRange("|".join(pattern.regex() for pattern in delete.patterns), delete.low, delete.high)
+
+
+@_applies(entries.DeleteInShard, lambda entry, body: _check_opening(entry, body.opening), erases=_deleted_range)
 def _delete_in_shard(entry: EntryContext, body: entries.DeleteInShard) -> None:
     existing = entry.state.shards.get(entry.shard_id)
     last = body.opening.last_intent if existing is None else existing.last_intent
@@ -282,7 +312,14 @@ def _drop_database(entry: EntryContext, body: entries.DropDatabaseEntry) -> None
     entry.erasures.deletions.pop(entry.database_id, None)
 
 
-@_applies(entries.Expire)
+def _expired_range(
+    header: entries.EntryHeader, body: entries.Expire | entries.ExpirePaths, shard: ShardId
+) -> ErasedRange | None:
+    pattern = body.pattern if isinstance(body, entries.ExpirePaths) else ALL_SERIES
+    return ErasedRange(pattern, high=body.before - 1) if header.database_id == shard.database_id else None
+
+
+@_applies(entries.Expire, erases=_expired_range)
 def _expire(entry: EntryContext, body: entries.Expire) -> None:
     state = entry.state
     state.check_exists(entry.database_id)
@@ -297,7 +334,7 @@ def _expire(entry: EntryContext, body: entries.Expire) -> None:
             entry.store.expire(shard_id, slot.epoch, entry.index, before)
 
 
-@_applies(entries.ExpirePaths)
+@_applies(entries.ExpirePaths, erases=_expired_range)
 def _expire_paths(entry: EntryContext, body: entries.ExpirePaths) -> None:
     state = entry.state
     state.check_exists(entry.database_id)
@@ -392,7 +429,9 @@ def _mark_shards(entry: EntryContext, body: MarkShards) -> None:
     cleanup.mark_shards(entry.state, entry.database_id, body)
 
 
-@_applies(CloseShards, lambda entry, body: cleanup.check_shards(entry.state, entry.database_id, body))
+@_applies(
+    CloseShards, lambda entry, body: cleanup.check_shards(entry.state, entry.database_id, body), erases=_no_points
+)
 def _close_shards(entry: EntryContext, body: CloseShards) -> list[int]:
     return cleanup.close_shards(entry.state, entry.store, entry.index, entry.database_id, body)
 
@@ -471,7 +510,10 @@ def _move_ready(entry: EntryContext, body: moves.MoveReady) -> None:
     entry.handoff.ready(entry.state, body)
 
 
-@_applies(moves.DropSlots, lambda entry, body: entry.handoff.check_drop(entry.state, body))
+# A shard that leaves the group can come back with any changes.
+@_applies(
+    moves.DropSlots, lambda entry, body: entry.handoff.check_drop(entry.state, body), erases=lambda *_: ErasedRange()
+)
 def _drop_slots(entry: EntryContext, body: moves.DropSlots) -> moves.ChangedSlots:
     entry.state.trackers.links.close_buffers()
     return entry.handoff.drop(entry.state, entry.index, body)

@@ -17,14 +17,12 @@ from iotdb_cluster.data.correction_entries import decode_change
 from iotdb_cluster.data.entries import (
     HEADER_BYTES,
     INSERTS,
-    DeleteInShard,
-    Expire,
-    ExpirePaths,
     decode_body,
     decode_header,
     decode_points,
     shard_headers,
 )
+from iotdb_cluster.data.handlers import HANDLERS
 from iotdb_cluster.storage import RowKeys, ShardId
 from iotdb_cluster.storage.tombstones import ALL_SERIES, Tombstone
 from iotdb_cluster.storage.types import Position
@@ -49,17 +47,8 @@ def touched_points(shard: ShardId, payloads: Iterable[bytes], position: Position
                 blocks += [block for target, written in by_shard if target == shard for block in written]
         elif kind is EntryKind.CHANGE_ROWS:
             blocks += decode_change(payload, HEADER_BYTES, strict=False)[1] if is_addressed else ()
-        elif kind is EntryKind.DROP_SLOTS:  # the shard may have been changed in another group
-            return [all_points(position)]
-        elif header.database_id == shard.database_id:
-            match decode_body(kind, payload):
-                case DeleteInShard(delete=delete) if is_addressed:
-                    pattern = "|".join(pattern.regex() for pattern in delete.patterns)
-                    tombstones.append(Tombstone(position, pattern, delete.low, delete.high))
-                case Expire(before=before):
-                    tombstones.append(Tombstone(position, ALL_SERIES, INT64_MIN, before - 1))
-                case ExpirePaths(pattern=pattern, before=before):
-                    tombstones.append(Tombstone(position, pattern, INT64_MIN, before - 1))
+        elif (erases := HANDLERS[kind].erases) and (erased := erases(header, decode_body(kind, payload), shard)):
+            tombstones.append(Tombstone(position, *erased))
     if blocks:
         rows = _rows_of(blocks)
         tombstones.append(Tombstone(position, ALL_SERIES, rows.times.item(0), rows.times.item(-1), rows=rows))
