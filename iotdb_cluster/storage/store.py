@@ -8,7 +8,7 @@ import posixpath
 import re
 import threading
 from bisect import bisect_left, insort
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from itertools import filterfalse
 from typing import Self
 
@@ -73,6 +73,9 @@ class Store:
         self.last_points = LatestCache()
         self.corrupt: dict[ShardId, str] = {}
         self.missing: set[ShardId] = set()  # the corrupt shards of which no manifest was found at startup
+        self.disputed: list[ShardId] = []  # shards that release 0.7.0 has outvoted, until they are compared again
+        # Each is called with a shard and a log index, before that entry first changes the shard.
+        self.change_observers: list[Callable[[ShardId, int], None]] = []
         self.compaction_paused: set[ShardId] = set()  # shards that are being copied, for which no compaction starts
         self.kept_for_snapshot: set[ShardId] = set()  # not compacted: a staged snapshot would retain their old files
         self._shards: dict[ShardId, Shard] = {}
@@ -121,6 +124,7 @@ class Store:
         spills, spill_paths = store._spills.load(expected)
         stored = store._loader.load_all(names, expected, spills)
         store.corrupt = stored.corrupt
+        store.disputed = stored.disputed
         store._next_directory = stored.next_directory
         for shard in stored.shards:
             store._register(shard)
@@ -439,9 +443,9 @@ class Store:
         shard = self._shard(shard_id)
         if pinned is not None:
             return StoredShard(shard.directory, Manifest.read(shard.directory, pinned.manifest), pinned.flushed, None)
-        state = ManifestState() if self.corrupt[shard_id].startswith(OUTVOTED) else self.shared.states.get(shard.name)
+        is_outvoted = self.corrupt[shard_id].startswith(OUTVOTED)
         required = max(shard.flushed, shard.required) if shard.spill is None else shard.spill.state.opened
-        return StoredShard(shard.directory, state, required, shard.spill)
+        return StoredShard(shard.directory, self.shared.states.get(shard.name), required, shard.spill, is_outvoted)
 
     def replace_with_empty(self, shard_id: ShardId) -> None:
         """Give up the points of a corrupt shard. Call this before the log is replayed, which adds the later ones."""
@@ -588,6 +592,9 @@ class Store:
             position,
             shard.position,
         )
+        if self.change_observers and position > shard.position:
+            for observer in self.change_observers:
+                observer(shard_id, index)
         shard.position = position
         return shard
 
@@ -787,6 +794,10 @@ class Store:
     def is_readable(self, shard_id: ShardId) -> bool:
         """Return whether a shard is open and not corrupt."""
         return shard_id in self._shards and shard_id not in self.corrupt
+
+    def instance_id(self, shard_id: ShardId) -> int | None:
+        """Return a number that changes whenever a shard is loaded or opened again, or None if it is not readable."""
+        return self._shards[shard_id].instance_id if self.is_readable(shard_id) else None
 
     def version(self, shard_id: ShardId) -> tuple[int, int]:
         """Return the current version of a shard's content, which changes with every write and deletion."""

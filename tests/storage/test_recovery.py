@@ -12,6 +12,7 @@ from iotdb_cluster.runtime.world import read_file, replace_file
 from iotdb_cluster.storage.disk import record_file
 from iotdb_cluster.storage.disk.manifest import HEADER
 from iotdb_cluster.storage.maintenance.salvage import plan_salvage
+from iotdb_cluster.storage.shards.remains import OUTVOTED
 from tests.storage.scripted_store import SHARDS, ScriptedStore
 
 SHARD = SHARDS[0]
@@ -102,3 +103,22 @@ def test_salvage_takes_nothing_from_a_replica_that_may_have_missed_a_deletion() 
     replicas = [script.store.stored_shard(SHARD).inspect(script.disk) for script in (current, behind)]
     assert replicas[1].files
     assert plan_salvage(replicas).files == [[], []]
+
+
+@pytest.mark.parametrize("flush", ["flush", "flush_shared"])
+def test_shard_that_0_7_has_outvoted_opens_with_its_files_and_its_spill(flush: str) -> None:
+    script = store_after(f"write {flush}")
+    script.store.mark_corrupt(SHARD, "it has 3 points, but 4 on node 1, 4 on node 2")
+    script.store.persist_corruption()
+    script.run("delete write flush spill reopen check")
+    assert script.store.disputed == [SHARD]
+    script.run("collect power_cut check")
+
+
+def test_shard_that_was_outvoted_at_an_equal_index_stays_corrupt() -> None:
+    script = store_after("write flush")
+    script.store.mark_corrupt(SHARD, f"{OUTVOTED}3, but 4 on node 1, 4 on node 2")
+    script.store.persist_corruption()
+    script.run("delete write flush spill reopen")
+    assert list(script.store.corrupt) == [SHARD]
+    script.run("salvage check power_cut check")

@@ -16,6 +16,7 @@ from iotdb_cluster.storage import ShardId, Store
 from iotdb_cluster.storage.disk.manifest import manifest_bytes
 from iotdb_cluster.storage.lineage import initial_lineage
 from iotdb_cluster.storage.maintenance.salvage import plan_salvage, write_salvaged
+from iotdb_cluster.storage.shards.remains import OUTVOTED
 from iotdb_cluster.storage.tombstones import ALL_SERIES
 from iotdb_cluster.storage.types import ExpectedShard, MergeRequest
 
@@ -38,6 +39,21 @@ def points(store: Store) -> dict[int, int]:
             if (column := rows.columns[0]) is not None
             for time, value in zip(rows.times.tolist(), np.asarray(column.values).tolist(), strict=True)
         }
+
+
+def salvage(stores: list[Store]) -> dict[int, int]:
+    """Let the first store salvage the shard, close all stores, and return the points."""
+    plan = plan_salvage([store.stored_shard(SHARD).inspect(store.files) for store in stores])
+    store = stores[0]
+    directory = store.begin_repair(SHARD)
+    Path(directory).mkdir()
+    state = write_salvaged(store, SHARD, directory, plan, plan.lost_ranges())
+    store.finish_repair(store.open_repaired(SHARD, directory, manifest_bytes(state)))
+    assert state.lineage != initial_lineage(state.flushed), "it could pass for a complete shard of release 0.6.0"
+    salvaged = points(store)
+    for store in stores:
+        store.close()
+    return salvaged
 
 
 def corrupt_replicas(rng: random.Random, directory: Path, count: int) -> tuple[list[Store], dict[int, int]]:
@@ -107,14 +123,67 @@ def test_salvage_returns_only_current_values_and_all_that_are_certain(seed: int,
         lost_by_replica.append(lost)
     doubtful = {time for index, time in set.intersection(*lost_by_replica) if index >= model.get(time, 0)}
 
-    plan = plan_salvage([store.stored_shard(SHARD).inspect(store.files) for store in stores])
-    store = stores[0]
-    directory = store.begin_repair(SHARD)
-    Path(directory).mkdir()
-    state = write_salvaged(store, SHARD, directory, plan, plan.lost_ranges())
-    store.finish_repair(store.open_repaired(SHARD, directory, manifest_bytes(state)))
-    assert state.lineage != initial_lineage(state.flushed), "it could pass for a complete shard of release 0.6.0"
-    assert points(store).items() <= model.items()
-    assert points(store).keys() >= model.keys() - doubtful
+    salvaged = salvage(stores)
+    assert salvaged.items() <= model.items()
+    assert salvaged.keys() >= model.keys() - doubtful
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_salvage_loses_nothing_that_an_outvoted_replica_has(seed: int, tmp_path: Path) -> None:
+    rng = random.Random(seed)
+    stores, model = corrupt_replicas(rng, tmp_path, 1 + seed % 3)
+    outvoted = rng.sample(stores, rng.randint(1, len(stores)))
     for store in stores:
-        store.close()
+        stored = store.stored_shard(SHARD)
+        if store in outvoted:
+            store.corrupt[SHARD] = OUTVOTED
+        if store is not outvoted[0]:
+            for path in [*(info.path for info in stored.inspect(store.files).files), f"{stored.directory}/manifest"]:
+                if rng.random() < 0.4:
+                    Path(path).unlink(missing_ok=True)
+    assert salvage(stores) == model
+
+
+def replica_after(directory: Path, changes: dict[int, list[int] | int], reason: str = "planted") -> Store:
+    """Return a corrupt store. By log index, it has written a file with a list of times, or deleted a single time."""
+    store = Store.open(RealFileSystem(), str(directory))
+    store.open_shard(SHARD, (1, 1))
+    for index, change in changes.items():
+        if isinstance(change, int):
+            store.delete(SHARD, 1, index, ALL_SERIES, change, change)
+        else:
+            column = Column(DataType.INT64, np.full(len(change), index))
+            store.write(SHARD, 1, index, [Tablet("root.d", SHAPE, np.array(change), [column])])
+        flush(store)
+    store.mark_corrupt(SHARD, reason)
+    return store
+
+
+def merge_files(store: Store) -> None:
+    reason = store.corrupt.pop(SHARD)
+    store.compaction.request_merge(MergeRequest.FULL)
+    while (job := store.compaction.pick()) is not None:
+        job.run()
+        job.finish()
+    store.mark_corrupt(SHARD, reason)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_outvoted_replica_undoes_no_change_that_it_has_missed(order: int, tmp_path: Path) -> None:
+    changes: dict[int, list[int] | int] = {2: [1, 2], 3: 1, 4: [2], 5: [10, 11, 12], 6: 11, 7: [12], 8: [20]}
+    damaged = replica_after(tmp_path / "a", changes)
+    Path(damaged.files_of(SHARD)[2].path).unlink()
+    outvoted = replica_after(tmp_path / "b", {index: changes[index] for index in (2, 5, 8)}, OUTVOTED)
+    merge_files(outvoted)
+    assert salvage([damaged, outvoted][::order]) == {2: 4, 10: 5, 12: 7, 20: 8}
+
+
+@pytest.mark.parametrize(("is_merged", "expected"), [(False, {1: 2, 3: 4}), (True, {})])
+def test_lagging_replica_fills_a_hole_if_all_later_deletions_are_known(
+    is_merged: bool, expected: dict[int, int], tmp_path: Path
+) -> None:
+    damaged = replica_after(tmp_path / "a", {2: [1, 2, 3], 3: 2, 4: [3]})
+    if is_merged:
+        merge_files(damaged)
+    Path(damaged.files_of(SHARD)[0].path).unlink()
+    assert salvage([damaged, replica_after(tmp_path / "b", {2: [1, 2, 3]})]) == expected

@@ -17,7 +17,6 @@ from iotdb_cluster.cluster.replicas.buffered_rows import read_buffer
 from iotdb_cluster.cluster.replicas.cluster_clock import SKEW_MS_MAX, ClusterClock, median_time
 from iotdb_cluster.cluster.replicas.comparison import (
     ReplicaComparison,
-    caught_up_replica,
     describe_shard,
 )
 from iotdb_cluster.cluster.replicas.confirmed_reads import ConfirmedReads, ReplicasDiffer, confirm_databases
@@ -42,6 +41,7 @@ from iotdb_cluster.cluster.replicas.lifecycle import Replicas, promise_ms
 from iotdb_cluster.cluster.replicas.links import Links
 from iotdb_cluster.cluster.replicas.meta_access import SETTLE_MS, MetaAccess
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
+from iotdb_cluster.cluster.replicas.point_counts import caught_up_replica
 from iotdb_cluster.cluster.replicas.sickness import SLOW_MARGIN_MS, Cause, Symptom
 from iotdb_cluster.cluster.replicas.snapshots import SnapshotProgress, SnapshotReceiver, SnapshotSender
 from iotdb_cluster.cluster.replicas.staging import run_syncs

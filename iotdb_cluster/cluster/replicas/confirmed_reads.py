@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Sequence
 
-from iotdb_cluster.cluster.replicas.comparison import COUNT_TIMEOUT_MS
 from iotdb_cluster.cluster.replicas.context import NodeContext
+from iotdb_cluster.cluster.replicas.point_counts import COUNT_TIMEOUT_MS
 from iotdb_cluster.cluster.transport import CONFIRM_SHARDS, ConfirmShards, Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN

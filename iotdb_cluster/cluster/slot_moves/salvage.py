@@ -70,6 +70,7 @@ class ShardSalvage:
         Raises CallerError if one of them is unavailable or can repair it, and OSError or SystemFault.
         """
         node = self._node
+        self._check_upgraded(group)
         self._claim = group.id, shard
         try:
             async with AsyncExitStack() as copies:
@@ -87,6 +88,13 @@ class ShardSalvage:
                 await self._rebuild(group, data, shard, offers, position)
         finally:
             self._claim = None
+
+    def _check_upgraded(self, group: RaftGroup) -> None:
+        """Raise NotReady if a live replica runs release 0.7.0, which neither offers nor uses outvoted files."""
+        state = self._node.meta.state
+        for member in filter(None, map(state.node, sorted(group.nodes.values()))):
+            if not member.dead and not state.features_of(member.id).outvoted_remains:
+                raise NotReady(f"node {member.id} runs an older release: finish the upgrade first")
 
     async def _catch_up(self, group: RaftGroup, data: DataGroup, shard: ShardId) -> None:
         await wait_until_current(self._node.driver, [group.id], self._node.patient_deadline(CATCH_UP_MS))
@@ -115,11 +123,12 @@ class ShardSalvage:
             plan = await world.workers.run(plan_salvage, [own, *sources.values()], pool=Pool.LONG)
             doubtful = [*plan.lost_ranges(), *await self._changed_in_gap(group, shard, plan)]
             await world.workers.run(make_durable_directories, world.files, directory)
-            fetched = [
-                await self._fetch(other, offers[other], infos, directory)
-                for other, infos in zip(sources, plan.files[1:], strict=True)
-            ]
-            plan = replace(plan, files=[plan.files[0], *fetched])
+            offered = {other: offers[other] for other in sources}
+            plan = replace(
+                plan,
+                files=await self._fetch(offered, plan.files, f"{directory}/node"),
+                fallback_files=await self._fetch(offered, plan.fallback_files, f"{directory}/outvoted"),
+            )
             state = await world.workers.run(write_salvaged, store, shard, directory, plan, doubtful)
             store.finish_repair(await world.workers.run(store.open_repaired, shard, directory, manifest_bytes(state)))
             self._report(group.id, shard, plan, doubtful)
@@ -133,13 +142,18 @@ class ShardSalvage:
             files.remove_tree(directory)
 
     async def _fetch(
-        self, other: int, offer: RemainsOffer, infos: Sequence[FileInfo], directory: str
-    ) -> list[FileInfo]:
-        """Fetch some offered files and return them with their local paths. Opening the new shard deletes them."""
-        listed = {file.name: file for file in listed_files(offer)}
-        local = [info._replace(path=f"{directory}/node{other}-{number}") for number, info in enumerate(infos)]
-        targets = [(listed[info.path], copy.path) for info, copy in zip(infos, local, strict=True)]
-        await self._fetcher.fetch(other, offer.copy, targets)
+        self, offers: Mapping[int, RemainsOffer], files: Sequence[list[FileInfo]], prefix: str
+    ) -> list[list[FileInfo]]:
+        """Return some files of this replica and of each offer with local paths, after fetching the offered ones.
+
+        Opening the new shard deletes the copies.
+        """
+        local = [files[0]]
+        for (other, offer), infos in zip(offers.items(), files[1:], strict=True):
+            listed = {file.name: file for file in listed_files(offer)}
+            local.append([info._replace(path=f"{prefix}{other}-{number}") for number, info in enumerate(infos)])
+            targets = [(listed[info.path], copy.path) for info, copy in zip(infos, local[-1], strict=True)]
+            await self._fetcher.fetch(other, offer.copy, targets)
         return local
 
     async def _changed_in_gap(self, group: RaftGroup, shard: ShardId, plan: SalvagePlan) -> list[Tombstone]:
@@ -161,15 +175,16 @@ class ShardSalvage:
 
     def _report(self, group_id: int, shard: ShardId, plan: SalvagePlan, doubtful: Sequence[Tombstone]) -> None:
         bounds = partition_bounds(key_partition(shard.shard_key), self._node.partition_interval)
-        ranges = TimeRangeSet((tombstone.low, tombstone.high) for tombstone in doubtful).within(*bounds)
+        filled = [(hole.first_time, hole.last_time) for hole in plan.filled_holes()]
+        ranges = TimeRangeSet([*filled, *((tombstone.low, tombstone.high) for tombstone in doubtful)]).within(*bounds)
         if len(ranges) > RANGES_SHOWN_MAX:
             ranges = [(ranges[0][0], ranges[-1][1])]
         times = ", ".join(f"from {low} to {high}" for low, high in ranges)
-        effect = "missing or outdated" if plan.keeps_outdated else "missing"
+        effect = "missing or outdated" if plan.keeps_outdated or filled else "missing"
         loss = f"points may be {effect} {times}" if ranges else "nothing was lost"
         text = f"salvaged {describe_shard(self._node, shard)}: {loss}"
         logger.warning("group %d: %s", group_id, text)
-        self._node.machines[group_id].damage.salvaged.append(text)
+        self._node.machines[group_id].damage.record_salvage(shard, text)
 
     # --- the other replicas -------------------------------------------------------------------------------------------
 
@@ -177,6 +192,7 @@ class ShardSalvage:
         node = self._node
         shard = ShardId(*request.shard)
         group = local_replica(node.driver, request.group)
+        self._check_upgraded(group)
         try:
             await wait_until_applied(node.driver, group, request.index, deadline.within(CATCH_UP_MS))
         except CallerError as error:
@@ -230,11 +246,13 @@ def _check_none_catches_up(group: RaftGroup, offers: Mapping[int, RemainsOffer])
 def _encode(remains: Remains, generation: int) -> ShardRemains:
     positions = remains.opened, remains.listed, remains.required, remains.flushed
     tombstones = [tombstone.to_json() for tombstone in remains.tombstones]
-    return ShardRemains(generation, *positions, remains.files, remains.holes, tombstones, remains.keeps_outdated)
+    return ShardRemains(
+        generation, *positions, remains.files, remains.holes, tombstones, remains.keeps_outdated, remains.is_outvoted
+    )
 
 
 def _decode(sent: ShardRemains, applied: Position) -> Remains:
     """Return the remains of a replica that has `applied` a position, which need not have changed its files."""
     positions = sent.opened, sent.listed, sent.required, max(sent.flushed, applied)
     tombstones = list(map(Tombstone.from_json, sent.tombstones))
-    return Remains(*positions, sent.files, sent.holes, tombstones, sent.keeps_outdated)
+    return Remains(*positions, sent.files, sent.holes, tombstones, sent.keeps_outdated, sent.is_outvoted)

@@ -6,6 +6,7 @@ from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline, Waits
 from iotdb_cluster.cluster.transport.comparison_messages import (
     CONFIRM_SHARDS,
+    COUNT_CURRENT_POINTS,
     COUNT_POINTS,
     REPLICA_EMPTY_SHARDS,
     REPLICA_LIVE_HASHES,
@@ -86,6 +87,7 @@ __all__ = [
     "AWAIT_BUFFER",
     "AWAIT_REFRESH",
     "CONFIRM_SHARDS",
+    "COUNT_CURRENT_POINTS",
     "COUNT_POINTS",
     "GROUP_PREFIX",
     "INCARNATIONS_MAX",

@@ -10,7 +10,7 @@ from iotdb_cluster.storage.shards.remains import Hole
 from iotdb_cluster.storage.types import FileInfo, Position
 
 
-class ShardRemains(PeerMessage, frozen=True):
+class ShardRemains(PeerMessage, frozen=True, omit_defaults=True):
     """The `Remains` of one generation of a shard, with the tombstones as in a manifest."""
 
     generation: int
@@ -22,6 +22,7 @@ class ShardRemains(PeerMessage, frozen=True):
     holes: list[Hole]
     tombstones: list[list[Any]]
     keeps_outdated: bool
+    is_outvoted: bool = False  # since cluster level 10
 
 
 class RemainsOffer(FileListing, frozen=True, kw_only=True):

@@ -7,6 +7,7 @@ its end. Only the checkpoint can tell the two apart, so such leftovers are delet
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
@@ -29,6 +30,8 @@ _TOO_NEW_FOR_0_6 = (
     "not a chunk file of version 2 or 3 or 4: it begins with "
     + layout.HEADER.pack(layout.MAGIC, layout.SUMMARIES_VERSION).hex()
 )
+# Release 0.7.0 compared counts of different log indexes, so this reason does not prove damage.
+_OUTVOTED_BY_0_7 = re.compile(r"it has \d+ points, but ")
 
 
 @dataclass(slots=True)
@@ -36,13 +39,15 @@ class StoredShards:
     """The shards that were found on disk, with the reason for each corrupt one.
 
     `next_directory` has a number above those of each shard's directories. `leftovers` are directories without a
-    manifest that may hold the files of a corrupt or missing shard.
+    manifest that may hold the files of a corrupt or missing shard. `disputed` are those that release 0.7.0 has
+    outvoted.
     """
 
     shards: list[Shard] = field(default_factory=list)
     corrupt: dict[ShardId, str] = field(default_factory=dict)
     next_directory: dict[ShardId, int] = field(default_factory=dict)
     leftovers: list[str] = field(default_factory=list)
+    disputed: list[ShardId] = field(default_factory=list)
 
 
 class ShardLoader:
@@ -71,6 +76,8 @@ class ShardLoader:
             usable = [name for name in shard_names if name not in leftovers or name in self._shared.states]
             if usable:
                 self._load_newest(stored, shard_id, usable, expected.get(shard_id), spills.get(shard_id))
+                # A shard of the shared manifest gets one of its own when its spill is appended.
+                leftovers = [name for name in leftovers if not self._has_manifest(name)]
             is_missing = not usable and shard_id in expected
             if is_missing or shard_id in stored.corrupt:
                 stored.leftovers += [f"{self._directory}/{name}" for name in leftovers]
@@ -111,7 +118,8 @@ class ShardLoader:
         if expected is not None and (generation == expected.generation or not key_bucket(shard_id.shard_key)):
             required = expected.flushed  # the positions of other generations are not comparable
         try:
-            self._check_marker(f"{path}/{ABSENT}")
+            if _OUTVOTED_BY_0_7.match(self._lift_marker(f"{path}/{ABSENT}")):
+                stored.disputed.append(shard_id)
             if spill is None or required == NO_POSITION:
                 shard = self.load(shard_id, path, required)
             else:
@@ -122,14 +130,19 @@ class ShardLoader:
             shard.required = required
         stored.shards.append(shard)
 
-    def _check_marker(self, path: str) -> None:
-        """Raise CorruptData if a shard is marked as corrupt, unless release 0.6.0 merely could not read it."""
+    def _lift_marker(self, path: str) -> str:
+        """Remove a marker that an earlier release may have put on an intact shard, and return its reason, if any.
+
+        Raises CorruptData for any other marker.
+        """
         with disk_faults(path):
-            if self._files.exists(path):
-                reason = read_file(self._files, path).decode(errors="replace")
-                if not reason.endswith(_TOO_NEW_FOR_0_6):
-                    raise CorruptData(reason)
-                self._files.remove(path)  # writes that the shard has missed since are detected by its position
+            if not self._files.exists(path):
+                return ""
+            reason = read_file(self._files, path).decode(errors="replace")
+            if not reason.endswith(_TOO_NEW_FOR_0_6) and not _OUTVOTED_BY_0_7.match(reason):
+                raise CorruptData(reason)
+            self._files.remove(path)  # writes that the shard has missed since are detected by its position
+        return reason
 
     def _with_spill(self, shard: Shard, spill: Spill) -> Shard:
         """Durably add the spilled changes to a shard whose files were put back, and return the result."""

@@ -13,13 +13,14 @@ from iotdb_cluster.storage.disk.durable import disk_faults
 from iotdb_cluster.storage.disk.filenames import KEEP_OUTDATED
 from iotdb_cluster.storage.disk.manifest import ManifestState
 from iotdb_cluster.storage.disk.verification import verify_chunk_file
+from iotdb_cluster.storage.shards.shard import applied_position
 from iotdb_cluster.storage.shards.spill import Spill, read_manifest
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import NO_POSITION, FileInfo, Position
 
 LAST_POSITION: Position = (INT64_MAX, INT64_MAX)
 # How the reason of a shard begins whose files are valid, but wrong according to a majority. Markers store it.
-OUTVOTED = "it has "
+OUTVOTED = "it has fewer points than a majority: "
 
 
 class Hole(NamedTuple):
@@ -52,6 +53,8 @@ class Remains:
     holes: list[Hole]  # the damaged files
     tombstones: list[Tombstone]
     keeps_outdated: bool  # the operator prefers points that may be outdated to none
+    is_outvoted: bool = False  # its own files are valid, but have missed some changes
+    deletions_from: Position = LAST_POSITION  # its manifest has all deletions between this position and `listed`
 
     @property
     def gap(self) -> tuple[Position, Position] | None:
@@ -67,6 +70,7 @@ class StoredShard(NamedTuple):
     state: ManifestState | None
     required: Position
     spill: Spill | None
+    is_outvoted: bool = False
 
     def inspect(self, files: FileSystem) -> Remains:
         """Verify all files, on a worker. Raises SystemFault for errors that do not prove damage."""
@@ -82,7 +86,10 @@ class StoredShard(NamedTuple):
         tombstones = [*state.tombstones, *spilled.tombstones]
         with disk_faults(self.directory):
             keeps_outdated = files.exists(f"{self.directory}/{KEEP_OUTDATED}")
-        return Remains(state.opened, state.flushed, self.required, flushed, intact, holes, tombstones, keeps_outdated)
+        positions = state.opened, state.flushed, self.required, flushed
+        # A manifest keeps a tombstone until all of its files have it applied.
+        deletions_from = max(state.opened, min(map(applied_position, state.files.values()), default=state.flushed))
+        return Remains(*positions, intact, holes, tombstones, keeps_outdated, self.is_outvoted, deletions_from)
 
 
 def _is_intact(files: FileSystem, info: FileInfo) -> bool:

@@ -1,0 +1,205 @@
+"""Counts the points of shards on several replicas, at equal log indexes. See docs/design/damage.md.
+
+Each other replica counts at an index of its own choice. This one keeps the states through which its shards pass
+meanwhile, and then counts those at the same indexes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import ExitStack
+from typing import NamedTuple
+
+from iotdb_cluster.cluster.multiraft import RaftGroup
+from iotdb_cluster.cluster.replicas.barriers import local_replica, wait_until_applied, wait_until_current
+from iotdb_cluster.cluster.replicas.context import NodeContext
+from iotdb_cluster.cluster.replicas.links import Links
+from iotdb_cluster.cluster.transport import (
+    COUNT_CURRENT_POINTS,
+    COUNT_POINTS,
+    CountPoints,
+    Deadline,
+    PeerMethod,
+    PointCounts,
+    RequestT,
+    ResponseT,
+)
+from iotdb_cluster.cluster.transport.messages import ConfirmedIndex
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
+from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.outcomes import NotReady
+from iotdb_cluster.runtime.tasks import cancel_and_wait, watched
+from iotdb_cluster.runtime.world import Pool, is_file_damage
+from iotdb_cluster.storage import ShardId, ShardReader
+from iotdb_cluster.storage.read.point_count import count_points
+from iotdb_cluster.storage.shard_history import ShardHistory
+
+logger = logging.getLogger("iotdb_cluster.cluster.replicas.comparison")
+
+COUNT_TIMEOUT_MS = 60_000  # for one batch
+CATCH_UP_MS = 2_000  # how long a replica may take to apply the index of a request
+GRACE_MS = 1_000  # how long the slower replicas may take once a majority has responded
+LINK_CHECK_MS = 250
+# Release 0.7.0 overlooks that null cells remove points. With this index, it can use a count only to confirm a shard.
+UNKNOWN_INDEX = -1
+
+
+class CountPair(NamedTuple):
+    """The numbers of a shard's points on this replica and on another one, as of the same log index."""
+
+    own: int
+    other: int
+
+
+async def caught_up_replica(
+    node: NodeContext, group_id: int, position: ConfirmedIndex, deadline: Deadline
+) -> DataGroup:
+    """Return this node's replica of a group once it has applied a position. Raises CallerError if it lags."""
+    group = local_replica(node.driver, group_id)
+    if group.generation != position.generation:
+        raise NotReady(f"node {node.id} has another generation of group {group_id}")
+    await wait_until_applied(node.driver, group, position.index, deadline.within(node.calls.patience_ms(CATCH_UP_MS)))
+    return node.machines[group_id].data
+
+
+class PointCounter:
+    """Requests counts of points from other replicas, and serves their requests."""
+
+    def __init__(self, node: NodeContext, links: Links) -> None:
+        self._node = node
+        self._links = links
+        node.calls.serve(COUNT_CURRENT_POINTS, self._handle_count)
+        node.calls.serve(COUNT_POINTS, self._handle_count_for_0_7)
+
+    async def count_pairs(
+        self, group: RaftGroup, history: ShardHistory, silent: set[int]
+    ) -> dict[ShardId, dict[int, CountPair]]:
+        """Count the shards of a history that has just begun, and return the comparable counts by shard and node.
+
+        Asks the voters that are not `silent`, and adds those that do not respond to that set. Raises CallerError if
+        this replica cannot catch up with the others.
+        """
+        node = self._node
+        data = node.machines[group.id].data
+        request = CountPoints(group.id, ConfirmedIndex(group.generation, data.applied), history.shards)
+        others = [voter for voter in group.voter_nodes() if voter != node.id and voter not in silent]
+        older = {voter for voter in others if not node.meta.state.features_of(voter).exact_counts}
+        methods = {voter: COUNT_POINTS if voter in older else COUNT_CURRENT_POINTS for voter in others}
+        responses = await self._collect(methods, request, len(group.raw.configuration.voters) // 2)
+        silent.update(voter for voter in others if voter not in responses)
+
+        indexes = {voter: max(response.index, request.position.index) for voter, response in responses.items()}
+        deadline = node.patient_deadline(CATCH_UP_MS)
+        if older & responses.keys():
+            await wait_until_current(node.driver, [group.id], deadline)
+        await wait_until_applied(node.driver, group, max(indexes.values(), default=0), deadline)
+        samples = [
+            (shard, voter, reader, count)
+            for voter, response in responses.items()
+            for shard, count in zip(history.shards, response.counts, strict=True)
+            if count is not None and (reader := history.reader_at(shard, indexes[voter])) is not None
+        ]
+        self._check_unreplaced(group, data)
+        own_counts = await self._count(reader for _, _, reader, _ in samples)
+        self._check_unreplaced(group, data)
+
+        pairs: dict[ShardId, dict[int, CountPair]] = {shard: {} for shard in filter(history.covers, history.shards)}
+        for shard, voter, reader, count in samples:
+            if shard in pairs and (own := own_counts[reader]) is not None:
+                # Release 0.7.0 passes no barrier, so its files may have changes that follow the index that it reports.
+                is_exact = voter not in older or not history.has_changed_after(shard, indexes[voter])
+                if is_exact or own == count:
+                    pairs[shard][voter] = CountPair(own, count)
+        return pairs
+
+    def _check_unreplaced(self, group: RaftGroup, data: DataGroup) -> None:
+        if group.closed or self._node.machines[group.id].data is not data:
+            raise NotReady(f"the replica of group {group.id} on node {self._node.id} has been replaced")
+
+    async def _collect(
+        self, methods: Mapping[int, PeerMethod[CountPoints, PointCounts]], request: CountPoints, enough: int
+    ) -> dict[int, PointCounts]:
+        """Return the responses by node. Once there are `enough`, the others get a short time to follow."""
+        deadline = self._node.deadline(COUNT_TIMEOUT_MS)
+        responses: dict[int, PointCounts] = {}
+
+        async def ask(node: int) -> None:
+            try:
+                responses[node] = await self.call(node, methods[node], request, deadline)
+            except CallerError as error:
+                logger.info("node %d did not count the points of group %d: %s", node, request.group, error.message)
+
+        calls = [asyncio.get_running_loop().create_task(ask(node)) for node in methods]
+        try:
+            while (running := [call for call in calls if not call.done()]) and len(responses) < enough:
+                await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+            if running:
+                await asyncio.wait(running, timeout=(GRACE_MS + deadline.elapsed_ms) / 1000)
+            for call in filter(asyncio.Task.done, calls):
+                call.result()
+        finally:
+            await cancel_and_wait(*calls)
+        return dict(sorted(responses.items()))
+
+    async def call(
+        self, node: int, method: PeerMethod[RequestT, ResponseT], request: RequestT, deadline: Deadline
+    ) -> ResponseT:
+        """Call a node. A count may take long, so a dead node is recognized by its link instead of by a timeout."""
+
+        def check_link() -> None:
+            if self._links.is_cut(node) and node not in self._node.calls.relays:
+                raise CallerError(Status.NO_CONNECTION, f"node {node} does not respond")
+
+        return await watched(self._node.calls.call(node, method, request, deadline), check_link, LINK_CHECK_MS)
+
+    async def _handle_count(self, request: CountPoints, deadline: Deadline) -> PointCounts:
+        """Count shards as of exactly the returned index.
+
+        After a restart, a repair or a snapshot, files can be ahead of the applied index. They only have committed
+        changes, so a read barrier ends that for the shards that were loaded before it, here and on the calling node.
+        """
+        node = self._node
+        data = await caught_up_replica(node, request.group, request.position, deadline)
+        group = local_replica(node.driver, request.group)
+        shards = [ShardId(*shard) for shard in request.shards]
+        instances = [data.store.instance_id(shard) for shard in shards]
+        await wait_until_current(node.driver, [group.id], deadline.within(node.calls.patience_ms(CATCH_UP_MS)))
+        self._check_unreplaced(group, data)
+
+        index = data.applied
+        loaded = zip(shards, instances, strict=True)
+        counts = await self._count_now(data, [shard for shard, old in loaded if data.store.instance_id(shard) == old])
+        return PointCounts(index, list(map(counts.get, shards)))
+
+    async def _handle_count_for_0_7(self, request: CountPoints, deadline: Deadline) -> PointCounts:
+        data = await caught_up_replica(self._node, request.group, request.position, deadline)
+        shards = [ShardId(*shard) for shard in request.shards]
+        counts = await self._count_now(data, shards)
+        return PointCounts(UNKNOWN_INDEX, list(map(counts.get, shards)))
+
+    async def _count_now(self, data: DataGroup, shards: Sequence[ShardId]) -> dict[ShardId, int | None]:
+        """Count the points of those of the shards that are open and readable."""
+        with ExitStack() as pins:
+            readable = [shard for shard in shards if shard in data.shards() and data.store.is_readable(shard)]
+            counts = await self._count(pins.enter_context(data.store.reader(shard)) for shard in readable)
+        return dict(zip(readable, counts.values(), strict=True))
+
+    async def _count(self, readers: Iterable[ShardReader]) -> dict[ShardReader, int | None]:
+        """Count the points of each distinct reader, on a worker."""
+        distinct = dict.fromkeys(readers)
+        if not distinct:
+            return {}
+        workers = self._node.world.workers
+        return await workers.run(lambda: {reader: _count_or_none(reader) for reader in distinct}, pool=Pool.LONG)
+
+
+def _count_or_none(reader: ShardReader) -> int | None:
+    try:
+        return count_points(reader)
+    except SystemFault as error:
+        logger.warning("cannot count the points of shard %s: %s", reader.snapshot.shard, error)
+        if is_file_damage(error):
+            reader.report_corruption(CorruptData(str(error)))
+        return None
