@@ -25,6 +25,7 @@ from typing import Literal
 
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.runtime.world import File
+from iotdb_cluster.simulation.loop import NODE_RUN
 from iotdb_cluster.simulation.pages import PAGE_BYTES, PERSISTED, Inode
 
 DiskOperation = Literal[
@@ -108,6 +109,7 @@ class SimulatedDisk:
         self.generation = 0  # counts power cuts and process crashes
         self.powered = True
         self.rules: list[FaultRule] = []
+        self.damaged_paths: set[str] = set()  # had a flipped bit, an injected error, or a change from outside a node
         self.on_cut: Callable[[], None] | None = None  # called after the cut at `cut_at`
         self.fault: Callable[[DiskOperation, str], int | None] | None = None  # returns an errno if a call should fail
         self._trace = trace
@@ -313,6 +315,7 @@ class SimulatedDisk:
         check(isinstance(inode, Inode) and 0 <= offset < inode.size, "%s has no byte %d", path, offset)
         if isinstance(inode, Inode):
             inode.flip(offset, bit)
+            self.damaged_paths.add(path)
 
     def files(self, path: str) -> Iterator[tuple[str, int]]:
         """Yield (path, size) of all files below a directory, bypassing fault injection."""
@@ -493,6 +496,7 @@ class SimulatedDisk:
         number = self._injected_errno(operation, path)
         if number is not None:
             self._trace_event(operation, path, "fails", number)
+            self.damaged_paths.add(path)
             raise _os_error(number, path)
 
     def _mutate(
@@ -507,6 +511,8 @@ class SimulatedDisk:
             self.powered = False
         if not self.powered:
             raise PowerCut
+        if NODE_RUN.get() is None:
+            self.damaged_paths.add(path)
         self.calls += 1
         self._trace_event(operation, path, self.calls)
         if self.before_change is not None:
@@ -530,6 +536,7 @@ class SimulatedDisk:
         number = self._injected_errno(operation, path)
         if number is not None:
             self._trace_event(operation, path, "fails", number)
+            self.damaged_paths.add(path)
             if partial_work is not None:
                 partial_work()
             raise _os_error(number, path)

@@ -28,6 +28,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.schema.inference import InferenceRules
+from iotdb_cluster.simulation.checked_node import ComparingNode
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.final_checks import check_no_leaks
 from iotdb_cluster.simulation.fleet import FleetClients
@@ -139,7 +140,7 @@ class GrowthScenario:
         settings = self._settings(name, joins)
 
         async def main(world: World) -> None:
-            node = self.running[name] = ClusterNode(world, settings)
+            node = self.running[name] = ComparingNode(world, settings)
             try:
                 await node.run()
             except (NodeRejected, SettingsMismatch):  # the latter if it joins with the disks of a removed node

@@ -24,7 +24,18 @@ class NodeRun:
     after each turn for `callback_s` per callback that ran in it.
     """
 
-    __slots__ = ("alive", "busy_until", "callback_s", "held", "last_turn", "name", "number", "paused", "tasks")
+    __slots__ = (
+        "alive",
+        "busy_until",
+        "callback_s",
+        "held",
+        "inspect",
+        "last_turn",
+        "name",
+        "number",
+        "paused",
+        "tasks",
+    )
 
     def __init__(self, name: str, number: int) -> None:
         self.name = name
@@ -34,6 +45,7 @@ class NodeRun:
         self.callback_s = 0.0
         self.busy_until = 0.0
         self.last_turn = 0  # the last turn in which it ran on a slow CPU
+        self.inspect: Callable[[Any], None] | None = None  # checks the node's invariants, given its disk
         self.held: list[_Handle] = []
         self.tasks: dict[asyncio.Future[Any], None] = {}  # in order of creation
 

@@ -23,6 +23,7 @@ from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
+from iotdb_cluster.simulation.checked_node import ComparingNode
 from iotdb_cluster.simulation.nodes import node_name, node_settings, until_serving, warm_up_parsers
 from iotdb_cluster.simulation.swarm import SwarmFailure, SwarmResult, cheap_passwords
 from iotdb_cluster.simulation.tables.sessions import FinishedRequest, SimulatedTableSession
@@ -77,7 +78,7 @@ class Mistakes:
             )
 
             async def main(world: World, name: str = name, settings: Settings = settings) -> None:
-                node = self._running[name] = ClusterNode(world, settings)
+                node = self._running[name] = ComparingNode(world, settings)
                 await node.run()
 
             self._simulation.add_node(name, main)

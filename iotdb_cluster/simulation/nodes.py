@@ -16,8 +16,8 @@ from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.dialects import DIALECTS
-from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
+from iotdb_cluster.simulation.checked_node import CheckedNode
 from iotdb_cluster.simulation.client import UNKNOWN_OUTCOME_CODES, InsertRow, SimulatedClient, send_admin_request
 from iotdb_cluster.simulation.thresholds import draw_thresholds, preset, use_thresholds
 from iotdb_cluster.simulation.world import NodeMain
@@ -101,7 +101,7 @@ def node_main(settings: Settings) -> NodeMain:
     """Return the main function of a simulated node with these settings."""
 
     async def main(world: World) -> None:
-        await ClusterNode(world, settings).run()
+        await CheckedNode(world, settings).run()
 
     return main
 

@@ -17,6 +17,7 @@ from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import commands
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
+from iotdb_cluster.simulation.checked_node import ComparingNode
 from iotdb_cluster.simulation.client import InsertRow, SimulatedClient
 from iotdb_cluster.simulation.file_loss import Damage, DiskImage, possible_losses, put_back, take_image
 from iotdb_cluster.simulation.nodes import (
@@ -68,7 +69,7 @@ class OutageCluster:
 
     def _add_node(self, name: str) -> None:
         async def main(world: World) -> None:
-            node = self.nodes[name] = ClusterNode(world, self.settings[name])
+            node = self.nodes[name] = ComparingNode(world, self.settings[name])
             await node.run()
 
         self.simulation.add_node(name, main)

@@ -26,6 +26,7 @@ from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.schema.inference import InferenceRules
 from iotdb_cluster.simulation.address_faults import AddressFault, draw_address_fault
+from iotdb_cluster.simulation.checked_node import ComparingNode
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.final_checks import check_no_leaks, has_leaders
 from iotdb_cluster.simulation.fleet import FleetClients
@@ -105,7 +106,7 @@ class SwarmResult:
     kinds: tuple[str, ...]
 
 
-class _ReorderingNode(ClusterNode):
+class _ReorderingNode(ComparingNode):
     """A node to which batches of Raft messages come late, out of order, or twice, as over connections that break."""
 
     def __init__(self, world: World, settings: Settings, plan: Callable[[], tuple[float, float]]) -> None:

@@ -32,6 +32,7 @@ WORK_CALLBACKS: Final = 10  # on a slow CPU, a worker's job takes as long as thi
 TRACE_LINES_MAX: Final = 2_000
 INLINE_ABANDONED: Final = 0.2  # the share of inline work that exceeds its time limit
 CANCELS_MAX: Final = 3  # a task that is cancelled more often belongs to a crashed node
+INSPECTION_MS: Final = 5.0  # between two checks of the nodes' own invariants; a repair takes longer
 
 
 class SimulationTimeout(Exception):
@@ -167,6 +168,7 @@ class Simulation:
         self._failures: list[BaseException] = []
         self._condition: Callable[[], bool] | None = None
         self._reached = False
+        self._inspection_ms = 0.0
         self._spawned: dict[asyncio.Task[Any], None] = {}
         self.loop.set_turn(self._turn)
 
@@ -407,14 +409,22 @@ class Simulation:
         return task.result()
 
     def _turn(self) -> None:
-        if self.check_turn is not None:
-            try:
+        try:
+            if self.check_turn is not None:
                 self.check_turn()
-            except Exception as error:
-                self._failures.append(error)
+            if self.now_ms >= self._inspection_ms:
+                self._inspect_nodes()
+        except Exception as error:
+            self._failures.append(error)
         if self._failures or (self._condition is not None and self._condition()):
             self._reached = not self._failures
             self.loop.stop()
+
+    def _inspect_nodes(self) -> None:
+        self._inspection_ms = self.now_ms + INSPECTION_MS
+        for name, node in self.nodes.items():
+            if node.run is not None and node.run.inspect is not None:
+                self.run_as(name, node.run.inspect, node.disk)
 
     def close(self) -> None:
         """End every node and task, and the loop."""

@@ -14,6 +14,7 @@ from typing import Final
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
+from iotdb_cluster.simulation.checked_node import ComparingNode
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.final_checks import has_leaders
 from iotdb_cluster.simulation.nodes import (
@@ -71,7 +72,7 @@ class ZoneLoss:
         )
 
         async def main(world: World) -> None:
-            node = self._running[name] = ClusterNode(world, settings)
+            node = self._running[name] = ComparingNode(world, settings)
             await node.run()
 
         self._simulation.add_node(name, main)

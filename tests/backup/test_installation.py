@@ -234,7 +234,7 @@ def test_a_voter_stays_until_the_leader_has_fetched_its_shards() -> None:
         fleet.until(lambda: fleet.leader(1) == 1)
         with patch.multiple(ShardRepair, _repair_group=AsyncMock(), _transfer_leadership=AsyncMock()):
             store = fleet.machines(1)[1].data.store
-            store.mark_corrupt(store.shards()[0], "its files did not arrive")
+            fleet.mark_corrupt(1, 1, store.shards()[0], "its files did not arrive")
             fleet.send_command(1, "set-replication", replication=1)
             fleet.simulation.run_until(5_000)
             assert set(fleet.groups(1)) == {1, 2}

@@ -14,8 +14,8 @@ from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, SystemFault
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
+from iotdb_cluster.simulation.checked_node import CheckedNode
 from iotdb_cluster.simulation.file_loss import DiskImage, FileLoss, possible_losses, put_back, take_image
 from iotdb_cluster.simulation.nodes import PARTITION_MS, node_name
 from iotdb_cluster.simulation.swarm import cheap_passwords
@@ -39,7 +39,7 @@ class SweptCluster(Trial):
 
     def add(self, number: int) -> None:
         async def main(world: World) -> None:
-            node = self.nodes[number] = ClusterNode(world, self.settings(number))
+            node = self.nodes[number] = CheckedNode(world, self.settings(number))
             await node.run()
 
         self.simulation.expected = lambda name, error: name == node_name(VICTIM) and isinstance(error, SystemFault)

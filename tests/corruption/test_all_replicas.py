@@ -7,9 +7,12 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.cluster.membership import registration
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.runtime.world import read_file
+from iotdb_cluster.storage.shards.remains import OUTVOTED
 from tests.support.silent_loss import doctor, point_counts, shard_of
 from tests.support.simulated_backups import files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
@@ -212,3 +215,47 @@ def test_shard_whose_changes_an_older_release_has_dropped_is_salvaged(case: str)
         cluster.changes.pop("log_entries_max", None)
         assert "points may be missing" in cluster.accept_loss()
         cluster.check_rows(*{"log": (1, 100), "no log": range(200), "keep-outdated": ()}[case])
+
+
+def test_survivors_that_0_7_has_outvoted_recover_without_an_operator() -> None:
+    with DamagedCluster(3, memtable_flush_bytes=1) as cluster:
+        cluster.lose(3)
+        cluster.until_serving()
+        for node in cluster.numbers:
+            cluster.mark_corrupt(node, cluster.group, cluster.shard, "it has 16 points, but 17 on node 3")
+        cluster.change()
+        cluster.simulation.run_until(3_000)
+        assert all(cluster.data(node).store.is_durably_corrupt(cluster.shard) for node in cluster.numbers)
+        cluster.restart_all()
+        cluster.poll(lambda: all(cluster.data(node).store.is_confirmed(cluster.shard) for node in (1, 2)), 20_000)
+        cluster.check_rows()
+
+
+@pytest.mark.parametrize("salvaging", [1, 2])
+def test_outvoted_replica_supplies_the_file_that_the_others_have_lost(salvaging: int) -> None:
+    with DamagedCluster(2) as cluster:
+        cluster.mark_corrupt(1, cluster.group, cluster.shard, f"{OUTVOTED}16, but 17 on node 2")
+        cluster.damage(2, 1)
+        cluster.change()
+        cluster.simulation.run_until(1_000)
+        cluster.changes["accept_loss"] = True
+        cluster.crash_and_restart(salvaging, 100)
+        cluster.until_serving()
+        cluster.poll(lambda: None not in point_counts(cluster, cluster.group, cluster.shard).values())
+        assert doctor(cluster, "missing or outdated from 10 to 12")
+        cluster.changes["accept_loss"] = False
+        cluster.check_rows()
+
+
+def test_salvage_waits_for_the_upgrade_of_all_replicas(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(registration, "LEVEL", PREVIOUS_LEVEL)
+    with DamagedCluster(2) as cluster:
+        for node in cluster.numbers:
+            cluster.damage(node, node)
+        cluster.simulation.run_until(1_000)
+        cluster.changes["accept_loss"] = True
+        cluster.restart_all()
+        cluster.simulation.run_until(8_000)
+        assert point_counts(cluster, cluster.group, cluster.shard) == {1: None, 2: None}
+        monkeypatch.undo()
+        assert cluster.accept_loss().endswith("nothing was lost")

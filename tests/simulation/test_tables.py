@@ -6,6 +6,7 @@ import pytest
 
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
+from iotdb_cluster.simulation.checked_node import CheckedNode
 from iotdb_cluster.simulation.nodes import NAMES, PARTITION_MS, node_settings, shard_settings, until_serving
 from iotdb_cluster.simulation.tables.clients import MODELS, TableClients, small_steps
 from iotdb_cluster.simulation.tables.corrections import CORRECTION_MODELS
@@ -21,7 +22,7 @@ def run_workload(model: type[TableWorkload], seed: int, bursts: int = 8) -> None
     def main_of(name: str) -> NodeMain:
         async def main(world: World) -> None:
             changes = shard_settings(seed, name) | {"cleanup_interval_ms": 50 if model is ChurnWorkload else 1_000}
-            nodes[name] = ClusterNode(world, node_settings(name, **changes))
+            nodes[name] = CheckedNode(world, node_settings(name, **changes))
             starts.append(nodes[name])
             await nodes[name].run()
 

@@ -25,6 +25,7 @@ def lose_files(trial: Trial, node: int, group: int, shard_id: ShardId) -> None:
     """Replace a shard of one replica with an empty one that claims to be flushed up to the same position."""
     store = trial.machines(node)[group].data.store
     position, generation = store.position(shard_id), store.generation(shard_id)
+    trial.declare_damaged(node, group)
     store.drop_shard(shard_id)
     store.open_shard(shard_id, position, generation)
 

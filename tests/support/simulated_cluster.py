@@ -18,6 +18,7 @@ from iotdb_cluster.meta.commands import Command
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.raft import ConfState
 from iotdb_cluster.runtime.world import World
+from iotdb_cluster.simulation.checked_node import CheckedNode
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import (
@@ -32,6 +33,7 @@ from iotdb_cluster.simulation.nodes import (
     verify,
 )
 from iotdb_cluster.simulation.world import Simulation
+from iotdb_cluster.storage import ShardId
 
 POLL_S = 0.1
 DEVICES = 3
@@ -72,7 +74,7 @@ class Trial:
 
     def add(self, number: int) -> None:
         async def main(world: World) -> None:
-            node = self.nodes[number] = ClusterNode(world, self.settings(number))
+            node = self.nodes[number] = CheckedNode(world, self.settings(number))
             await node.run()
 
         self.simulation.add_node(node_name(number), main)
@@ -107,6 +109,14 @@ class Trial:
         """Crash a node permanently."""
         self.crash(number)
         self.numbers.remove(number)
+
+    def declare_damaged(self, number: int, group: int) -> None:
+        """Allow a replica to have corrupt shards, after damage that did not go through its disk."""
+        self.disk(number).damaged_paths.add(self.machines(number)[group].data.directory)
+
+    def mark_corrupt(self, number: int, group: int, shard: ShardId, reason: str = "planted") -> None:
+        self.declare_damaged(number, group)
+        self.machines(number)[group].data.store.mark_corrupt(shard, reason)
 
     def removed(self) -> dict[int, str]:
         """Return the exit message of each node that exited because it was removed from the cluster."""

@@ -18,6 +18,7 @@ from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.runtime.channels import Channel, Endpoint, no_channel
 from iotdb_cluster.runtime.world import World
+from iotdb_cluster.simulation.checked_node import ComparingNode
 from iotdb_cluster.simulation.file_loss import DiskImage, put_back, take_image
 from iotdb_cluster.simulation.nodes import META_PORT, node_name, node_settings, send_nodetool_command, until_serving
 from iotdb_cluster.simulation.world import Simulation
@@ -63,7 +64,7 @@ class SimulatedCluster:
     def _add(self, name: str) -> None:
         async def main(world: World) -> None:
             settings = node_settings(name, self.initial_members, joins=name not in self.initial_members, **self.changes)
-            node = self.nodes[name] = ClusterNode(replace(world, open_channel=self.open_channel), settings)
+            node = self.nodes[name] = ComparingNode(replace(world, open_channel=self.open_channel), settings)
             await node.run()
 
         self.simulation.add_node(name, main)

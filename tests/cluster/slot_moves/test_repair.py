@@ -253,7 +253,7 @@ def test_repair_does_not_wait_for_a_replica_whose_disk_hangs() -> None:
         syncs.stall()
         store = trial.machines(victim)[group].data.store
         for shard in store.shards():
-            store.mark_corrupt(shard, "planted")
+            trial.mark_corrupt(victim, group, shard)
         trial.until(lambda: not trial.corrupt_shards(victim), 15_000)
         syncs.resume()
         trial.verify()
@@ -270,9 +270,9 @@ def test_repair_waits_for_a_slow_replica_that_has_the_only_intact_copy() -> None
         trial.write(1, range(5, 2_000, 90))
         trial.until(lambda: bool(trial.nodes[1].maintenance.health.penalty_ms(3)))
         for number in (1, 2):
-            for machine in trial.machines(number).values():
+            for group, machine in trial.machines(number).items():
                 for shard in machine.data.store.shards()[:1]:
-                    machine.data.store.mark_corrupt(shard, "planted")
+                    trial.mark_corrupt(number, group, shard)
         assert trial.corrupt_shards(1)
         trial.until(lambda: not trial.corrupt_shards(1) and not trial.corrupt_shards(2))
         syncs.delay_ms = None
