@@ -8,7 +8,7 @@ import re
 import sys
 from collections.abc import Mapping
 from datetime import UTC, datetime
-from logging.handlers import RotatingFileHandler, TimedRotatingFileHandler
+from iotdb_cluster.server.log_handlers import DailyFileHandler, QueuedOutputHandler, SizedFileHandler
 from pathlib import Path
 
 from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_SHOWN_CHARS_MAX
@@ -68,6 +68,13 @@ class JsonFormatter(logging.Formatter):
         return json.dumps(line, ensure_ascii=False, default=str)
 
 
+def _output_handler() -> logging.Handler:
+    """Return the handler for standard output. A file has no reader that could stall, so it needs no queue."""
+    if sys.stdout is None or (sys.stdout.seekable() and not sys.stdout.isatty()):
+        return logging.StreamHandler(sys.stdout)
+    return QueuedOutputHandler(sys.stdout.fileno())
+
+
 def start_logging(directory: Path, environment: Mapping[str, str], process: int = 0) -> None:
     """Configure logging from IOTDB_LOG_LEVEL and IOTDB_LOG_FORMAT (text or json). Raises OSError or ValueError.
 
@@ -82,18 +89,18 @@ def start_logging(directory: Path, environment: Mapping[str, str], process: int 
         return JsonFormatter(process) if log_format == "json" else TextFormatter(text)
 
     def daily(name: str) -> logging.Handler:
-        return TimedRotatingFileHandler(
+        return DailyFileHandler(
             directory / name, when="midnight", backupCount=DAYS_KEPT, encoding="utf-8", delay=True
         )
 
-    root_handlers: list[logging.Handler] = [logging.StreamHandler(sys.stdout), daily("log_all.log")]
+    root_handlers: list[logging.Handler] = [_output_handler(), daily("log_all.log")]
     for handler in root_handlers:
         handler.setFormatter(formatter(_TEXT.replace("[", f"[process {process}, ") if process else _TEXT))
     logging.basicConfig(level=environment.get("IOTDB_LOG_LEVEL", "INFO").upper(), handlers=root_handlers, force=True)
     slow = daily("log_slow_sql.log")
     slow.setFormatter(formatter(_SHORT_FORMAT))
     logging.getLogger(SLOW_QUERIES).addHandler(slow)
-    audit = RotatingFileHandler(
+    audit = SizedFileHandler(
         directory / "log_audit.log", maxBytes=AUDIT_BYTES, backupCount=AUDIT_FILES_KEPT, encoding="utf-8", delay=True
     )
     audit.setFormatter(formatter(_SHORT_FORMAT))

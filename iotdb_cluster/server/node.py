@@ -291,4 +291,7 @@ def _restrict_permissions(directories: Iterable[Path]) -> None:
     """Remove other users' access to the directories, which an earlier release left world-readable."""
     for directory in directories:
         if directory.is_dir() and (mode := stat.S_IMODE(directory.stat().st_mode)) & 0o007:
-            directory.chmod(mode & ~0o007)
+            try:
+                directory.chmod(mode & ~0o007)
+            except PermissionError:  # a mounted volume often belongs to root, and is writable through its group
+                logger.warning("other users can access %s: as its owner, run chmod o-rwx on it", directory)
