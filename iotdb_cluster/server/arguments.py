@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from iotdb_cluster.cluster.config import BadConfiguration, LoadedSettings, Settings
+from iotdb_cluster.cluster.config.keys import KEYS
 from iotdb_cluster.cluster.config.memory import default_memtable_bytes, default_query_bytes, memory_limit
 from iotdb_cluster.cluster.config.property_files import FILES, PropertyFile, load
 from iotdb_cluster.common.limits import MIB
@@ -25,7 +26,8 @@ Run one node in the foreground, or several with --processes, until Ctrl-C or SIG
 SIGHUP reloads the configuration.
 
   -c CONF_DIR        directory of iotdb-cluster.properties and iotdb-engine.properties
-  -home DIR          directory for data/, logs/ and node.pid; default: the parent of CONF_DIR, or {home}
+  -home DIR          directory for data/, logs/ and node.pid; default: IOTDB_HOME, else CONF_DIR (its parent
+                     if it is named conf), else {home}
   --processes N      run N nodes behind one client port and restart those that die; auto: one per core
   -a                 join a running cluster through the seed nodes
   --replace NODE     join as the replacement of the dead member with this node id
@@ -34,18 +36,7 @@ SIGHUP reloads the configuration.
   -r IP META_PORT    remove a member, or with host=NAME a whole machine, as {remove} does
   -NAME VALUE        any other option overrides the property file key of that name
   -s, -sc, printgc   accepted and ignored"""
-OVERRIDES = {
-    "-internal_meta_port",
-    "-internal_data_port",
-    "-cluster_rpc_port",
-    "-cluster_rpc_ip",
-    "-seed_nodes",
-    "-nodetool_port",
-    "-web_port",
-    "-default_replica_num",
-    "-processes",
-    "--processes",
-}
+OVERRIDES = {"--processes"} | {f"-{name}" for name, keys in KEYS.items() if any(key.setting for key in keys)}
 
 
 @dataclass(slots=True)

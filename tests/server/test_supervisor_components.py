@@ -268,3 +268,10 @@ def test_doctor_reports_a_machine_once_with_all_its_ports() -> None:
     ]
     advice = [item.do.split()[2] for item in findings({"nodes": rows}, {"groups": []}) if "reserved" in item.do]
     assert [text.partition("=")[2] for text in advice] == ["9003-9006,40010-40013,55560", "9003-9004,40010-40011,55560"]
+
+
+def test_any_key_can_be_set_on_the_command_line(tmp_path: Path) -> None:
+    (tmp_path / "iotdb-cluster.properties").write_text("node_zone=b")
+    words = ["-c", str(tmp_path), "-node_zone", "a", "-enable_mqtt_service", "true"]
+    settings = read_settings(parse_arguments(words)).settings
+    assert (settings.labels.zone, settings.mqtt_enabled) == ("a", True)
