@@ -160,6 +160,16 @@ def unstored(db):
         ("substring(local, 9, 5) = '02T13'", [36]),
         ("(local) ~ 'T07' AND day <= '1970-01-02'", [6, 30]),
         ("CASE WHEN n > 6 THEN local ELSE 'early' END = 'early'", [0, 6]),
+        ("local >= '1970-01' AND local < '1970-01-01 08' AND local < '1971'", [0, 6]),
+        ("(local) BETWEEN '1970-01' AND '1970-01-01 07:00:00'", [0, 6]),
+        ("local IN ('total', '1970-01-01 07:00')", [6]),
+        ("day = CASE WHEN n < 12 THEN '1970-01-01' ELSE 'never' END", [0, 6]),
+        ("local = CASE WHEN n < 99 THEN '1970-01-01T07:00:00+09:00' END", [6]),
+        ("(n, local) IN (SELECT n, CASE WHEN n = 6 THEN '1970-01-01 07:00' ELSE '' END FROM t)", [6]),
+        ("local IN (SELECT CASE WHEN n = 6 THEN '1970-01-01 07:00' ELSE '' END FROM t)", [6]),
+        ("(local, concat('a ', n::text)) <= ('1970-01-01 07:00', 'a 6')", [0, 6]),
+        ("(concat('a ', n::text), local) <= ('a 0', '1970-02')", [0]),
+        ("list < '{1'", [0]),
         ("list LIKE '{1%'", [12, 18]),
         ("list = '{12}'", [12]),
         ("gap * gap > 0 AND gap / 3600000 = n", [6]),
@@ -179,13 +189,51 @@ def test_a_table_session_computes_on_a_view_as_on_its_query(unstored, expression
     assert through_view == direct
 
 
-def test_a_local_time_of_a_view_is_returned_as_listed_and_never_compared_as_text(unstored):
+def test_a_local_time_of_a_view_is_returned_as_listed_and_not_compared_with_impossible_dates(unstored):
     text = "SELECT d FROM (SELECT day AS d FROM v UNION SELECT day FROM v) u GROUP BY 1 ORDER BY 1 LIMIT 1"
     assert unstored.postgres_query(text) == (["d:text"], [("1970-01-01T00:00",)])
     for run in unstored.query, unstored.postgres_query:
-        for expression in "day < 'last week'", "extract(hour FROM gap)", "date_part('hour', gap)":
+        for expression in "day < 'last week'", "day <= '1970-04-31'", "day > '1970-3'", "day IN ('x', '1970-13')":
             with pytest.raises(CallerError):
                 run(f"SELECT {expression} FROM v")
+
+
+@pytest.mark.parametrize("source", ["v", "v GROUP BY day", "(SELECT day FROM v) u"])
+def test_a_cast_of_a_local_time_keeps_its_type(unstored, source):
+    query = f"SELECT day::timestamp AS exact, day FROM {source} ORDER BY 1 LIMIT 1"
+    for text in query, f"SELECT * FROM ({query}) w":
+        assert unstored.postgres_query(text)[1] == [(EPOCH.replace(tzinfo=None), "1970-01-01T00:00")]
+
+
+@pytest.mark.parametrize("run", [MemoryTables.query, MemoryTables.postgres_query])
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT day FROM v WHERE n = 0 UNION ALL SELECT 'total'",
+        "SELECT 'total' UNION SELECT min(day) FROM v",
+        "SELECT coalesce(day, 'total') FROM v WHERE n < 9 GROUP BY ROLLUP (day)",
+        "SELECT lag(day, 1, 'total') OVER (ORDER BY n) FROM v WHERE n < 9",
+        "SELECT string_agg(DISTINCT day, ',') FILTER (WHERE n < 9) FROM v UNION SELECT 'total'",
+        "SELECT * FROM (VALUES ((SELECT min(day) FROM v)), ('total')) u",
+        "SELECT day FROM (SELECT day FROM v WHERE n = 0) a FULL JOIN (SELECT lower('total') AS day) b USING (day)",
+        "WITH RECURSIVE r(a) AS (SELECT min(day) FROM v UNION SELECT 'total' FROM r) SELECT a FROM r",
+    ],
+)
+def test_a_local_time_of_a_view_combines_with_text(unstored, run, query):
+    assert sorted(run(unstored, query)[1]) == [("1970-01-01T00:00",), ("total",)]
+
+
+def test_one_statement_takes_whole_and_partial_times_in_turn(unstored):
+    query = "SELECT min(n) FROM v WHERE local >= "
+    for bound, hour in [("1970-01-02", 24), ("1970-01", 0), ("1970-01-01 08", 12), ("1970-01-01 07:00:00", 6)] * 2:
+        assert unstored.query(f"{query}'{bound}'")[1] == [(hour,)]
+        for oid in 25, 1114:  # text, and the timestamp that is inferred for an untyped parameter
+            assert unstored.postgres_query(f"{query}$1", [(oid, bound)])[1] == [(hour,)]
+
+
+def test_a_duration_of_a_view_has_fields_and_is_a_number(unstored):
+    items = "extract(day FROM gap * 5), extract(hour FROM gap * 5), date_part('hour', gap), bitwise_or(gap, 1)"
+    assert unstored.query(f"SELECT {items} FROM v WHERE n = 6", zone=TOKYO)[1] == [(1, 6, 6, 6 * HOUR + 1)]
 
 
 def test_a_view_keeps_the_spellings_of_line_protocol():

@@ -14,7 +14,7 @@ from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.table_sql.bind.arrays.expansion import SetCall
 from iotdb_cluster.table_sql.bind.constants import literal_of, literal_value
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
-from iotdb_cluster.table_sql.bind.listed_types import translate_over_views
+from iotdb_cluster.table_sql.bind.listed_types import as_operand, translate_over_views
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, Workspace, only_field
 from iotdb_cluster.table_sql.bind.windows import Over, leading_row, ordering, over_clause
 from iotdb_cluster.table_sql.errors import unsupported
@@ -151,7 +151,7 @@ class SqlCompiler:
         """Translate an expression, also allowing a duration in months or years."""
         interruption_point()
         if self.written_keys and (key := self.written_keys.get(self.spelling(node))) is not None:
-            return key
+            return as_operand(self.workspace, node, key)
         translation = self.workspace.dialect.nodes.get(type(node))
         if translation is None:
             raise unsupported_node(node)
@@ -243,6 +243,11 @@ class SqlCompiler:
         if len(relation.columns) != 1:
             raise semantic_error(f"this subquery must return one column, not {len(relation.columns)}", "42601")
         return relation.columns[0], relation.sql
+
+    def compared_column(self, node: exp.Expr) -> tuple[SqlValue, Sql]:
+        """Translate the subquery of IN, ANY or ALL. Return the value to compare in each of its rows, and its SQL."""
+        column, relation = self.single_column(node)
+        return as_operand(self.workspace, node, column), relation
 
 
 class Binder(Protocol):
@@ -352,7 +357,7 @@ def _comparison(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
 
 
 def _quantified(compiler: SqlCompiler, value: SqlValue, symbol: str, query: exp.Expr, *, is_all: bool) -> SqlValue:
-    return compiler.rules.quantified(symbol, is_all, value, *compiler.single_column(query))
+    return compiler.rules.quantified(symbol, is_all, value, *compiler.compared_column(query))
 
 
 def _distinct_from(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:

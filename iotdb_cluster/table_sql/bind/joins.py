@@ -8,6 +8,7 @@ from sqlglot import exp
 
 from iotdb_cluster.table_sql.bind.conditions import bound_conditions
 from iotdb_cluster.table_sql.bind.expressions import COMPARISONS, SqlCompiler
+from iotdb_cluster.table_sql.bind.listed_types import combine_over_views
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, only_field, stored_field
 from iotdb_cluster.table_sql.errors import shorten, unsupported
 from iotdb_cluster.table_sql.expressions.operators import MIRRORED, comparable
@@ -69,8 +70,12 @@ def _using(
         )
         if left_field is None or right_field is None:
             raise unknown_column(shorten(name))
-        equalities.append(compiler.rules.compare("=", left_field.value, right_field.value))
-        first, second = compiler.rules.unify((left_field.value, right_field.value), "USING")
+        equality, (first, second) = combine_over_views(
+            compiler.workspace,
+            (left_field.value, right_field.value),
+            lambda sides: (compiler.rules.compare("=", *sides), compiler.rules.unify(sides, "USING")),
+        )
+        equalities.append(equality)
         either = computed_value(Sql("coalesce({}, {})", first, second), first.type)
         value = {"RIGHT": second, "FULL": either}.get(side, first)
         merged.append(RelationField(left_field.label, value, is_time=left_field.is_time, stored=left_field.stored))

@@ -14,7 +14,7 @@ from sqlglot import exp
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.joins import cross_join, join
-from iotdb_cluster.table_sql.bind.listed_types import as_listed
+from iotdb_cluster.table_sql.bind.listed_types import as_listed, unify_over_views
 from iotdb_cluster.table_sql.bind.recursion import recursive_union
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, Workspace
 from iotdb_cluster.table_sql.bind.selects import SelectBinder
@@ -366,7 +366,7 @@ class _Binder:
         if not rows[0] or any(len(row) != len(rows[0]) for row in rows):
             raise semantic_error("all rows of VALUES must have the same number of columns", "42601")
         prefix = self._workspace.dialect.clauses.values_prefix
-        columns = [compiler.rules.unify(column, "VALUES") for column in zip(*rows, strict=True)]
+        columns = [unify_over_views(self._workspace, column, "VALUES") for column in zip(*rows, strict=True)]
         fields = [
             RelationField(f"{prefix}{number}" if prefix else None, self._workspace.new_column(column[0].type))
             for number, column in enumerate(columns, 1)
@@ -383,8 +383,8 @@ class _Binder:
             )
         fields, columns = [], {}
         for first, second in zip(left.fields, right.fields, strict=True):
-            values = self._workspace.rules.unify(
-                (first.value.literal or first.value, second.value.literal or second.value), operation
+            values = unify_over_views(
+                self._workspace, (first.value.literal or first.value, second.value.literal or second.value), operation
             )
             column = self._workspace.new_column(values[0].type)
             self._workspace.record_copy(first.value, column)

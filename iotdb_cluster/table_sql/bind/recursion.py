@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from iotdb_cluster.table_sql.bind.listed_types import combine_over_views, unify_over_views
 from iotdb_cluster.table_sql.bind.scopes import Relation, RelationField, Workspace
 from iotdb_cluster.table_sql.bind.shared_ctes import SharedCte, share
 from iotdb_cluster.table_sql.errors import unsupported
@@ -57,15 +58,32 @@ def recursive_union(
     keeps_devices: bool,
 ) -> Relation:
     """Return the rows of `start` and of all steps. Each step reads the rows of the previous one."""
+
+    def union(values: Sequence[SqlValue]) -> Relation:
+        return _union(workspace, start, values, translate_step, distinct=distinct, keeps_devices=keeps_devices)
+
+    return combine_over_views(workspace, [field.value for field in start.fields], union)
+
+
+def _union(
+    workspace: Workspace,
+    start: Relation,
+    values: Sequence[SqlValue],
+    translate_step: Callable[[SharedCte], Relation],
+    *,
+    distinct: bool,
+    keeps_devices: bool,
+) -> Relation:
+    """Bind a recursion whose columns begin with `values`, which are computed from the rows of `start`."""
     rules = workspace.rules
     fields = [
         RelationField(
             field.label,
-            workspace.new_column(_general_type(field.value.type, rules.conventions)),
+            workspace.new_column(_general_type(value.type, rules.conventions)),
             field.qualifier,
             stored=field.stored,
         )
-        for field in start.fields
+        for field, value in zip(start.fields, values, strict=True)
     ]
     columns = [field.value for field in fields]
     if distinct and any(comparison_key(column.sql, column.type) != column.sql for column in columns):
@@ -81,12 +99,12 @@ def recursive_union(
         raise semantic_error(f"the queries of UNION have {len(fields)} and {len(step.fields)} columns", "42601")
     sides = {}
     for number, (column, initial, repeated) in enumerate(zip(columns, start.fields, step.fields, strict=True), 1):
-        _, value = rules.unify((column, repeated.value.literal or repeated.value), "UNION")
+        _, value = unify_over_views(workspace, (column, repeated.value.literal or repeated.value), "UNION")
         if value.type != column.type:
             raise semantic_error(
                 f"column {number} of the recursive query changes its type: cast it in the first part of UNION", "42804"
             )
-        sides[column.name] = rules.cast(initial.value, column.type), value
+        sides[column.name] = rules.cast(values[number - 1], column.type), value
         workspace.record_copy(initial.value, column)
         if keeps_devices and not distinct:
             (key,) = workspace.device_keys[column.name]

@@ -11,6 +11,7 @@ from sqlglot import exp
 
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
 from iotdb_cluster.table_sql.bind.expressions import COMPARISONS, SqlCompiler
+from iotdb_cluster.table_sql.bind.listed_types import as_operand
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.operators import all_of, any_of
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
@@ -52,8 +53,10 @@ def _compare(rules: TypeRules, symbol: str, left: Sequence[SqlValue], right: Seq
 
 
 def _in_subquery(compiler: SqlCompiler, row: Sequence[SqlValue], node: exp.In) -> SqlValue:
-    relation = compiler.relation(node.args.get("query") or node.expressions[0])
-    test = _compare(compiler.rules, "=", row, relation.columns)
+    query = node.args.get("query") or node.expressions[0]
+    relation = compiler.relation(query)
+    columns = [as_operand(compiler.workspace, query, column, index) for index, column in enumerate(relation.columns)]
+    test = _compare(compiler.rules, "=", row, columns)
     parent = node.parent
     while isinstance(parent, exp.And | exp.Or | exp.Paren):
         parent = parent.parent

@@ -191,6 +191,15 @@ class GroupedSelect(NamedTuple):
     bins: Mapping[Sql, Bins]
 
 
+@dataclass(frozen=True, slots=True)
+class ComparedOperands:
+    """The positions in the rows of a comparison that have local times and computed strings. A single value is at 0."""
+
+    comparison: exp.Expr  # kept so that no other node gets its identity
+    times: set[int] = field(default_factory=set)
+    strings: set[int] = field(default_factory=set)
+
+
 @dataclass(slots=True)
 class Workspace:
     """The mutable state shared by all parts of one statement's binding. Without `pushdown`, no rule runs."""
@@ -224,6 +233,7 @@ class Workspace:
     unlisted_types: set[Type] = field(default_factory=set)  # of the columns of views that are listed with another type
     unlisted_columns: set[str] = field(default_factory=set)  # those columns, and their copies in enclosing queries
     listed_operations: dict[int, exp.Expr] = field(default_factory=dict)  # by identity; they get the listed types
+    compared_operands: dict[int, ComparedOperands] = field(default_factory=dict)  # by the identity of a comparison
 
     def __post_init__(self) -> None:
         self.rules = self.dialect.rules(self.calendar)

@@ -45,7 +45,7 @@ from iotdb_cluster.table_sql.expressions.values import (
     widen,
 )
 from iotdb_cluster.table_sql.functions.registry import WINDOWS
-from iotdb_cluster.table_sql.parse.parser import Fill, allow_only, operands
+from iotdb_cluster.table_sql.parse.parser import Conversion, Fill, allow_only, operands
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import Compute, Filter, PlanNode, Select, Window, WindowColumn
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
@@ -70,6 +70,11 @@ class _Item:
     source: exp.Expr | RelationField
     matched: RelationField | None = None
     key_spelling: Hashable = None
+
+    @property
+    def has_cast(self) -> bool:
+        """Whether the entry chooses its type, even if its value remains that of a column."""
+        return isinstance(self.source, exp.Expr) and self.source.find(Conversion) is not None
 
     def value(self, compiler: SqlCompiler) -> SqlValue:
         if compiler.written_keys and self.key_spelling in compiler.written_keys:
@@ -216,8 +221,9 @@ class SelectBinder:
             rows = Filter(rows, [replace(condition, sql=resolve(condition.sql)) for condition in qualify])
         rows, fields, order = self._choose_rows(rows, fields, order, keys)
         result = self._result(rows, fields, order, grouping, is_barrier=is_barrier)
-        for original, copy in zip(selected, result.fields, strict=True):
-            self._workspace.record_copy(original.value, copy.value)
+        for item, original, copy in zip(items, selected, result.fields, strict=True):
+            if self._workspace.unlisted_columns and not item.has_cast:
+                self._workspace.record_copy(original.value, copy.value)
         return result
 
     def _expand(

@@ -107,11 +107,11 @@ def cast(value: SqlValue, target: ClientType, calendar: Calendar, *, safe: bool 
     return result
 
 
-def coerce_to_time(value: SqlValue, target: ClientType, calendar: Calendar) -> SqlValue:
+def coerce_to_time(value: SqlValue, target: ClientType, calendar: Calendar, *, safe: bool = False) -> SqlValue:
     """Convert a string or date that is used as a date or time. Unlike CAST, this does not take '2025' for a number."""
     if value.type in STRING_TYPES:
-        return _cast_string(value, target, calendar, COMPACT_PERIOD, safe=False)
-    return cast(value, target, calendar)
+        return _cast_string(value, target, calendar, COMPACT_PERIOD, safe=safe)
+    return cast(value, target, calendar, safe=safe)
 
 
 def _try_convert(attempt: SqlText, value: SqlValue, target: ClientType, *, safe: bool) -> SqlValue:

@@ -139,7 +139,12 @@ def _parameter(compiler: SqlCompiler, number: int, *, is_bound: bool) -> SqlValu
         kind = rules.parameter_types.get(number)
     if is_bound and kind in DATE_TIMES and text in INFINITE_TIMES:
         return value  # left untyped, which is how the comparison recognizes it
-    return value if kind is None else rules.adapt(value, kind)
+    try:
+        return value if kind is None else rules.adapt(value, kind)
+    except CallerError:
+        if not is_bound or kind not in workspace.unlisted_types:
+            raise
+        return value  # the type was inferred from a view's local time, which can also be compared with '2025-03'
 
 
 def _negative(compiler: SqlCompiler, node: exp.Neg) -> SqlValue:

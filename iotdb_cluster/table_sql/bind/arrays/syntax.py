@@ -110,7 +110,7 @@ def _predicate(plain: _Translation, compiler: SqlCompiler, node: exp.Expr) -> Sq
     value, source, is_all = compiler.value(node.this), quantifier.this, isinstance(quantifier, exp.All)
     symbol = COMPARISONS.get(type(node))
     if symbol is not None and isinstance(source, exp.Array) and source.this is not None:
-        return rules.quantified(symbol, is_all, value, *compiler.single_column(source.this))
+        return rules.quantified(symbol, is_all, value, *compiler.compared_column(source.this))
     array = compiler.value(source)
     if array.is_untyped or array.type is None:
         # The elements may have more digits than the value.

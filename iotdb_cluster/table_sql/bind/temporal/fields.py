@@ -22,7 +22,7 @@ from iotdb_cluster.table_sql.expressions.temporal.conversions import (
     to_local,
     with_repeatable,
 )
-from iotdb_cluster.table_sql.expressions.temporal.intervals import interval_parts
+from iotdb_cluster.table_sql.expressions.temporal.intervals import interval_of, interval_parts
 from iotdb_cluster.table_sql.expressions.temporal.preimages import RecurringField, Year
 from iotdb_cluster.table_sql.expressions.temporal.units import MONTH_DAYS, UNIT_DAYS, UNIT_MICROS, UNIT_MONTHS, UNITS
 from iotdb_cluster.table_sql.expressions.times import Calendar
@@ -120,6 +120,9 @@ def _table_field(workspace: Workspace, name: str, value: SqlValue) -> SqlValue:
         if value.type in (TIMESTAMP, DURATION):
             return _quotient(value, calendar.per_second)
         return _quotient(_unscaled_field(workspace, name, value), SECOND_US)
+    if value.type is DURATION and DURATION in workspace.unlisted_types and name not in _NANOSECOND_DIVISORS:
+        # The listed type of a view's duration is accepted, but would be read as a time in the session's zone.
+        value = with_repeatable([micros_of(value, calendar)], _days_and_time)
     if value.type is DURATION:
         raise semantic_error("EXTRACT does not take a duration, except for EPOCH: divide it, as in (t2 - t1) / 1h")
     if value.type is DATE:
@@ -129,6 +132,10 @@ def _table_field(workspace: Workspace, name: str, value: SqlValue) -> SqlValue:
         return computed_value(Sql("{} // {} % 1000", nanos, _NANOSECOND_DIVISORS[name]), INT64)
     name = _TABLE_NAMES.get(name) or UNITS.get(name, name)
     return combine(_unscaled_field(workspace, name, value), "//", 10 ** _SECOND_SCALES.get(name, 0))
+
+
+def _days_and_time(micros: SqlValue) -> SqlValue:
+    return interval_of(constant(0, INT64), combine(micros, "//", DAY_US), combine(micros, "%", DAY_US))
 
 
 def _unscaled_field(workspace: Workspace, name: str, value: SqlValue) -> SqlValue:
