@@ -89,6 +89,16 @@ def string_lengths(strings: pa.Array) -> Int64Array:
     return offsets[1:] - offsets[:-1]
 
 
+def are_identical(left: Column, right: Column) -> BoolArray:
+    """Compare values bit by bit, so that NaN equals itself. The result for a null is arbitrary."""
+    if isinstance(left.values, TextColumn) and isinstance(right.values, TextColumn):
+        return equal_strings(left.values, right.values)
+    first = np.asarray(left.values)
+    second = np.asarray(right.values, first.dtype)  # the byte orders can differ
+    bits = f"u{left.type.width}"
+    return np.asarray(first.view(bits) == second.view(bits))
+
+
 def equal_strings(left: TextColumn, right: TextColumn) -> BoolArray:
     """Compare two columns of strings cell by cell."""
     import pyarrow.compute as pc  # slow to import, and most users of this module do not need it

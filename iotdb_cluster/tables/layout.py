@@ -2,8 +2,8 @@
 
 A device's path has one node per tag: `v` and the escaped value, or `n` for null. Trailing nulls are left out, so a new
 tag changes no path. A field is the series `f<column id>`. Every row also has a point in the series `ROW_MARKER`, which
-keeps rows without values, and whose attributes are those of the device, by column id. Line protocol stores the
-nanoseconds that it cuts off a row's timestamp in the series `REMAINDER`.
+keeps rows without values, and whose attributes are those of the device, by column id. The nanoseconds that were cut
+off a row's timestamp are in the low bits of the series `REMAINDER`. Since cluster level 10, its higher bits are flags.
 
 A widened field has one series for each type that it has had. The name of each is that of the previous one, followed by
 a letter for that one's type. Writes go to the newest series, and a row's value is that of the newest one with a point.
@@ -39,6 +39,8 @@ from iotdb_cluster.tables.errors import semantic_error
 
 ROW_MARKER = "r"
 REMAINDER = "s"
+BY_STATEMENT = 1 << 20  # a flag in a remainder: the row comes from SQL, not from a line or message
+ALL_EXACT = 1 << 21  # a further flag: no time of that statement was truncated
 EARLIEST_READING = "p"
 HAS_FIRST_READING = "q"
 INTERNAL_SERIES = frozenset((ROW_MARKER, REMAINDER, EARLIEST_READING, HAS_FIRST_READING))

@@ -16,7 +16,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
-from iotdb_cluster.coordinator.tables.fine_times import write_truncated
+from iotdb_cluster.coordinator.tables.fine_times import with_exact_times, write_truncated
 from iotdb_cluster.coordinator.tables.writer import AutoCreate, TableWriter
 from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.dialects.write_outcomes import most_severe, outcome_of
@@ -66,6 +66,7 @@ class TableInserts:
         cost = len(call.text) / INLINE_STATEMENT_CHARS_MAX
         rows, invalid = await run_by_cost(node.world.workers, cost, literal_rows, *arguments)
         if rows.remainders is None or not len(rows.times):
+            rows = with_exact_times(node, table, rows)
             _raise_failure(
                 await self._writer.write(call.session, rows, AutoCreate.NOTHING, node.write_deadline()), invalid
             )

@@ -16,7 +16,7 @@ from iotdb_cluster.coordinator.table_queries.postgres_targets import WriteTarget
 from iotdb_cluster.coordinator.table_queries.reader import postgres_scope
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import current_definition
-from iotdb_cluster.coordinator.tables.fine_times import write_truncated
+from iotdb_cluster.coordinator.tables.fine_times import with_exact_times, write_truncated
 from iotdb_cluster.coordinator.tables.writer import TableWriter
 from iotdb_cluster.coordinator.write.ttl import oldest_accepted
 from iotdb_cluster.dialects.write_outcomes import most_severe
@@ -130,6 +130,7 @@ class PostgresWriter:
             remainders = batch.all_remainders()
             collisions, error = await write_truncated(self._node, self._writer, session, table, rows, remainders)
         else:
+            rows = with_exact_times(self._node, table, rows)
             failures = await self._writer.write_to(session, table, rows, self._node.write_deadline())
             error = most_severe(failure.error for failure in failures)
         if error is not None:

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+import numpy as np
+
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Int64Array
@@ -14,6 +18,7 @@ from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import TimeCollision
+from iotdb_cluster.tables.layout import ALL_EXACT, BY_STATEMENT
 from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.writes.collisions import without_collisions
 
@@ -24,6 +29,13 @@ async def mark_truncated(node: NodeContext, table: Table, deadline: Deadline) ->
     """Mark a table, so that all nodes also compare the lines and messages whose times need no truncation."""
     await change_catalog(node, changes.MarkTruncatedTimes(table.database, table=table.name, if_exists=True), deadline)
     await node.meta.settle(deadline)
+
+
+def with_exact_times(node: NodeContext, table: Table, rows: TableRows) -> TableRows:
+    """Let a statement's rows record in a marked table that their times are exact, so that finer ones collide."""
+    if not (table.has_truncated_times and node.meta.state.features.statement_remainders):
+        return rows
+    return replace(rows, remainders=np.full(len(rows.times), BY_STATEMENT | ALL_EXACT))
 
 
 async def write_truncated(
@@ -37,6 +49,8 @@ async def write_truncated(
     if not table.has_truncated_times:
         writer.require_writable()
         await mark_truncated(node, table, deadline)
+    if node.meta.state.features.statement_remainders:
+        remainders = remainders | BY_STATEMENT
     cost = len(rows.times) * (1 + len(rows.columns)) / INLINE_CELLS_MAX
     kept = await run_by_cost(node.world.workers, cost, without_collisions, table, rows, remainders)
     collisions = len(rows.times) - len(kept.times)

@@ -12,14 +12,14 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.common.blocks import Devices, Tablet
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, RowBatch, TextColumn, concat_rows, pick
+from iotdb_cluster.common.columns import Column, Int64Array, RowBatch, concat_rows, pick
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MIN, MIB
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.schema import PathPattern, split_path
 from iotdb_cluster.table_sql.views.analysis import RollupPlan
 from iotdb_cluster.table_sql.views.counters import HIDDEN_COLUMNS
-from iotdb_cluster.tables.arrays import equal_strings, to_arrow, to_int64
+from iotdb_cluster.tables.arrays import are_identical, to_arrow, to_int64
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.layout import devices_of_tags, field_series
 from iotdb_cluster.tables.rows import stored_shape
@@ -193,7 +193,7 @@ def compare_rows(
     for field in view.fields if len(pairs) else ():
         column = columns[field]
         new, old = column[order[pairs]], column[order[pairs + 1]]
-        is_written[pairs] |= new.mask() & ~(old.mask() & _are_identical(new, old))
+        is_written[pairs] |= new.mask() & ~(old.mask() & are_identical(new, old))
         nulled = pairs[old.mask() & ~new.mask()]  # writing a null does not overwrite a value
         for series in field_series(field):
             delete(series, keys[nulled], keys[is_computed & column.mask()[order]])
@@ -201,14 +201,6 @@ def compare_rows(
     fields = RowBatch(times, [columns[field] for field in view.fields])
     differences.tablets.extend(_tablets(view, rows, fields, order[is_written]))
     return differences._replace(reduced_times=times[order[is_reduced]])
-
-
-def _are_identical(left: Column, right: Column) -> BoolArray:
-    """Compare values bit by bit, so that NaN equals itself. The result for a null is arbitrary."""
-    if isinstance(left.values, TextColumn) and isinstance(right.values, TextColumn):
-        return equal_strings(left.values, right.values)
-    bits = f"u{left.type.width}"
-    return np.asarray(np.asarray(left.values).view(bits) == np.asarray(right.values).view(bits))
 
 
 def _deletes(

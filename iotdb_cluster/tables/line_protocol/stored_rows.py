@@ -1,11 +1,12 @@
 """Compares rows with truncated timestamps with the stored rows of the same tags and time.
 
-A row has the remainder of its original timestamp in the series `REMAINDER`; without a point there, it is 0.
+A row has the remainder of its original timestamp in the series `REMAINDER`. Without a point there, it is
+unknown: the time was exact, or a client, an import or a release before 0.7.0 has truncated it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -19,9 +20,11 @@ from iotdb_cluster.query.devices.pages import device_of_rows
 from iotdb_cluster.storage import ShardRead
 from iotdb_cluster.storage.read.device_scan import scan_devices
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
-from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER
+from iotdb_cluster.tables.layout import ALL_EXACT, BY_STATEMENT, REMAINDER, ROW_MARKER
 
 MIXED = -1  # the remainder of a row whose values have different original timestamps
+_NANOSECONDS = BY_STATEMENT - 1  # the bits of a remainder without its flags; all are set in a mixed row
+_MIXED_BY_STATEMENTS = BY_STATEMENT | _NANOSECONDS
 SPANS_MAX = 8  # time ranges that are read for one tablet
 
 
@@ -59,48 +62,106 @@ def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> CollisionCheck:
     The scan skips the longest periods over `gap` in which the tablet has no row. The result has the same tablet object
     if no remainder changes.
     """
-    names, devices = device_numbers(tablet)
-    times, ranks = np.unique(tablet.times.astype(np.int64), return_inverse=True)
-    row_ids = devices * len(times) + ranks
-    measurements = tablet.shape.measurements
-    remainder_column = measurements.index(REMAINDER)
-    remainders = np.asarray(tablet.columns[remainder_column].values)
-    wanted = list(zip(measurements, tablet.shape.types, strict=True))
-    # Pairs of a column of the tablet and a scanned series whose values it would replace.
-    fields = [(number, number) for number, name in enumerate(measurements) if name not in (REMAINDER, ROW_MARKER)]
-    for number, name in enumerate(measurements):
-        for earlier, kind in earlier_series(name).items():
-            fields.append((number, len(wanted)))
-            wanted.append((earlier, kind.stored_type))
-    undecoded = set(range(len(wanted))) - {remainder_column}
-    collides, is_mixed = np.zeros((2, len(tablet)), np.bool_)
     for memtable in reader.snapshot.memtables:
         if (newest := memtable.track_newest()).earlier is None:
             newest.earlier = max([run.last_time for run in memtable.runs()], default=INT64_MIN)
-    is_old = _may_be_stored(reader, tablet.devices, tablet.times)
-    for low, high in _spans(times[np.unique(ranks[is_old])], gap) if is_old.any() else ():
-        positions = np.unique(devices[is_old & (tablet.times >= low) & (tablet.times <= high)])
-        for stored in scan_devices(
-            ShardRead([reader], pick(names, positions), wanted, low, high, presence_only=undecoded)
-        ):
-            tablet_rows, stored_rows = _matches(row_ids, times, positions[device_of_rows(stored)], stored.times)
-            stored_remainders = stored.columns[remainder_column][stored_rows]
-            differs = (
-                np.where(stored_remainders.mask(), np.asarray(stored_remainders.values), 0) != remainders[tablet_rows]
-            )
-            tablet_rows, stored_rows = tablet_rows[differs], stored_rows[differs]
-            is_mixed[tablet_rows] = True
-            for number, scanned in fields:
-                collides[tablet_rows] |= (
-                    tablet.columns[number].mask()[tablet_rows] & stored.columns[scanned].mask()[stored_rows]
-                )
+    rows = _StoredRows(reader, tablet, gap)
+    exists, overlaps, stored = rows.look_up()
+    remainders = np.asarray(tablet.columns[rows.remainder_column].values)
+    nanoseconds = remainders & _NANOSECONDS
+    stored_nanoseconds = np.asarray(stored.values) & _NANOSECONDS
+    is_statement = remainders >= BY_STATEMENT
+    is_unknown = ~stored.mask()
+    has_line = stored.mask() & (np.asarray(stored.values) < BY_STATEMENT)
+
+    # A correction names a row by the time that queries return. Two lines are different points, as in InfluxDB.
+    is_correction = exists & ((remainders >= ALL_EXACT) | ((remainders == 0) & ~has_line))
+    # A statement may be sending a row of unknown time again. A line must assume an exact line of an unmarked table.
+    differs = exists & (nanoseconds != stored_nanoseconds) & ~is_correction & ~(is_unknown & is_statement)
+    is_repetition = rows.have_equal_values(differs & overlaps & (is_unknown | (stored_nanoseconds == _NANOSECONDS)))
+    differs &= ~is_repetition
+    collides = differs & overlaps
+
     kept = np.flatnonzero(~collides)
-    is_mixed[kept] |= _have_several_remainders(row_ids[kept], remainders[kept])
-    if is_mixed[kept].any():
+    is_mixed = differs & ~collides
+    is_mixed[kept] |= _have_several_remainders(rows.ids[kept], nanoseconds[kept])
+    keeps_remainder = (is_correction | is_repetition) & ~is_mixed
+    if is_mixed.any() or keeps_remainder.any():
+        mixed = np.where(is_statement & ~has_line, _MIXED_BY_STATEMENTS, MIXED)
+        written = np.where(is_mixed, mixed, remainders).astype(np.int32)
         columns = list(tablet.columns)
-        columns[remainder_column] = Column(DataType.INT32, np.where(is_mixed, MIXED, remainders).astype(np.int32))
+        columns[rows.remainder_column] = Column(DataType.INT32, written, ~keeps_remainder)
         tablet = Tablet(tablet.devices, tablet.shape, tablet.times, columns)
     return CollisionCheck(np.flatnonzero(collides), tablet)
+
+
+class _StoredRows:
+    """Reads the stored rows at the devices and times of a tablet. Each result has an element for each of its rows."""
+
+    def __init__(self, reader: SnapshotReader, tablet: Tablet, gap: int) -> None:
+        self._reader = reader
+        self._tablet = tablet
+        self._gap = gap
+        self._names, self._devices = device_numbers(tablet)
+        self._times, self._ranks = np.unique(tablet.times.astype(np.int64), return_inverse=True)
+        self.ids = self._devices * len(self._times) + self._ranks
+        measurements = tablet.shape.measurements
+        self.remainder_column = measurements.index(REMAINDER)
+        self._series = list(zip(measurements, tablet.shape.types, strict=True))
+        self._fields = [number for number, name in enumerate(measurements) if name not in (REMAINDER, ROW_MARKER)]
+        # Pairs of a column of the tablet and a scanned series whose values it would replace.
+        self._replaced = [(number, number) for number in self._fields]
+        for number in self._fields:
+            for earlier, kind in earlier_series(measurements[number]).items():
+                self._replaced.append((number, len(self._series)))
+                self._series.append((earlier, kind.stored_type))
+
+    def look_up(self) -> tuple[BoolArray, BoolArray, Column]:
+        """Return which rows exist, which would lose a value, and their remainders, which are 0 where they are null."""
+        tablet = self._tablet
+        exists, overlaps, has_remainder = np.zeros((3, len(tablet)), np.bool_)
+        remainders = np.zeros(len(tablet), np.int32)
+        is_old = _may_be_stored(self._reader, tablet.devices, tablet.times)
+        for rows, columns, stored_rows in self._scan(is_old, decoded=[self.remainder_column]):
+            stored = columns[self.remainder_column][stored_rows]
+            exists[rows] = True
+            has_remainder[rows] = stored.mask()
+            remainders[rows] = np.where(stored.mask(), np.asarray(stored.values), 0)
+            for number, scanned in self._replaced:
+                overlaps[rows] |= tablet.columns[number].mask()[rows] & columns[scanned].mask()[stored_rows]
+        return exists, overlaps, Column(DataType.INT32, remainders, has_remainder)
+
+    def have_equal_values(self, is_selected: BoolArray) -> BoolArray:
+        """Return which of some existing rows already have all the values that the tablet gives them."""
+        is_equal = is_selected.copy()
+        for rows, columns, stored_rows in self._scan(is_selected, decoded=self._fields):
+            for number in self._fields:
+                new = self._tablet.columns[number][rows]
+                old = columns[number][stored_rows]
+                is_equal[rows] &= ~new.mask() | (old.mask() & _are_identical(new, old))
+        return is_equal
+
+    def _scan(
+        self, is_selected: BoolArray, decoded: Sequence[int]
+    ) -> Iterator[tuple[Int64Array, Sequence[Column], Int64Array]]:
+        """Yield rows of the tablet, stored columns, and the positions of the rows there, at least for the selected."""
+        if not is_selected.any():
+            return
+        times = self._tablet.times
+        undecoded = set(range(len(self._series))).difference(decoded)
+        for low, high in _spans(self._times[np.unique(self._ranks[is_selected])], self._gap):
+            positions = np.unique(self._devices[is_selected & (times >= low) & (times <= high)])
+            names = pick(self._names, positions)
+            read = ShardRead([self._reader], names, self._series, low, high, presence_only=undecoded)
+            for stored in scan_devices(read):
+                rows, stored_rows = _matches(self.ids, self._times, positions[device_of_rows(stored)], stored.times)
+                yield rows, stored.columns, stored_rows
+
+
+def _are_identical(new: Column, old: Column) -> BoolArray:
+    from iotdb_cluster.tables.arrays import are_identical  # loads Arrow, which other writes do not need
+
+    return are_identical(new, old)
 
 
 def _have_several_remainders(row_ids: Int64Array, remainders: Int64Array) -> BoolArray:

@@ -98,9 +98,12 @@ def test_fine_times_are_truncated_and_only_collisions_are_rejected(
     with pytest.raises((psycopg.DataError, RequestRefused), match="3 of the rows would overwrite"):
         write(postgres, table, at((998, "a", 4), (2_001, "a", 5), (2_002, "a", 6), (0, "b", 7), (2_003, "b", 8)))
     write(postgres, table, at((1_000, "a", 9)))  # a correction at the stored time
+    write(postgres, table, at((3_000, "a", 10)))
+    with pytest.raises((psycopg.DataError, RequestRefused), match="1 of the rows would overwrite"):
+        write(postgres, table, at((3_001, "a", 11)))
     with postgres.connect() as connection:
         stored = connection.execute(f"SELECT * FROM {table} ORDER BY n").fetchall()
-    assert stored == at((0, "a", 1), (0, "b", 2), (2_000, "a", 5), (2_000, "b", 8), (1_000, "a", 9))
+    assert stored == at((0, "a", 1), (0, "b", 2), (2_000, "a", 5), (2_000, "b", 8), (1_000, "a", 9), (3_000, "a", 10))
 
 
 @pytest.mark.slow

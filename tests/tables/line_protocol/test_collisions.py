@@ -9,6 +9,8 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.dialects.write_outcomes import outcome_of
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.meta.levels import features_at
 from iotdb_cluster.storage.read.device_scan import scan_devices
 from tests.support.line_protocol import DAY_NS, rejected_lines, send
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
@@ -87,6 +89,53 @@ def test_exactly_one_of_two_concurrent_colliding_writes_succeeds(trial: Trial, n
     results = trial.run(both())
     assert sorted(results) == [[], [1]]
     assert SqlSession(trial)("SELECT a FROM m") == [(results.index([]) + 1,)]
+
+
+def insert(trial: Trial, time_ns: int, value: int, field: str = "a") -> bool:
+    """Write a value with SQL, and return whether it was accepted."""
+    try:
+        SqlSession(trial)(f"INSERT INTO m (time, {field}) VALUES (1970-01-01T00:00:00.{time_ns:09}Z, {value})")
+    except CallerError as error:
+        if "would overwrite" not in error.message:
+            raise
+        return False
+    return True
+
+
+@pytest.mark.parametrize("is_marked", [False, True])
+def test_statement_corrects_a_row_whose_original_time_is_unknown(trial: Trial, is_marked: bool) -> None:
+    assert send(trial, 1, "m a=1 0") == []  # stored like a row that 0.6.0 or an import has truncated
+    if is_marked:
+        with patch.object(MetaState, "features", features_at(9)):
+            assert insert(trial, 9_000_001, 9)
+            assert [insert(trial, 456, 1), insert(trial, 456, 2)] == [True, False]
+        assert [insert(trial, 9_000_001, 8), insert(trial, 9_000_002, 7)] == [True, False]
+    assert [insert(trial, 456, 2), insert(trial, 456, 3), insert(trial, 789, 4)] == [True, True, False]
+    assert SqlSession(trial)("SELECT a FROM m WHERE time = 0") == [(3,)]
+
+
+def test_exact_statement_in_a_marked_table_is_protected_and_can_correct(trial: Trial) -> None:
+    assert send(trial, 1, "m a=1 5") == []
+    assert [insert(trial, 1_000_000, 2), insert(trial, 1_000_001, 3)] == [True, False]
+    assert [insert(trial, 0, 4), insert(trial, 5, 5), insert(trial, 6, 6)] == [True, True, False]
+    assert SqlSession(trial)("SELECT a FROM m ORDER BY time") == [(5,), (2,)]
+
+
+@pytest.mark.parametrize("second_ns", [456, 789])
+def test_exact_line_corrects_the_row_of_a_statement(trial: Trial, second_ns: int) -> None:
+    assert send(trial, 1, "m a=9,b=9 9000001") == []
+    assert [insert(trial, 456, 1), insert(trial, second_ns, 1, "b")] == [True, True]
+    bodies = "m a=2 0", "m a=3 0", "m a=4 1", "m a=5 9000000"
+    assert [send(trial, 2, body) for body in bodies] == [[], [], [1], [1]]
+    assert SqlSession(trial)("SELECT a, b FROM m ORDER BY time") == [(3, 1), (9, 9)]
+
+
+@pytest.mark.parametrize("stored", ['m a=1.5,b="x",c=t 0', 'm a=1.5 1\nm b="x",c=t 2'], ids=["unknown", "mixed"])
+def test_line_can_repeat_the_values_of_a_row_without_one_known_time(trial: Trial, stored: str) -> None:
+    assert send(trial, 1, stored) == []
+    bodies = "m a=1.5 1", 'm b="x",c=t 2', 'm b="y",c=t 2', "m a=2 1", "m c=f 2"
+    assert [send(trial, 2, body) for body in bodies] == [[], [], [1], [1], [1]]
+    assert SqlSession(trial)("SELECT a, b, c FROM m") == [(1.5, "x", True)]
 
 
 def test_first_line_binds_name_case_of_table_created_by_sql(trial: Trial) -> None:
