@@ -12,6 +12,7 @@ from pathlib import Path
 from random import Random
 from unittest.mock import patch
 
+import msgspec
 import numpy as np
 
 from iotdb_cluster.cluster.config import NodeAddress
@@ -72,6 +73,8 @@ from iotdb_cluster.storage.disk.manifest import ManifestState, manifest_bytes
 from iotdb_cluster.storage.disk.move_stage import MoveStage, StagedShard
 from iotdb_cluster.storage.statistics.states import States
 from iotdb_cluster.storage.types import FileInfo
+from iotdb_cluster.tables.layout import ALL_EXACT, BY_STATEMENT
+from iotdb_cluster.tables.scans.fragments import Neighbors
 from tests.support.meta_model import apply
 
 FILES = RealFileSystem()
@@ -256,6 +259,17 @@ def one_point(slot: int, time: int, kind: DataType, value: object) -> object:
     times = np.array([time])
     state = of_points(times, Column.of(kind, [value]), times, times, ask.Needs.ENDS)
     return {(kind, ask.Needs.ENDS): States(np.array([slot]), state)}
+
+
+def test_operands_without_nan() -> None:
+    fields = b"\xa7columns\x90\xa9partition\x90\xa4time\xa1t\xa3sql\xa0\xa8operands\x80"
+    assert msgspec.msgpack.encode(Neighbors([], [], "t", "", {}, {})) == b"\x85" + fields
+    encoded = msgspec.msgpack.encode(Neighbors([], [], "t", "", {}, {"a": "b"}))
+    assert encoded == b"\x86" + fields + b"\xabwithout_nan\x81\xa1a\xa1b"
+
+
+def test_flags_of_remainders() -> None:
+    assert (BY_STATEMENT, ALL_EXACT) == (0x100000, 0x200000)
 
 
 def test_point_requests() -> None:

@@ -247,6 +247,7 @@ GAINS = {
     "tally_similar_rows": lambda query: query.scans[0].form.tally is not None,
     "unroll_zone_offsets": searches_clock_changes,
     "run_by_devices": lambda query: query.staged is not None,
+    "skip_nan_without_engine": lambda query: bool(query.scans[0].neighbors.without_nan),
     "filter_without_engine": lambda query: query.scans[0].form.row_filter is not None,
     "bypass_engine": lambda query: query.direct is not None,
 }

@@ -240,6 +240,7 @@ class TableQueries:
 
     def _options(self, call: StatementCall, start_ms: int, **specific: Any) -> TableQueryOptions:
         from iotdb_cluster.table_sql.execute.options import TableQueryOptions
+        from iotdb_cluster.table_sql.optimize.rules import RULES, RULES_OF_LEVEL_9
 
         settings = self._node.settings
         context = ParseContext(call.zone, start_ms, settings.timestamp_precision)
@@ -247,6 +248,7 @@ class TableQueries:
             context,
             call.session.database,
             settings.table_query_pushdown,
+            rules=RULES if self._node.meta.state.features.operands_without_nan else RULES_OF_LEVEL_9,
             **specific,
         )
 

@@ -10,7 +10,7 @@ import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.columns import Int64Array, RowBatch
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, unite
@@ -18,6 +18,7 @@ from iotdb_cluster.coordinator.read.queries import QueryExecutor, QueryStepRunne
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.table_queries.reader import ClusterTableReader
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, check_result_types
+from iotdb_cluster.coordinator.views.nan_gaps import NanGaps
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.query.budget import MemoryAccount
@@ -29,7 +30,7 @@ from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
 from iotdb_cluster.table_sql.planner import PlanExtension
 from iotdb_cluster.table_sql.views.analysis import plan_rollup
-from iotdb_cluster.table_sql.views.counters import HIDDEN_COLUMNS, with_previous_readings
+from iotdb_cluster.table_sql.views.counters import HIDDEN_COLUMNS, PreviousReadings, ViewCounters
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.scans.interface import DeviceFilter, ListForm
 
@@ -86,7 +87,10 @@ class RollupReads:
 
     async def computed_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
         """Run the view's query on the source's rows in [low, high], and charge its result to `account`."""
-        extension = with_previous_readings if self.plan.counters else None
+        extension = None
+        if (counters := self.plan.counters) is not None:
+            with closing(MemoryAccount(self._node.query_budget, self._node.settings)) as searched:
+                extension = PreviousReadings(await self._nan_gaps(counters, searched).lookbacks(low, high))
         return await self._select(self._call(), self._binding.source, (low, high), account, extension)
 
     async def stored_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
@@ -105,12 +109,22 @@ class RollupReads:
                 continue
             with closing(MemoryAccount(node.query_budget, node.settings)) as account:
                 call = self._call(counters.first_reading_times())
-                for batch in await self._select(call, counters.source, unchanged, account):
-                    following = await node.world.workers.run(self._with_times, following, batch, pool=Pool.LONG)
+                batches = await self._select(call, counters.source, unchanged, account)
+                arrays = [np.asarray(batch.columns[0].values) for batch in batches]
+                if after_gaps := await self._nan_gaps(counters, account).first_reading_times(*unchanged):
+                    arrays.append(np.array(after_gaps, np.int64))
+                for times in arrays:
+                    following = await node.world.workers.run(self._with_times, following, times, pool=Pool.LONG)
         return following
 
-    def _with_times(self, ranges: Intervals, times: RowBatch) -> Intervals:
-        return coarsen(unite([ranges, self.plan.windows.cells_of(np.asarray(times.columns[0].values))]), RANGES_MAX)
+    def _with_times(self, ranges: Intervals, times: Int64Array) -> Intervals:
+        return coarsen(unite([ranges, self.plan.windows.cells_of(times)]), RANGES_MAX)
+
+    def _nan_gaps(self, counters: ViewCounters, account: MemoryAccount) -> NanGaps:
+        async def select(query: str, time_range: tuple[int, int]) -> list[RowBatch]:
+            return await self._select(self._call(query), counters.source, time_range, account)
+
+        return NanGaps(self._node, counters, select)
 
     async def _select(
         self,

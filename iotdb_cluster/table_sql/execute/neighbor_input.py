@@ -16,7 +16,7 @@ from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineInput
 from iotdb_cluster.tables.arrays import ARROW_TYPES, boolean_array, integer_array, to_int64
 from iotdb_cluster.tables.scans.fragments import INPUT, ROW, Fragment, Neighbors, serialize_batches
-from iotdb_cluster.tables.scans.neighbors import find_edges, with_neighbors
+from iotdb_cluster.tables.scans.neighbors import find_edges, with_nan_as_null, with_neighbors
 
 COMBINED_BYTES = MIB  # smaller batches are joined first, because each has a fixed cost
 BATCH_CELLS_MAX = tunable(1 << 20, tests=(256,))  # rows times added columns that are computed at once
@@ -82,7 +82,7 @@ class NeighborInput:
     def _with_operands(self, runs: DeviceRuns, connection: EngineConnection) -> DeviceRuns:
         """Apply the conditions that come before the window functions, and compute their operands."""
         if not self._neighbors.sql:
-            return runs
+            return runs._replace(rows=with_nan_as_null(runs.rows, self._neighbors))
         rows, devices, counts = runs
         numbered = rows.append_column(ROW, integer_array(np.arange(len(rows))))
         with connection.nested() as nested:

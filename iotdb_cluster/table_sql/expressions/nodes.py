@@ -93,6 +93,15 @@ class NullTest(_Unary):
         self.is_null = is_null
 
 
+class WithoutNan(_Unary):
+    """A floating-point value, or null in place of NaN."""
+
+    __slots__ = ()
+
+    def __init__(self, value: Sql) -> None:
+        self._set(f"(nullif({HOLE}, CAST('NaN' AS FLOAT)))", (value,))
+
+
 class Exists(_Unary):
     """True if a subquery has any rows."""
 

@@ -115,12 +115,12 @@ def _neighbors(
     columns = [column for column in plan.columns if column.name in read]
     test = joined(plan.filters, " AND ")
     sql = ""
-    if test or plan.operands:
+    if (test or plan.operands) and not plan.without_nan:
         operands = "".join(f", {writer.expression(value)} AS {name}" for value, name in plan.operands.items())
         sql = f"SELECT {ROW}{operands} {_source(test, writer)}"
     types = {name: scan.columns[name].type for name in plan.operands.values()}
     sources = (name for column in columns for name in (column.operand, column.among) if name)
     needed = *read, scan.time, *sources, *test.columns, *joined(plan.operands).columns
     computed = {*types, *(column.name for column in columns)}
-    neighbors = derive(Neighbors, columns, plan.partition, scan.time, writer.finish(sql), types)
+    neighbors = derive(Neighbors, columns, plan.partition, scan.time, writer.finish(sql), types, plan.without_nan)
     return neighbors, [name for name in needed if name not in computed]

@@ -1,4 +1,4 @@
-"""The rule that lets the data groups compute counters and short windows in the stored order."""
+"""The rules that let the data groups compute counters and short windows in the stored order."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import TypeAlias
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate
 from iotdb_cluster.table_sql.expressions.neighbor_rows import NeedsSortError, ReadingStep
+from iotdb_cluster.table_sql.expressions.nodes import WithoutNan
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm
 from iotdb_cluster.table_sql.expressions.temporal.keys import TimeKeys
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
@@ -52,6 +53,24 @@ def push_neighbors(plan: QueryPlan) -> None:
                 _push_aggregate(plan, node)
             elif isinstance(node, Filter) and node.conditions:
                 _push_filter(plan, node)
+
+
+def skip_nan_without_engine(plan: QueryPlan) -> None:
+    """Spare the data groups a query for each batch of rows, if it would only remove NaN from counters.
+
+    The operand of these steps is a stored field:
+
+        SELECT meter, increase(kw) FROM readings GROUP BY meter
+    """
+    for scan in plan.scans():
+        if (neighbors := scan.neighbors) is not None and not neighbors.filters:
+            fields = {
+                name: sql.operand.name
+                for sql, name in neighbors.operands.items()
+                if isinstance(sql, WithoutNan) and scan.category_of(sql.operand.name) is Category.FIELD
+            }
+            if len(fields) == len(neighbors.operands):
+                neighbors.without_nan = fields
 
 
 def _push_aggregate(plan: QueryPlan, node: Aggregate) -> None:

@@ -26,7 +26,7 @@ from iotdb_cluster.table_sql.optimize.limits import push_limits
 from iotdb_cluster.table_sql.optimize.local_times import unroll_calendar_windows, unroll_zone_offsets
 from iotdb_cluster.table_sql.optimize.lookups import join_lookups
 from iotdb_cluster.table_sql.optimize.nearest_pairs import read_nearest_pairs
-from iotdb_cluster.table_sql.optimize.neighbors import push_neighbors
+from iotdb_cluster.table_sql.optimize.neighbors import push_neighbors, skip_nan_without_engine
 from iotdb_cluster.table_sql.optimize.rankings import read_end_rows, read_leading_rows
 from iotdb_cluster.table_sql.optimize.reductions import aggregate_before_joins, aggregate_in_fragments, count_values
 from iotdb_cluster.table_sql.optimize.small_sides import probe_small_sides
@@ -66,6 +66,8 @@ RULES: tuple[Rule, ...] = (
     tally_similar_rows,  # copies a fragment's conditions, so no later rule may add one
     unroll_zone_offsets,
     run_by_devices,
+    skip_nan_without_engine,
     filter_without_engine,
     bypass_engine,
 )
+RULES_OF_LEVEL_9 = tuple(rule for rule in RULES if rule is not skip_nan_without_engine)

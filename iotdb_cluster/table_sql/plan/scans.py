@@ -164,12 +164,14 @@ class RowsWithNeighbors:
     """The rows that pass `filters`, with `columns` from neighboring ones that have the same `partition` labels.
 
     `operands` maps the expressions that the columns read to names. The scan's own `filters` are applied afterwards.
+    `without_nan` is as in `Neighbors`.
     """
 
     filters: list[Condition]
     partition: list[str] = field(default_factory=list)
     operands: dict[Sql, str] = field(default_factory=dict)
     columns: list[NeighborColumn] = field(default_factory=list)
+    without_nan: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(slots=True)

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Literal, NamedTuple, TypeAlias
 
 from msgspec import structs
 from sqlglot import exp
 
 from iotdb_cluster.common.errors import InvariantViolation
+from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.table_sql.bind.queries import BoundQuery
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlCall
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
-from iotdb_cluster.table_sql.expressions.types import BOOLEAN, INT64
+from iotdb_cluster.table_sql.expressions.types import BOOLEAN, FLOATS, INT64
 from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue, column_value, computed_value, constant, widen
+from iotdb_cluster.table_sql.functions.aggregates.readings import without_nan
 from iotdb_cluster.table_sql.functions.registry import AGGREGATES
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import (
@@ -39,6 +42,16 @@ HIDDEN_COLUMNS = (
     TableColumn("Earliest reading", INT64, Category.FIELD, -1, source=EARLIEST_READING),
     TableColumn("Has first reading", BOOLEAN, Category.FIELD, -2, source=HAS_FIRST_READING),
 )
+End: TypeAlias = Literal["first", "last"]
+TagChoices: TypeAlias = tuple[frozenset[str] | None, ...]  # the values of each tag, or None for any value
+
+
+class Lookback(NamedTuple):
+    """The devices whose last value of a field before a range is NaN. Their previous readings lie at or after `low`."""
+
+    field_id: int
+    low: int
+    choices: TagChoices
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +71,29 @@ class ViewCounters:
         )
         return f"SELECT DISTINCT t FROM ({' UNION ALL '.join(firsts)}) WHERE t IS NOT NULL"
 
+    def float_fields(self) -> list[TableColumn]:
+        return [field for field in self.source.fields if field.name in self.fields and field.type in FLOATS]
+
+    def nan_ends(self, field: str, end: End) -> str:
+        """Return a query for the time and tags of each device's first or last value, if that is NaN."""
+        return f"{self._end_times(field, end)} HAVING isnan({end}({field}))"
+
+    def number_ends(self, field: str, end: End, choices: TagChoices) -> str:
+        """Return a query for the time and tags of the first or last value other than NaN, for some devices."""
+        tests = [
+            f" AND {tag.name} IN ({', '.join(map(quote_string, sorted(values)))})"
+            for tag, values in zip(self.source.tags, choices, strict=True)
+            if values is not None
+        ]
+        where = f" WHERE NOT isnan({field}){''.join(tests)}"
+        return f"{self._end_times(field, end, where)} HAVING count(*) > 0"
+
+    def _end_times(self, field: str, end: End, where: str = "") -> str:
+        tags = [tag.name for tag in self.source.tags]
+        items = ", ".join([f"{end}_by({self.source.time.name}, {field})", *tags])
+        grouping = f" GROUP BY {', '.join(tags)}" if tags else ""
+        return f"SELECT {items} FROM source{where}{grouping}"
+
 
 def view_counters(tree: exp.Expr, table: Table) -> ViewCounters:
     """Return the counters of a view's query. Raises CallerError if only the whole history has their last readings."""
@@ -76,7 +112,17 @@ def view_counters(tree: exp.Expr, table: Table) -> ViewCounters:
     return ViewCounters(source, sorted(fields), bool(tree.args.get("having")))
 
 
-def with_previous_readings(workspace: Workspace, query: BoundQuery) -> BoundQuery:
+@dataclass(frozen=True, slots=True)
+class PreviousReadings:
+    """The plan extension `with_previous_readings` with its lookbacks. Equal instances share a cached plan."""
+
+    lookbacks: tuple[Lookback, ...]
+
+    def __call__(self, workspace: Workspace, query: BoundQuery) -> BoundQuery:
+        return with_previous_readings(workspace, query, self.lookbacks)
+
+
+def with_previous_readings(workspace: Workspace, query: BoundQuery, lookbacks: Sequence[Lookback] = ()) -> BoundQuery:
     """Let the counters of a view's query see each device's last readings before the time range of an execution.
 
     Its results gain `HIDDEN_COLUMNS`. Raises CallerError if WHERE could exclude those readings.
@@ -102,7 +148,9 @@ def with_previous_readings(workspace: Workspace, query: BoundQuery) -> BoundQuer
     is_in_range = workspace.new_column(BOOLEAN)
     previous_times = {counter: workspace.names.new() for counter in counters}
     steps |= {name: _previous_time(workspace, scan, counter) for counter, name in previous_times.items()}
-    readings = _readings(workspace, scan.table, columns, counters, is_in_range.name)
+    searches: list[tuple[str, Lookback | None]] = [(counter, None) for counter in counters]
+    searches += [(counter, each) for counter in counters for each in lookbacks if each.field_id == columns[counter].id]
+    readings = _readings(workspace, scan.table, columns, searches, is_in_range.name)
     # The steps come first, so that the query's other expressions are evaluated only for the rows in the range.
     rows = Filter(Window(readings, steps, FUNCTION), [Condition(is_in_range.sql)])
 
@@ -119,17 +167,21 @@ def with_previous_readings(workspace: Workspace, query: BoundQuery) -> BoundQuer
     return query._replace(labels=[*query.labels, *(column.name for column in HIDDEN_COLUMNS)])
 
 
+def _reading(scan: ScanPlan, counter: str) -> Sql:
+    return without_nan(column_value(counter, scan.columns[counter].type)).sql
+
+
 def _previous_time(workspace: Workspace, scan: ScanPlan, counter: str) -> WindowColumn:
     """Return the time of the reading before the current row."""
     time = ColumnRef(scan.time)
     tags = [column_value(name, scan.columns[name].type) for name in workspace.device_of(time)]
-    call = Sql("lag(CASE WHEN {} IS NOT NULL THEN {} END IGNORE NULLS)", ColumnRef(counter), time)
+    call = Sql("lag(CASE WHEN {} IS NOT NULL THEN {} END IGNORE NULLS)", _reading(scan, counter), time)
     return WindowColumn(GroupWindow(call, Sql(" ORDER BY {}", time)).sql([tag.sql for tag in tags]), tags)
 
 
 def _hidden_aggregates(workspace: Workspace, scan: ScanPlan, previous_times: Mapping[str, str]) -> list[SqlAggregate]:
     """Return the aggregates of `HIDDEN_COLUMNS`, given the column with the previous time of each counter."""
-    pairs = [(ColumnRef(counter), ColumnRef(time)) for counter, time in previous_times.items()]
+    pairs = [(_reading(scan, counter), ColumnRef(time)) for counter, time in previous_times.items()]
     used_times = joined(Sql("CASE WHEN {} IS NOT NULL THEN {} END", *pair) for pair in pairs)
     earliest = computed_value(Sql("least({}, {})", ColumnRef(scan.time), used_times), INT64)
     is_first = computed_value(joined((Sql("{} IS NOT NULL AND {} IS NULL", *pair) for pair in pairs), " OR "), BOOLEAN)
@@ -137,16 +189,20 @@ def _hidden_aggregates(workspace: Workspace, scan: ScanPlan, previous_times: Map
 
 
 def _readings(
-    workspace: Workspace, table: Table, columns: Mapping[str, TableColumn], counters: Sequence[str], is_in_range: str
+    workspace: Workspace,
+    table: Table,
+    columns: Mapping[str, TableColumn],
+    searches: Sequence[tuple[str, Lookback | None]],
+    is_in_range: str,
 ) -> PlanNode:
     """Return the rows in the range and each counter's last readings before it, with the names of `columns`."""
     scan, values = _new_scan(workspace, table, columns)
     rows: PlanNode = TableRead(scan)
     values[is_in_range] = constant(True, BOOLEAN)
-    for counter in counters:
-        earlier, earlier_values = _last_readings(workspace, table, columns, counter)
+    for search in searches:
+        earlier, earlier_values = _last_readings(workspace, table, columns, *search)
         earlier_values[is_in_range] = constant(False, BOOLEAN)
-        names = {name: name if counter == counters[-1] else workspace.names.new() for name in values}
+        names = {name: name if search == searches[-1] else workspace.names.new() for name in values}
         sides = {names[name]: (value, earlier_values[name]) for name, value in values.items()}
         rows = SetOperation(rows, earlier, "UNION ALL", sides)
         values = {name: column_value(names[name], value.type) for name, value in values.items()}
@@ -154,18 +210,28 @@ def _readings(
 
 
 def _last_readings(
-    workspace: Workspace, table: Table, columns: Mapping[str, TableColumn], counter: str
+    workspace: Workspace, table: Table, columns: Mapping[str, TableColumn], counter: str, lookback: Lookback | None
 ) -> tuple[PlanNode, dict[str, SqlValue]]:
-    """Return each device's last reading of a counter before the range, and its value for each of `columns`."""
+    """Return each device's last reading of a counter before the range, and its value for each of `columns`.
+
+    Without a `lookback`, that needs no scan of rows, but the reading may be NaN.
+    """
     scan, stored = _new_scan(workspace, table, columns)
     scan.precedes_range = True
+    rows: PlanNode = TableRead(scan)
+    if lookback is not None:
+        scan.narrow(lookback.low, scan.high)
+        for tag, choices in zip(table.tags, lookback.choices, strict=True):
+            if choices is not None:
+                scan.choose(tag.name, choices)
+        rows = Filter(rows, [Condition(Sql("(NOT isnan({}))", stored[counter]))])
     time = column_value(scan.time, table.time.type)
     last_time = _aggregate(workspace, "last_by", time, stored[counter], time)
     last_value = _aggregate(workspace, "last", stored[counter], time)
     labels = {value.name: value for value in stored.values() if scan.is_label(value.name)}
     known = {**labels, time.name: last_time.column, stored[counter].name: last_value.column}
     values = {name: known.get(value.name) or widen(NULL, value.type) for name, value in stored.items()}
-    return Aggregate(TableRead(scan), labels, [labels.keys()], [last_time, last_value]), values
+    return Aggregate(rows, labels, [labels.keys()], [last_time, last_value]), values
 
 
 def _new_scan(

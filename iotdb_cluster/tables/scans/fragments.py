@@ -39,11 +39,12 @@ class NeighborColumn(msgspec.Struct, frozen=True):
     among: str = ""
 
 
-class Neighbors(msgspec.Struct, frozen=True):
+class Neighbors(msgspec.Struct, frozen=True, omit_defaults=True):
     """The columns that a fragment reads from neighboring rows, among those with the same `partition` labels.
 
     `time` names the time column. `sql`, unless it is empty, runs first over `INPUT` with a column `ROW`: it returns
-    `ROW` and the `operands` of the rows that take part.
+    `ROW` and the `operands` of the rows that take part. Since cluster level 10, `without_nan` can replace `sql`: it
+    names the column that each operand copies, with null for NaN.
     """
 
     columns: list[NeighborColumn]
@@ -51,6 +52,7 @@ class Neighbors(msgspec.Struct, frozen=True):
     time: str
     sql: str
     operands: dict[str, ClientType]
+    without_nan: dict[str, str] = {}
 
     def by_rows(self) -> dict[str, list[NeighborColumn]]:
         """Group the columns by their `among`."""

@@ -23,6 +23,16 @@ _OPERATIONS: dict[str, tuple[np.ufunc, float]] = {
 }
 
 
+def with_nan_as_null(rows: pa.RecordBatch, neighbors: Neighbors) -> pa.RecordBatch:
+    """Add the operands that `without_nan` lists."""
+    for name, source in neighbors.without_nan.items():
+        kind = neighbors.operands[name]
+        column = from_arrow(rows[source], kind)
+        is_nan = np.isnan(np.asarray(column.values))
+        rows = rows.append_column(name, to_arrow(column.masked(~is_nan), kind) if is_nan.any() else rows[source])
+    return rows
+
+
 def with_neighbors(rows: pa.RecordBatch, neighbors: Neighbors, starts: Int64Array | None = None) -> pa.RecordBatch:
     """Add the neighbor columns to rows that have their operands. Without `starts`, all rows form one run."""
     starts = np.array([0, len(rows)]) if starts is None else starts

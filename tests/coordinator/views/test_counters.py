@@ -65,6 +65,44 @@ def test_view_follows_late_rows_overwrites_deletes_gaps_and_resets(sql: SqlSessi
         assert refreshed(sql) == energy_by_site(readings)
 
 
+@pytest.mark.parametrize("meter", ["'it''s'", "NULL", None], ids=["tag", "null tag", "no tags"])
+def test_steps_reach_across_windows_of_nan(sql: SqlSession, meter: str | None) -> None:
+    def write(values: dict[int, object]) -> dict[int, float]:
+        rows = (f"({hour * HOUR}, {meter or 'NULL'}, {value!r})" for hour, value in values.items())
+        sql(f"INSERT INTO counters (time, meter, kwh) VALUES {', '.join(rows)}")
+        return {time // HOUR: kwh for time, kwh in refreshed(sql) if kwh is not None}
+
+    sql(f"CREATE TABLE counters (meter STRING {'TAG' if meter else 'FIELD'}, kwh FLOAT)")
+    query = "SELECT date_bin(1h, time), sum(counter_diff(kwh)) AS kwh FROM counters GROUP BY 1"
+    sql(f"CREATE MATERIALIZED VIEW hourly AS {query}")
+    assert write({-9: "NaN", 0: 500, 100: "NaN", 200: "NaN"}) == {}
+    assert write({400: 510}) == {400: 10}
+    assert write({50: 504}) == {50: 4, 400: 6}
+    assert write({50: "NaN"}) == {400: 10}
+    assert write({0: "NaN"}) == {}
+
+
+@pytest.mark.slow
+def test_devices_and_counters_have_their_own_gaps_of_nan(sql: SqlSession) -> None:
+    rng = random.Random(3)
+    readings: Readings = {}
+    sql("CREATE TABLE counters (site TAG, meter TAG, kwh DOUBLE, gas FLOAT)")
+    sql(
+        "CREATE MATERIALIZED VIEW hourly AS SELECT date_bin(1h, time), site, sum(counter_diff(kwh)) AS kwh, "
+        "sum(counter_diff(gas)) AS gas FROM counters WHERE meter <> 'c' GROUP BY 1, 2"
+    )
+    for hour in rng.sample(range(0, 70, 10), 7):
+        rows = {
+            (hour * HOUR, site, meter): [rng.choice((None, rng.randrange(100))) for _ in range(2)]
+            for site in "xy"
+            for meter in "abc"
+        }
+        values = ", ".join(repr((*key, *row)) for key, row in rows.items()).replace("None", "'NaN'")
+        sql(f"INSERT INTO counters VALUES {values}")
+        readings |= {key: row for key, row in rows.items() if key[2] != "c"}
+        assert refreshed(sql) == energy_by_site(readings)
+
+
 @pytest.mark.parametrize(
     "query",
     [

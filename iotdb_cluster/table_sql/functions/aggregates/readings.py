@@ -16,9 +16,10 @@ from iotdb_cluster.table_sql.expressions.calls import (
 )
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.neighbor_rows import ReadingStep
+from iotdb_cluster.table_sql.expressions.nodes import WithoutNan
 from iotdb_cluster.table_sql.expressions.tree import Sql, joined
 from iotdb_cluster.table_sql.expressions.types import AS_NUMBER, AS_TIME, DOUBLE, FLOATS, INT64, MICRO_TIMESTAMP, Type
-from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, failure
+from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, evaluate_once, failure
 from iotdb_cluster.tables.errors import semantic_error
 
 _METHODS = ("linear", "previous")
@@ -27,6 +28,17 @@ _WINDOWED = (_VALUE, _TIME, replace(_TIME, name="start"), replace(_TIME, name="e
 _NEAR_INTERVALS = 1.1  # a series is taken to reach the end of a window that is nearer than this many mean intervals
 _TIED_READINGS = "two different readings have the same time: group the rows by device"
 _EARLIER_TIMES = " RANGE BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW EXCLUDE GROUP"
+
+
+def without_nan(value: SqlValue) -> SqlValue:
+    """Replace NaN by null. DuckDB orders NaN above all numbers, so a counter's next reading would seem a reset."""
+    if value.type not in FLOATS:
+        return value
+    return SqlValue(evaluate_once([value], lambda x: WithoutNan(x.sql)), value.type)
+
+
+def _skipping_nan(call: SqlCall) -> SqlCall:
+    return replace(call, values=[without_nan(call.values[0]), *call.values[1:]])
 
 
 def _reading(call: SqlCall) -> Sql:
@@ -60,6 +72,7 @@ def _growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
 
 def _counter_diff(call: SqlCall) -> Sql:
     """Return the growth since the last reading with an earlier time, which is the same for all copies of a row."""
+    call = _skipping_nan(call)
     if call.neighbors is not None:  # stored rows have no copies
         value, previous, _ = _step(call)
         return _growth(call, value, previous)
@@ -75,7 +88,7 @@ def _counter_diff(call: SqlCall) -> Sql:
 def _increase(call: SqlCall, partials: Partials | None = None) -> Sql:
     if len(call.values) > 2:
         return _Series("increase", call, partials).increase()
-    value, previous, _ = _step(call)
+    value, previous, _ = _step(_skipping_nan(call))
     growth = _total("sum", _growth(call, value, previous), partials)
     return Sql("coalesce({}, CASE WHEN {} > 0 THEN 0 END)", growth, _total("count", value, partials))
 
@@ -118,7 +131,7 @@ class _Series:
         self._call = call
         self._partials = partials
         self._bounds = call.values[2:]
-        self._value, self._previous, elapsed = _step(replace(call, values=call.values[:2]))
+        self._value, self._previous, elapsed = _step(_skipping_nan(replace(call, values=call.values[:2])))
         self._elapsed = self._if_reading(elapsed)
         self._steps = _total("count", Sql("nullif({}, 0)", self._elapsed), partials)
         self._first_ns, self._last_ns = self._range_ns(call.values[1])
