@@ -86,14 +86,14 @@ def _run_command(installation: Installation, command: str, closed_port: int) -> 
     run = installation.run(*words)
 
     status = "crashed" if "Traceback" in run.stderr else f"exit {run.returncode}"
-    lines = run.stdout.splitlines()
-    yield command, Outcome(status, [[line] for line in lines] if "-format" in command else [], run.stderr.strip())
+    lines = run.stdout.splitlines() if "-format" in command else []  # other text is for people, and may be reworded
+    yield command, Outcome(status, [[line] for line in lines], run.stderr.strip())
     if "--json" in words and run.stdout.startswith(("{", "[")):
-        # Whether a field is null, and whether a list of warnings has items, depends on the moment.
+        # It depends on the moment whether a list of warnings has items, and whether a time or latency is null.
         for path, kind in sorted(set(json_fields(json.loads(run.stdout)))):
             if not path.endswith("[]"):
                 yield f"{command}: field {path}", Outcome("present")
-                if kind != "NoneType":
+                if kind != "NoneType" and not path.endswith("_ms"):
                     yield f"{command}: type of {path}", Outcome(kind)
 
 
@@ -122,7 +122,9 @@ def _configuration_keys(installation: Installation) -> Iterator[tuple[str, Outco
     """Yield the keys and defaults of the reference, which is generated from the code."""
     reference = installation.run("docs", "configuration").stdout
     for key, default in re.findall(r"(?m)^\| `([a-z]\w+)` \| (`.*?`|none) \|", reference):
-        yield f"configuration key {key}", Outcome(f"default {default}")
+        yield f"default of the configuration key {key}", Outcome(default)
+    for key in re.findall(r"(?m)(?:^[|-]|[:,]) `([a-z]+_\w+)`", reference):  # also the renamed and ignored ones
+        yield f"configuration key {key}", Outcome("present")
 
 
 def observe_commands(installation: Installation, commands: Sequence[str]) -> dict[str, Outcome]:

@@ -78,16 +78,19 @@ def _order_of(date_format: str) -> str:
 def are_ambiguous(days: Sequence[date], date_format: str) -> bool:
     """Return whether a writer in another country could mean other dates by the same text.
 
-    Those dates must be valid, sorted, and at most a year after LAST_YEAR. Dots with the day first are never ambiguous,
-    because that is by far their most common meaning.
+    Those dates must be valid, sorted, and at most a year after LAST_YEAR. Dots nearly always have the day first, so
+    there the other dates must also form a log of consecutive days, and the true ones must not be firsts of months.
     """
-    if date_format.startswith(("%Y", "%d.", "%-d.")) or "%b" in date_format:
+    if date_format.startswith("%Y") or "%b" in date_format:
         return False
     texts = [re.sub(r"\D", " ", day.strftime(date_format)) for day in days]
     for rival_format in ("%d %m %Y", "%m %d %Y", "%d %m %y", "%m %d %y", "%y %m %d"):
         try:
             rival = [datetime.strptime(text, rival_format).date() for text in texts]
         except ValueError:
+            continue
+        is_log = 1 < len(set(rival)) == (max(rival) - min(rival)).days + 1 < len(rival)
+        if date_format.startswith(("%d.", "%-d.")) and (not is_log or all(day.day == 1 for day in days)):
             continue
         if rival != list(days) and sorted(rival) in (rival, rival[::-1]) and max(rival).year <= LAST_YEAR + 1:
             return True
