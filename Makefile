@@ -28,7 +28,7 @@ SIMULATED_CHECKS := fresh-seeds,SEEDS=30 sim-outages,SEEDS=8 sim-links,SEEDS=10 
 	raft-oracle,N=5000
 GENERATED_CHECKS := agree,N=1000 agree-grants,STATEMENTS=300 agree-postgres,QUERIES=500 agree-rules,QUERIES=200 \
 	agree-statements,STATEMENTS=500 agree-types,CASES=3000 fuzz fuzz-sql,N=2000 fuzz-postgres,N=2000
-COMPATIBILITY_CHECKS := conformance upgrade test-clients test-newest-clients
+COMPATIBILITY_CHECKS := conformance upgrade compare-releases test-clients test-newest-clients
 LATENCY_CHECKS := failover,TRIALS=5,PAUSE=20 soak-membership soak-steady,MINUTES=7 soak-fleet,MINUTES=3 \
 	soak-mixed,MINUTES=15 soak-mqtt,MINUTES=2 soak-gray,NODES=3,FAULTS=hung:0 soak-links,MINUTES=2
 RELEASE_CHECKS := mutants $(SIMULATED_CHECKS) $(GENERATED_CHECKS) $(COMPATIBILITY_CHECKS) $(LATENCY_CHECKS)
@@ -187,6 +187,9 @@ failover: env    ## write downtime when a node is killed or paused: TRIALS=100 k
 
 upgrade: env     ## a rolling upgrade of six nodes from 0.2.0 through 0.7.0, under queries, materialized views and backups
 	$(PY) -m pytest -q tests/released/upgrade_six_nodes.py
+
+compare-releases: env ## the same inputs on releases and the working tree: each difference needs a reason; PARTS="commands lenient statements writes files"; ARGS=--help
+	$(PY) -m tests.released.compare --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(ARGS)
 
 mutants: env     ## mutation tests: each patch must fail the suite that it names; ONLY="name ...", JOBS=n, SKIP_BASELINE=1
 	$(PY) -m tests.mutants.run --jobs $(JOBS) $(if $(SKIP_BASELINE),--skip-baseline) $(if $(ONLY),--only $(ONLY))
