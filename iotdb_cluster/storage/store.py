@@ -566,17 +566,6 @@ class Store:
                 make_directory(self.files, shard.directory)
                 shard.manifest.rewrite()
 
-    def verify_file(self, shard_id: ShardId, name: str) -> None:
-        """Verify a chunk file's checksum on a worker, and mark its shard as corrupt if that fails."""
-        shard = self._shards.get(shard_id)
-        for file in list(shard.files) if shard is not None else ():
-            if file.info.name == name:
-                try:
-                    file.verify()
-                except SystemFault as error:
-                    if shard is not None:
-                        self._mark_corrupt_if_current(shard, str(error))
-
     # --- writes -------------------------------------------------------------------------------------------------------
 
     def _accept(self, shard_id: ShardId, epoch: int, index: int) -> Shard | None:

@@ -66,7 +66,7 @@ class DamagedCluster(Trial):
         content = self.originals[node, path] = read_file(self.disk(node), path)
         self.disk(node).flip(path, len(content) // 3, 0)
         if is_noticed:
-            self.data(node).store.verify_file(self.shard, path.rpartition("/")[2])
+            self.mark_corrupt(node, self.group, self.shard, f"{path}: does not match its checksum")
 
     def put_files_back(self) -> None:
         for node in self.numbers:

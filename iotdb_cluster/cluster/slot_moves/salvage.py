@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack, ExitStack, closing
 from dataclasses import dataclass, replace
 
 from iotdb_cluster.cluster.maintenance import Checkpointer
@@ -129,7 +129,10 @@ class ShardSalvage:
                 files=await self._fetch(offered, plan.files, f"{directory}/node"),
                 fallback_files=await self._fetch(offered, plan.fallback_files, f"{directory}/outvoted"),
             )
-            state = await world.workers.run(write_salvaged, store, shard, directory, plan, doubtful)
+            with closing(self._node.copy_space.claim()) as claim:
+                sizes = [info.bytes for infos in (*plan.files, *plan.fallback_files) for info in infos]
+                await world.workers.run(claim.require, sizes)
+                state = await world.workers.run(write_salvaged, store, shard, directory, plan, doubtful)
             store.finish_repair(await world.workers.run(store.open_repaired, shard, directory, manifest_bytes(state)))
             self._report(group.id, shard, plan, doubtful)
         finally:

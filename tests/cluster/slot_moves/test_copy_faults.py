@@ -10,6 +10,7 @@ from unittest.mock import patch
 
 import pytest
 
+from iotdb_cluster.cluster.replicas import verify_source
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.data.copies import CopiedFile
 from iotdb_cluster.simulation.disk import SimulatedDisk
@@ -35,7 +36,7 @@ class Copy(Fleet):
         self.prepare()
 
     def prepare(self) -> None:
-        self.write([0], 300)
+        self.write(range(max(1, self.changes["shared_shards_min"] * 4)), 300)
         self.sql("FLUSH")
         self.simulation.run_until(3_000)
         self.group, self.shard = shard_of(self, self.state().databases(hidden=True)[0].path, 0)
@@ -115,7 +116,7 @@ class Repair(Copy):
 
     def corrupt(self, node: int, file: int) -> None:
         flip(self.disk(node), self.store(node).files_of(self.shard)[file].path)
-        self.store(node).mark_corrupt(self.shard, "a flipped bit")
+        self.mark_corrupt(node, self.group, self.shard)
 
 
 class Salvage(Repair):
@@ -166,6 +167,7 @@ def flip(disk: SimulatedDisk, path: str) -> None:
 def truncate(disk: SimulatedDisk, path: str) -> None:
     with closing(disk.open(path)) as file:
         file.truncate(file.size() // 2)
+    disk.damaged_paths.add(path)
 
 
 def remove(disk: SimulatedDisk, path: str) -> None:
@@ -181,6 +183,7 @@ def bad_sector(disk: SimulatedDisk, path: str) -> None:
         return errno.EIO if (operation, other) == ("read", path) else None
 
     disk.fault = fail
+    disk.damaged_paths.add(path)
 
 
 Damage = Callable[[SimulatedDisk, str], None]
@@ -190,7 +193,9 @@ READ = CopiedFile.read
 
 @pytest.mark.parametrize("damage", [flip, truncate, remove, bad_sector])
 @each_kind
-def test_damaged_source_is_repaired_and_the_copy_ends(kind: type[Copy], damage: Damage) -> None:
+def test_damaged_source_is_repaired_and_the_copy_ends(
+    kind: type[Copy], damage: Damage, caplog: pytest.LogCaptureFixture
+) -> None:
     damaged: list[tuple[SimulatedDisk, str]] = []
 
     def damage_first_file(file: CopiedFile, files: Any, offset: int, length: int) -> bytes:
@@ -208,6 +213,34 @@ def test_damaged_source_is_repaired_and_the_copy_ends(kind: type[Copy], damage: 
             info.path for data in copy.replicas() for key in data.store.shards() for info in data.store.files_of(key)
         ]
         assert path not in in_use
+        if kind is Snapshot:  # writes would pause for a member that cannot take over
+            assert f"transferring leadership to node {copy.receivers[0]}: local shards" not in caplog.text
+
+
+@pytest.mark.parametrize("damage", [flip, remove, bad_sector])
+@pytest.mark.parametrize("is_shared", [False, True], ids=["own", "shared"])
+@pytest.mark.parametrize("kind", [Snapshot, Move, Repair, Backup])
+def test_damage_that_precedes_the_copy_does_not_block_it(kind: type[Copy], is_shared: bool, damage: Damage) -> None:
+    with kind(shared_shards_min=2 if is_shared else 0) as copy:
+        leader = copy.leader(copy.group)
+        info = copy.store(leader).files_of(copy.shard)[0]
+        assert info.is_shared == is_shared
+        damage(copy.disk(leader), info.path)
+        copy.begin()
+        copy.finish()
+
+
+@pytest.mark.parametrize(("nodes", "error", "times"), [(1, errno.EIO, 9), (2, errno.EIO, 1), (2, errno.EMFILE, 9)])
+def test_source_is_not_marked_without_proof_or_another_replica(nodes: int, error: int, times: int) -> None:
+    with Fleet(nodes, nodes) as fleet:
+        fleet.write([0])
+        fleet.sql("FLUSH")
+        group, shard = shard_of(fleet, fleet.state().databases(hidden=True)[0].path, 0)
+        store = fleet.machines(1)[group].data.store
+        (info,) = store.files_of(shard)
+        fleet.disk(1).inject("read", info.path, error, times)
+        fleet.run(verify_source(fleet.nodes[1].context, info.path))
+        assert not store.corrupt
 
 
 @pytest.mark.parametrize("damage", [flip, truncate, remove])
