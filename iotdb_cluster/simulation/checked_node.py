@@ -15,7 +15,7 @@ from iotdb_cluster.simulation.loop import NODE_RUN
 
 # Moves and restores need only a majority. Any other replica gets their files through a repair.
 _NEVER_RECEIVED: Final = re.compile(rf"move \d+: |{NOT_STAGED}")
-COMPARISON_INTERVAL_MS: Final = 100
+COMPARISON_INTERVAL_MS: Final = 250
 
 
 class CheckedNode(ClusterNode):
@@ -46,9 +46,10 @@ class CheckedNode(ClusterNode):
 
 
 class ComparingNode(CheckedNode):
-    """A `CheckedNode` that also compares the replicas of a table while a statement changes it.
+    """A `CheckedNode` that also compares the replicas of a table while a correction changes its rows.
 
-    Scrubs rarely meet such a statement, because they compare a shard only once after it was loaded.
+    Scrubs rarely meet a correction, because they compare a shard only once after it was loaded. Any difference fails
+    the run, since the scenarios cause no loss that a replica cannot detect by itself.
     """
 
     _comparison_due_ms = 0.0
@@ -62,12 +63,21 @@ class ComparingNode(CheckedNode):
         applied = sum(data.applied for data in replicas)
         if applied != self._compared_at:
             self._compared_at = applied
-            if tables := [table for data in replicas for table in data.tables_with_statements()]:
+            if tables := [table for data in replicas for table in _tables_with_steps(data)]:
                 self._comparison_due_ms = float("inf")
                 self.start_task(self._compare(tables))
 
     async def _compare(self, database_ids: list[int]) -> None:
+        comparison = self.maintenance.comparison
         for group_id, machine in list(self.context.machines.items()):
             shards = [shard for database_id in database_ids for shard in machine.data.store.shards_of(database_id)]
-            await self.maintenance.comparison.compare(group_id, shards)
+            await comparison.compare(group_id, shards)
+            if findings := [*comparison.findings(), *comparison.outliers()]:
+                raise AssertionError(f"node {self.context.id} has found a difference between replicas: {findings}")
         self._comparison_due_ms = self._world.clock.monotonic_ms() + COMPARISON_INTERVAL_MS
+
+
+def _tables_with_steps(data: DataGroup) -> list[int]:
+    """Return the ids of the tables in which a correction is about to write or delete rows."""
+    schemas = data.schemas().items()
+    return [table for table, schema in schemas if any(item.steps for item in schema.corrections.values())]
