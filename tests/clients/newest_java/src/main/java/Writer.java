@@ -1,3 +1,4 @@
+import java.util.Arrays;
 import java.util.List;
 import java.util.Scanner;
 import org.apache.iotdb.isession.ITableSession;
@@ -17,7 +18,7 @@ public final class Writer {
       System.exit(1); // the client's threads would keep the program running
     });
     String name = arguments[0];
-    List<String> addresses = List.of(arguments).subList(1, arguments.length);
+    List<String> addresses = Arrays.asList(arguments).subList(1, arguments.length); // 2.0.7 shuffles it
     Session tree = new Session.Builder().nodeUrls(addresses).build();
     tree.open();
     ITableSessionPool pool = new TableSessionPoolBuilder().nodeUrls(addresses).build();
