@@ -73,7 +73,7 @@ async def _reaches_directly(node: NodeContext, route: ClientRoute, host: str) ->
 async def _origin(node: NodeContext, route: ClientRoute) -> Origin:
     """Return where a connection comes from. It is looked up once, when it is first needed."""
     if route.origin is None:
-        origin = await node.world.workers.run(node.world.network.find_origin, route.peer, route.local, pool=Pool.LONG)
+        origin = await node.world.workers.run(node.world.network.find_origin, route.peer, route.local, pool=Pool.SYNC)
         # Tunnels often end on one node's machine and lead to the others, which cannot inspect the process there.
         is_from_member = any(record.address.host == route.peer[0] for record in node.meta.state.nodes)
         route.origin = Origin.UNKNOWN if origin is Origin.NEIGHBOR and is_from_member else origin
