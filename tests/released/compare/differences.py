@@ -39,7 +39,8 @@ class IntendedChange:
     def __post_init__(self) -> None:
         if not self.reason.strip() or TRUTH in self.releases:
             raise ValueError(f"the entry for {self.input!r} needs a reason, and can only name releases")
-        if re.search(self.input, "\0") or any(re.fullmatch(side, "\0") for side in (self.before, self.after)):
+        after = re.sub(r"\\\d", "group", self.after)  # a reference to a group is not valid without `before`
+        if re.search(self.input, "\0") or any(re.fullmatch(side, "\0") for side in (self.before, after)):
             raise ValueError(f"a pattern of the entry {self.reason!r} matches any text; make it narrower")
 
     def covers(self, difference: Difference) -> bool:
