@@ -16,6 +16,7 @@ from iotdb_cluster.cluster.transport.copy_messages import COPY_ROOM
 from iotdb_cluster.common.errors import NoRoom
 from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.common.wording import format_size
+from iotdb_cluster.storage.shards.shard import active_tombstones
 
 REQUEST_TIMEOUT_MS = 2_000
 RECHECK_MS = 5_000  # the files of a table that was just dropped are deleted in the background
@@ -39,7 +40,7 @@ def least_size(partitions: Iterable[Sequence[ArchivedShard]], inserts_rows: bool
             state = shard.state()
             bucket = key_bucket(shard.id.shard_key)
             for info in state.files.values():
-                if state.tombstones:  # nothing of it may be left
+                if active_tombstones(state.tombstones, [info]):  # nothing of it may be left
                     continue
                 if inserts_rows or info.part_of is not None:
                     largest[bucket] = max(largest.get(bucket, 0), info.bytes)

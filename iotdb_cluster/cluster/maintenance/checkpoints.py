@@ -25,6 +25,7 @@ from iotdb_cluster.cluster.replicas import (
     LowWaterMarks,
     MetaMachine,
     NodeContext,
+    is_damaged_input,
     set_file_format,
     wait_until_current,
 )
@@ -567,6 +568,10 @@ class Checkpointer:
             while store.is_readable(shard) and (job := store.separate(shard)) is not None:
                 try:
                     await self._node.world.workers.run(job.run)
+                except SystemFault as error:
+                    if not await is_damaged_input(self._node, store, shard, error):
+                        raise
+                    logger.warning("shard %s cannot be copied until it is repaired: %s", shard, error)
                 finally:
                     job.finish()
 

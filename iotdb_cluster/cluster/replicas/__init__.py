@@ -25,6 +25,7 @@ from iotdb_cluster.cluster.replicas.copy_failures import CopyFailures
 from iotdb_cluster.cluster.replicas.copy_sources import (
     SuspectSource,
     file_damage,
+    is_damaged_input,
     proven_damage,
     read_source,
     verify_source,
@@ -88,6 +89,7 @@ __all__ = [
     "describe_shard",
     "file_damage",
     "has_applied",
+    "is_damaged_input",
     "leader_replica",
     "local_replica",
     "median_time",

@@ -87,6 +87,18 @@ async def verify_source(node: NodeContext, path: str) -> None:
                 store.mark_corrupt(shard, damage)
 
 
+async def is_damaged_input(node: NodeContext, store: Store, shard: ShardId, error: SystemFault) -> bool:
+    """Verify a shard after work that reads it has failed. Return whether it is now marked for repair.
+
+    The error alone does not tell a bad sector from a transient fault or a failed write.
+    """
+    if not is_file_damage(error):
+        return False
+    for info in store.files_of(shard) if store.is_readable(shard) else ():
+        await verify_source(node, info.path)
+    return shard in store.corrupt
+
+
 async def _shards_using(store: Store, path: str) -> dict[ShardId, FileInfo]:
     users: dict[ShardId, FileInfo] = {}
     turn = TurnBudget(SHARDS_PER_TURN)

@@ -227,7 +227,8 @@ def test_damage_that_precedes_the_copy_does_not_block_it(kind: type[Copy], is_sh
         assert info.is_shared == is_shared
         damage(copy.disk(leader), info.path)
         copy.begin()
-        copy.finish()
+        copy.poll(copy.is_done, 120_000)
+        assert copy.rows() == copy.model  # not `finish`: shards that nothing has read may still use the damaged file
 
 
 @pytest.mark.parametrize(("nodes", "error", "times"), [(1, errno.EIO, 9), (2, errno.EIO, 1), (2, errno.EMFILE, 9)])

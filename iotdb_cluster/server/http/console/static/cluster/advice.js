@@ -66,8 +66,9 @@ function* diskAdvice({ nodes, lasting }) {
 function* activityAdvice({ migration, queries }) {
   if (migration.change?.paused)
     yield { what: "A membership change is paused", todo: "Resume it with iotdb nodetool resume." };
+  const subject = migration.change ? "A membership change" : "A transfer of files";
   for (const text of (migration.waiting ?? []).slice(0, 3))
-    yield { what: `A membership change is waiting: ${text}`, todo: "It resumes automatically when this is resolved." };
+    yield { what: `${subject} is waiting: ${text}`, todo: "It resumes automatically when this is resolved." };
   const long = queries.filter((query) => query.seconds > SLOW_QUERY_S);
   if (long.length)
     yield {
