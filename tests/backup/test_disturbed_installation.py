@@ -12,6 +12,7 @@ from iotdb_cluster.backup.restore.delivery import CALL_MS, ShardDelivery
 from iotdb_cluster.backup.restore.reasons import InsertReason
 from iotdb_cluster.cluster.slot_moves.restore_target import RestoreTarget
 from iotdb_cluster.cluster.transport import StageShard
+from iotdb_cluster.meta import MetaState
 from tests.backup.scenario import WEEK_MS, Fleet
 
 
@@ -22,7 +23,8 @@ def test_a_resumed_restore_notices_an_overwritten_value() -> None:
         fleet.sql("DROP DATABASE plant")
         fleet.until(lambda: not fleet.state().databases(dropping=True, hidden=True))
         with fleet.stalled((ShardDelivery, "install"), "restore", calls=1):
-            fleet.sql("INSERT INTO m VALUES (0, 's0', 7)")
+            with patch.object(MetaState, "excludes_writers", False):  # as during an upgrade from 0.7.0
+                fleet.sql("INSERT INTO m VALUES (0, 's0', 7)")
             fleet.restart_all()
         result = fleet.job("restore")
         fleet.check()

@@ -179,7 +179,7 @@ def test_a_full_restore_keeps_a_row_that_a_client_wrote_first() -> None:
         fleet.write([0])
         back_up_and_drop(fleet)
         fleet.until(lambda: not fleet.state().databases(dropping=True, hidden=True))
-        with fleet.stalled(INSTALL, "restore"):
+        with fleet.stalled(INSTALL, "restore"), patch.object(MetaState, "excludes_writers", False):  # as beside 0.7.0
             fleet.sql("INSERT INTO m VALUES (99, 's0', 7)")
         assert "differs from the backup" in wait_for_job(fleet)["failure"]
         fleet.model[99, "s0"] = 7
