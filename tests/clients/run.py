@@ -49,6 +49,7 @@ JAVA_PROGRAMS = ("Newest", "Tables", "Failover", "Prepared")
 # These find the nodes with SHOW DATANODES, and bind parameters themselves.
 EARLIER_JAVA = ("-Dsession.version=2.0.7", "-Djdbc.version=2.0.5")
 REGISTRY_JAVA = ("--update-snapshots", "-Dsession.version=[2.0.12,)", "-Djdbc.version=[2.0.12,)")
+REFUSAL = re.compile(r"403 Forbidden|Forbidden \(403\)|HTTP error 403")  # as Go, Maven and pip report it
 GO_MODULE = "github.com/apache/iotdb-client-go/v2"
 ONLY_IF_NAMED = ("superset", "pgadmin", "registry-java", "registry-go", "registry-python")
 ADD_OPENS = "--add-opens=java.base/java.nio=ALL-UNNAMED"  # the clients' Thrift needs it since Java 17
@@ -56,6 +57,10 @@ ADD_OPENS = "--add-opens=java.base/java.nio=ALL-UNNAMED"  # the clients' Thrift 
 
 class MissingToolError(Exception):
     """A tool that the target needs is not installed."""
+
+
+class RegistryRefusedError(RuntimeError):
+    """A registry has denied access to a package."""
 
 
 def require_tools(*tools: str) -> None:
@@ -68,7 +73,9 @@ def build(command: list[str], directory: Path) -> str:
     """Run a build command and return its output. Raises RuntimeError if it fails."""
     process = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=BUILD_S_MAX, check=False)
     if process.returncode != 0:
-        raise RuntimeError(f"{command[0]} failed: {(process.stdout + process.stderr).strip()[-2_000:]}")
+        output = (process.stdout + process.stderr).strip()
+        failure = RegistryRefusedError if REFUSAL.search(output) else RuntimeError
+        raise failure(f"{command[0]} failed: {output[-2_000:]}")
     return process.stdout.strip()
 
 
@@ -315,6 +322,8 @@ def main() -> int:
                 outcome = TARGETS[target](cluster, scratch)
             except MissingToolError as missing:
                 outcome = {"ok": os.environ.get("CI") != "true", "skipped": str(missing)}
+            except RegistryRefusedError as refusal:  # only the pinned clients are required
+                outcome = {"ok": target.startswith("registry-"), "not_run": str(refusal)}
             except (RuntimeError, subprocess.TimeoutExpired) as error:
                 outcome = {"ok": False, "error": str(error)}
             all_passed &= bool(outcome["ok"])
