@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import random
+from unittest.mock import patch
 
 import numpy as np
 
@@ -16,6 +17,7 @@ from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import MergeRequest, ShardId, Store
 from iotdb_cluster.storage.disk.durable import make_directory
 from iotdb_cluster.storage.disk.manifest import manifest_bytes
+from iotdb_cluster.storage.maintenance import sharing
 from iotdb_cluster.storage.maintenance.salvage import plan_salvage, write_salvaged
 from iotdb_cluster.storage.maintenance.shared_jobs import AnyCompactionJob, AnyFlushJob
 from iotdb_cluster.storage.maintenance.spill_job import SpillJob
@@ -103,6 +105,14 @@ class ScriptedStore:
             while (job := self.store.compaction.pick(now_ms)) is not None:
                 self._run_jobs(job)
         assert all(map(self.store.uses_shared_files, SHARDS))
+
+    def separate(self) -> None:
+        """Let compaction treat the shards as grown, so that one job gives each a file of its own."""
+        with patch.object(sharing, "TIER_BYTES", 0):
+            self.store.compaction.request_merge(MergeRequest.FULL)
+            while (job := self.store.compaction.pick()) is not None:
+                self._run_jobs(job)
+        assert not any(map(self.store.uses_shared_files, SHARDS))
 
     def mark_corrupt(self) -> None:
         self.store.mark_corrupt(SHARDS[0], "planted")

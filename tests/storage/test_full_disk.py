@@ -18,6 +18,8 @@ CASES = {
     "some_own_manifests": ("write flush write", "flush_shared", "flush delete merge flush collect power_cut"),
     "move_to_shared_file": ("write flush", "merge_shared", "write flush_shared collect restart"),
     "retried_move": ("write flush", "merge_shared", "merge_shared write flush_shared collect power_cut"),
+    "separation": ("write flush_shared write flush_shared", "separate", "collect write flush_shared collect power_cut"),
+    "retried_separation": ("write flush_shared write flush_shared", "separate", "separate collect power_cut"),
     "drop": ("write flush_shared write flush drop", "collect", "collect power_cut"),
     "salvage": ("write flush_shared write flush mark_corrupt", "salvage", "salvage collect power_cut"),
     "drop_after_salvage": ("write flush_shared mark_corrupt", "salvage", "salvage drop collect restart"),

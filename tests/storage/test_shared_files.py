@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import random
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -16,6 +18,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.copies import copy_of
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import ExpectedShard, ShardId, Store, StoreOptions
+from iotdb_cluster.storage.maintenance import sharing
 from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
 
@@ -195,11 +198,16 @@ class History:
             assert [item if item[0] else (0, 0, 0) for item in summaries] == wanted
 
 
+def growth_limit(seed: int) -> AbstractContextManager[object]:
+    """Return a context in which, for half of the seeds, shards outgrow shared files after a few flushes."""
+    return patch.object(sharing, "TIER_BYTES", 1_000) if seed % 2 else nullcontext()
+
+
 def run_history(seed: int) -> None:
     """Run random operations on shards with shared files, and check their content and the files on disk."""
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
-    with store_model.tiny_pages():
+    with store_model.tiny_pages(), growth_limit(seed):
         history = History(disk, rng)
         history.write_some()
         store_model.flush(history.store)
@@ -225,7 +233,7 @@ def run_power_cuts(seed: int) -> None:
     """Run random operations with power cuts on shards with shared files, and check each recovery."""
     rng = random.Random(seed)
     disk = SimulatedDisk(random.Random(seed))
-    with store_model.tiny_pages():
+    with store_model.tiny_pages(), growth_limit(seed):
         history = History(disk, rng)
         for _ in range(6):
             disk.cut_at = disk.calls + rng.randrange(1, 150)

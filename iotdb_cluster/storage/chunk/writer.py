@@ -132,6 +132,10 @@ class ChunkWriter:
         if group is not None:
             self._multi_device_groups.append(group.finish(self.version))
 
+    def pad_to(self, size: int) -> None:
+        """Extend the file to at least this size, with bytes that nothing refers to."""
+        self._out.append(bytes(max(0, size - self.size)))
+
     def _statistics_writer(
         self, series: Sequence[tuple[str, DataType]], with_summaries: bool, density: float
     ) -> StatisticsWriter | None:

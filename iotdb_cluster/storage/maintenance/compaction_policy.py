@@ -23,9 +23,17 @@ from iotdb_cluster.storage.maintenance.file_runs import (
     smallest_run,
     total_bytes,
 )
+from iotdb_cluster.storage.maintenance.sharing import (
+    has_grown,
+    is_small,
+    is_sparse,
+    outgrown_run,
+    parts_of,
+    stranded_parts,
+)
 from iotdb_cluster.storage.shards.activity import GROWTH_SHARE_MIN
 from iotdb_cluster.storage.shards.shard import Shard, applied_position
-from iotdb_cluster.storage.shared.parts import FilePart, ShardFile, whole_file
+from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, MergeRequest, StoreOptions
 
@@ -92,11 +100,17 @@ def choose_files(shard: Shard, conditions: Conditions) -> CompactionInput | None
     shard.activity.observe(conditions.now_ms, shard.position, total_bytes(shard.files), has_unflushed_rows=has_rows)
     if shard.abandoned and shard.files:
         return CompactionInput(list(shard.files), expired=True)
-    stranded = stranded_parts(shard)
+    if shard.delays_backup:
+        if (merge := _choose_for_backup(shard, conditions)) is not None:
+            return merge
+        shard.delays_backup = False
     few = len(shard.files) < min(2, options.compaction_files_min)
-    if few and not (shard.tombstones or shard.merge or stranded or _is_sparse(shard)):
+    if few and not (
+        shard.tombstones or shard.merge or stranded_parts(shard) or outgrown_run(shard) or is_sparse(shard)
+    ):
         shard.is_compacted = True
         return None
+    _schedule_rewrites(shard, conditions.now_ms)
     # Unflushed tombstones count too: they are committed, and an idle or full node may not flush for a long time.
     tombstones = shard.tombstones
     expired_until = {file: expired_up_to(file.info, tombstones) for file in shard.files}
@@ -109,10 +123,10 @@ def choose_files(shard: Shard, conditions: Conditions) -> CompactionInput | None
     requested = _requested_files(shard, tombstones)
     if requested:
         return first_merge(requested)
-    if (merge := _choose_by_size(shard, conditions)) is not None:
+    if (merge := _choose_by_size(shard, conditions) or _choose_parts(shard, conditions)) is not None:
         return merge
     for file, bound in expired_until.items():
-        if is_expiry_worthwhile(file.info, bound) or file in stranded:
+        if is_expiry_worthwhile(file.info, bound):
             return CompactionInput([file])
     oldest = min(shard.files, key=lambda file: applied_position(file.info), default=None)
     if oldest is None:
@@ -123,9 +137,72 @@ def choose_files(shard: Shard, conditions: Conditions) -> CompactionInput | None
     return _choose_when_idle(shard, oldest, conditions)
 
 
-def stranded_parts(shard: Shard) -> list[ShardFile]:
-    """Return the shard's parts of shared files that are mostly unused, and that these parts keep on disk."""
-    return [file for file in shard.files if isinstance(file, FilePart) and file.shared.is_mostly_dead]
+def _erasure_wait_ms(file_bytes: int) -> float:
+    """Return how long a few deleted values stay in a file, which limits the rate at which it is rewritten."""
+    return IDLE_MS + IDLE_MS_PER_MIB * file_bytes / MIB
+
+
+def _has_unapplied_deletions(shard: Shard, file: ShardFile) -> bool:
+    since = applied_position(file.info)
+    return any(tombstone.pattern is not None and tombstone.position > since for tombstone in shard.tombstones)
+
+
+def _schedule_rewrites(shard: Shard, now_ms: float) -> None:
+    """Begin the wait of the shard's shared files that have a dead part, or will have one after a deletion."""
+    for part in parts_of(shard):
+        if part.shared.has_dead_parts or _has_unapplied_deletions(shard, part):
+            due_ms = now_ms + _erasure_wait_ms(part.info.whole_bytes)
+            part.shared.rewrite_from_ms = min(part.shared.rewrite_from_ms, due_ms)
+
+
+def _choose_parts(shard: Shard, conditions: Conditions) -> CompactionInput | None:
+    """Choose parts that must leave their shared files, because the shard has grown or other parts are dead."""
+    if (separation := _choose_separation(shard, conditions)) is not None and not _is_loading(shard, conditions):
+        return separation
+    for part in stranded_parts(shard):
+        is_due = shard.activity.has_reached(part.shared.rewrite_from_ms, conditions.now_ms)
+        if part.shared.is_largely_dead or (is_due and _has_room(shard, [part], conditions)):
+            return CompactionInput([part])
+    return None
+
+
+def _choose_separation(shard: Shard, conditions: Conditions) -> CompactionInput | None:
+    """Choose parts of a grown shard for a file of its own. Its other files are included if they cost little more."""
+    if not (run := outgrown_run(shard)) or any(shard.outdated.values()):  # a conversion separates it too
+        return None
+    bytes_max = conditions.options.compaction_bytes_max
+    if total_bytes(shard.files) <= min((1 + IMBALANCE_MAX) * total_bytes(run), bytes_max):
+        run = shard.files
+    merge = first_merge(next(bounded_runs(run, bytes_max)))
+    return merge if _has_room(shard, merge.files, conditions) else None
+
+
+def _has_room(shard: Shard, files: Sequence[ShardFile], conditions: Conditions) -> bool:
+    """Return whether the disk has room to rewrite files. If not, the shard is examined again later.
+
+    A shared file frees no space until all its parts have been rewritten.
+    """
+    size = sum(file.shared.live_bytes if isinstance(file, FilePart) else file.info.bytes for file in files)
+    if size > conditions.room_bytes:
+        shard.activity.due_ms = min(shard.activity.due_ms, conditions.now_ms + IDLE_MS)
+    return size <= conditions.room_bytes
+
+
+def is_scattered(shard: Shard, first_open_partition: float) -> bool:
+    """Return whether a grown shard is in shared files, or in overlapping files of a finished partition.
+
+    A load that goes device by device leaves it like that, and a restore would have to decode its rows.
+    """
+    is_finished = key_partition(shard.id.shard_key) < first_open_partition
+    return bool(outgrown_run(shard)) or (is_finished and has_grown(shard) and not overlap_only_slightly(shard.files))
+
+
+def _choose_for_backup(shard: Shard, conditions: Conditions) -> CompactionInput | None:
+    """Choose the work on a scattered shard that would otherwise wait for the end of its load."""
+    if not is_scattered(shard, conditions.first_open_partition):
+        return None
+    merge = _choose_consolidation(shard, conditions) if _is_finished(shard, conditions) else None
+    return merge or _choose_separation(shard, conditions)
 
 
 def _requested_files(shard: Shard, tombstones: Sequence[Tombstone]) -> list[ShardFile]:
@@ -163,6 +240,8 @@ def _consolidation_runs(shard: Shard, conditions: Conditions) -> list[list[Shard
     if any(shard.outdated.values()) and conditions.writes_latest_version:
         return []  # their conversion merges them, at its own rate
     bytes_max = min(conditions.options.compaction_bytes_max, conditions.room_bytes)
+    if outgrown_run(shard) and not _has_room(shard, parts_of(shard), conditions):
+        return []
     if conditions.room_bytes < total_bytes(shard.files):
         shard.activity.due_ms = min(shard.activity.due_ms, conditions.now_ms + IDLE_MS)
     # Thousands of small tables that are idle between their writes would each cost a job for every flush.
@@ -174,24 +253,34 @@ def _consolidation_runs(shard: Shard, conditions: Conditions) -> list[list[Shard
 def _choose_by_size(shard: Shard, conditions: Conditions) -> CompactionInput | None:
     """Choose the consolidation of a finished partition, or else a merge of files of one size tier."""
     options = conditions.options
-    activity = shard.activity
     if _is_finished(shard, conditions) and not is_small(shard):
         if any(shard.outdated.values()) and len(shard.files) <= MERGED_FILES_MAX:
             return None  # its conversion merges them
-        is_loading = not (
-            activity.is_idle_for(FINISHED_IDLE_MS * _backoff(shard), conditions.now_ms)
-            or activity.has_reached(activity.grown_ms + LOADING_MS, conditions.now_ms)
-        )
-        if is_loading:
+        if _is_loading(shard, conditions):
             run = same_tier_run(shard.files[:-LOADING_SPARED_FILES], MERGED_FILES_MAX, options.compaction_bytes_max)
             return _towards_consolidation(run, shard.files, conditions) if run else None
-        for run in _consolidation_runs(shard, conditions):
-            is_first = not activity.consolidations and run == shard.files
-            is_trickle = total_bytes(run[1:]) < GROWTH_SHARE_MIN * run[0].info.bytes
-            if imbalance(run) <= IMBALANCE_MAX or (is_first and not is_trickle):
-                return _towards_consolidation(run, run, conditions)
+        if (merge := _choose_consolidation(shard, conditions)) is not None:
+            return merge
     run = same_tier_run(shard.files, options.compaction_files_min, options.compaction_bytes_max)
     return first_merge(run) if run else None
+
+
+def _is_loading(shard: Shard, conditions: Conditions) -> bool:
+    activity = shard.activity
+    return not (
+        activity.is_idle_for(FINISHED_IDLE_MS * _backoff(shard), conditions.now_ms)
+        or activity.has_reached(activity.grown_ms + LOADING_MS, conditions.now_ms)
+    )
+
+
+def _choose_consolidation(shard: Shard, conditions: Conditions) -> CompactionInput | None:
+    """Choose a consolidation of a finished partition that gains enough to follow its load at once."""
+    for run in _consolidation_runs(shard, conditions):
+        is_first = not shard.activity.consolidations and run == shard.files
+        is_trickle = total_bytes(run[1:]) < GROWTH_SHARE_MIN * run[0].info.bytes
+        if imbalance(run) <= IMBALANCE_MAX or (is_first and not is_trickle):
+            return _towards_consolidation(run, run, conditions)
+    return None
 
 
 def _towards_consolidation(run: list[ShardFile], whole: list[ShardFile], conditions: Conditions) -> CompactionInput:
@@ -205,15 +294,14 @@ def _towards_consolidation(run: list[ShardFile], whole: list[ShardFile], conditi
 
 def _choose_when_idle(shard: Shard, oldest: ShardFile, conditions: Conditions) -> CompactionInput | None:
     """Choose work for an idle shard: apply deletions, consolidate it, or let it share a file."""
-    since = applied_position(oldest.info)
-    if any(tombstone.pattern is not None and tombstone.position > since for tombstone in shard.tombstones):
+    if _has_unapplied_deletions(shard, oldest):
         # Rows in memory do not delay this: a corrected cell would keep deleted values on disk until its flush.
-        due_ms = shard.activity.changed_ms + IDLE_MS + IDLE_MS_PER_MIB * oldest.info.bytes / MIB
+        due_ms = shard.activity.changed_ms + _erasure_wait_ms(oldest.info.bytes)
         return CompactionInput([oldest]) if shard.activity.has_reached(due_ms, conditions.now_ms) else None
     if runs := _consolidation_runs(shard, conditions):
         chosen = _towards_consolidation(runs[0], runs[0], conditions)
         wait_ms = _consolidation_wait_ms(shard, runs[0], conditions)
-    elif _is_sparse(shard):
+    elif is_sparse(shard) and not stranded_parts(shard):  # waiting for other sparse shards has no time limit
         chosen = CompactionInput(list(shard.files), sparse=True)
         wait_ms = IDLE_MS
     else:
@@ -232,14 +320,3 @@ def _consolidation_wait_ms(shard: Shard, run: Sequence[ShardFile], conditions: C
         wait_ms *= min(imbalance(run), IMBALANCE_WAIT_FACTOR_MAX) * _backoff(shard)
     expects_more = not _is_finished(shard, conditions) and overlap_only_slightly(run)
     return wait_ms + (OPEN_PARTITION_IDLE_MS if expects_more else IDLE_MS)
-
-
-def is_small(shard: Shard) -> bool:
-    """Return whether a shard's files together are in the lowest size tier."""
-    return total_bytes(shard.files) <= TIER_BYTES
-
-
-def _is_sparse(shard: Shard) -> bool:
-    """Return whether a shard is small enough to share a file, but has files with only its own rows."""
-    has_own = any(file.info.bytes == whole_file(file).info.bytes for file in shard.files)
-    return has_own and shard.adopted_index is None and is_small(shard)

@@ -17,7 +17,7 @@ def choose_conversion(
     """Return the inputs of one job, given the shards of one database and bucket in the order of their priority.
 
     An outdated file is merged with its neighbors in the same pass. Parts of shared files are converted together with
-    those of the following shards, so that they share a file again.
+    those of the following shards, so that their file is read less often.
     """
     chosen: list[tuple[Shard, CompactionInput]] = []
     chosen_bytes = 0

@@ -16,14 +16,14 @@ from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.codecs.numbers import BIT_PACKING_LEVEL
 from iotdb_cluster.storage.disk.durable import disk_faults, make_directory
-from iotdb_cluster.storage.disk.filenames import chunk_name
+from iotdb_cluster.storage.disk.filenames import chunk_name, parse_chunk_name
 from iotdb_cluster.storage.maintenance.rewrite import rewrite
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.shards.shard import SealedMemtable, Shard, folded_after_merge
 from iotdb_cluster.storage.shared.files import SharedFiles
 from iotdb_cluster.storage.shared.parts import ShardFile
-from iotdb_cluster.storage.types import FileInfo, Position, ShardId, StoreOptions
+from iotdb_cluster.storage.types import NO_POSITION, FileInfo, Position, ShardId, StoreOptions
 
 T = TypeVar("T")
 INTERIM_MEMTABLE_BYTES_MIN = 8 * MIB  # a smaller memtable of a finished partition has late rows rather than a load
@@ -160,6 +160,12 @@ class SteppedJob:
             self._work.close()
 
 
+def _manifest_entry(written: WrittenFile, low: Position, high: Position, folded: Position) -> tuple[int, FileInfo]:
+    """Return the number and the manifest entry of a new file in a shard's directory."""
+    name = posixpath.basename(written.path)
+    return parse_chunk_name(name) or 0, FileInfo(name, low=low, high=high, folded=folded, **written._asdict())
+
+
 class _FileJob:
     """Base class of jobs that write one chunk file of a shard and add it to the manifest."""
 
@@ -178,23 +184,9 @@ class _FileJob:
         if self._shard.manifest is None:
             make_directory(self._store.files, self._shard.directory)
 
-    def _write(
-        self,
-        level: int,
-        page_rows: int,
-        fill: Callable[[ChunkWriter], Iterator[None]],
-        low: Position,
-        high: Position,
-        folded: Position,
-    ) -> Generator[int, None, tuple[int, FileInfo] | None]:
-        """Write the shard's next chunk file, yielding its size so far. Return (number, info), or None if empty."""
-        number = self._shard.next_file_number()
-        name = chunk_name(number)
-        written = yield from write_file(self._store, f"{self._shard.directory}/{name}", level, page_rows, fill)
-        if written is None:
-            return None
-        times = written.first_time, written.last_time
-        return number, FileInfo(name, written.path, written.bytes, written.crc32c, low, high, folded, *times)
+    def _next_path(self) -> str:
+        """Allocate the path of the shard's next chunk file."""
+        return f"{self._shard.directory}/{chunk_name(self._shard.next_file_number())}"
 
     def _publish(
         self, written: tuple[int, FileInfo] | None, removed: Collection[int] = (), flushed: Memtable | None = None
@@ -253,16 +245,9 @@ class FlushJob(_FileJob):
         self._prepare()
         written = None
         if memtable.low is not None:
-            written = run_to_completion(
-                self._write(
-                    self._level,
-                    PAGE_ROWS,
-                    lambda writer: write_memtable(writer, self.shard, memtable),
-                    memtable.low,
-                    memtable.high,
-                    (0, 0),
-                )
-            )
+            fill = partial(write_memtable, shard=self.shard, memtable=memtable)
+            if file := run_to_completion(write_file(self._store, self._next_path(), self._level, PAGE_ROWS, fill)):
+                written = _manifest_entry(file, memtable.low, memtable.high, NO_POSITION)
 
         if self._publish(written, flushed=memtable):
             if written is not None:
@@ -338,14 +323,25 @@ class CompactionJob(SteppedJob, _FileJob):
         return self._shard.dropped
 
     def _steps(self) -> Generator[int, None, None]:
-        self._prepare()
-        infos = [file.info for file in self._inputs]
-        written = None
+        path = self.prepare_output()
+        file = None
         if self._reader is not None:
-            written = yield from self._write(
-                self._level,
-                COMPACTED_PAGE_ROWS,
-                partial(rewrite, readers=[self._reader]),
+            fill = partial(rewrite, readers=[self._reader])
+            file = yield from write_file(self._store, path, self._level, COMPACTED_PAGE_ROWS, fill)
+        self.publish_output(file)
+
+    def prepare_output(self) -> str:
+        """Return the path of the new file, whose directory then exists. Runs on a worker."""
+        self._prepare()
+        return self._next_path()
+
+    def publish_output(self, file: WrittenFile | None) -> None:
+        """Durably replace the inputs with the file that has their live points, if any. Runs on a worker."""
+        infos = [old.info for old in self._inputs]
+        written = None
+        if file is not None and self._reader is not None:
+            written = _manifest_entry(
+                file,
                 min(info.low for info in infos),
                 max(info.high for info in infos),
                 folded_after_merge(self._reader.snapshot.tombstones, infos),

@@ -11,11 +11,14 @@ from typing import Protocol
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import SHARED_COMPACTED_MAX, SHARED_FLUSH_BYTES
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
-from iotdb_cluster.storage.maintenance.compaction_policy import CompactionInput, Conditions, choose_files, is_small
+from iotdb_cluster.storage.maintenance.compaction_policy import CompactionInput, Conditions, choose_files, is_scattered
 from iotdb_cluster.storage.maintenance.conversion import choose_conversion
-from iotdb_cluster.storage.maintenance.file_runs import total_bytes
+from iotdb_cluster.storage.maintenance.file_runs import is_largely_shared, total_bytes
 from iotdb_cluster.storage.maintenance.jobs import CompactionJob, JobStore
+from iotdb_cluster.storage.maintenance.rewrite import SPLIT_SHARDS_MAX
+from iotdb_cluster.storage.maintenance.separation_job import SeparationJob
 from iotdb_cluster.storage.maintenance.shared_jobs import AnyCompactionJob, SharedCompactionJob
+from iotdb_cluster.storage.maintenance.sharing import has_grown, stranded_parts
 from iotdb_cluster.storage.maintenance.survey import SURVEY_SHARDS_MAX, CompactionSurvey, SurveyTarget, unsurveyed_files
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.shards.backlog import CompactionBacklog
@@ -30,6 +33,16 @@ SETTLED_SHARDS_MAX = 16  # manifests that are rewritten between two jobs
 def sharing_key(shard_id: ShardId) -> tuple[int, int]:
     """Return a shard's (database id, bucket). Only shards with equal pairs, so disjoint times, may share a file."""
     return shard_id.database_id, key_bucket(shard_id.shard_key)
+
+
+def _is_separation(shard: Shard, chosen: CompactionInput) -> bool:
+    """Return whether much of a compaction consists in reading a grown shard from shared files."""
+    return not chosen.expired and has_grown(shard) and is_largely_shared([file.info for file in chosen.files])
+
+
+def _awaits_merge(shard: Shard) -> bool:
+    """Return whether a MERGE has work left in a shard. A full one also removes the dead parts that it has caused."""
+    return bool(shard.merge) or any(part.shared.rewrite_from_ms == -math.inf for part in stranded_parts(shard))
 
 
 class ScheduledStore(JobStore, Protocol):
@@ -107,9 +120,7 @@ class CompactionScheduler:
             )
             shards = filter(self._store.may_compact, members)
             if inputs := choose_conversion(shards, self._store.options.compaction_bytes_max, room_bytes):
-                return (
-                    self._shared_job(inputs) if self._is_worth_sharing(inputs) else self._single_shard_job(*inputs[0])
-                )
+                return self._bucket_job(iter(inputs), room_bytes)
         return None
 
     def pick(self, now_ms: float = 0.0, room_bytes: float = math.inf) -> AnyCompactionJob | None:
@@ -142,7 +153,7 @@ class CompactionScheduler:
         """Return a job for some of a database's ready shards, or end the database's turn."""
         blocked: list[Shard] = []
         for shard_ids in self.backlog.ready_buckets(database_id):
-            job = self._bucket_job(self._inputs(shard_ids, conditions, blocked), conditions)
+            job = self._bucket_job(self._inputs(shard_ids, conditions, blocked), conditions.room_bytes)
             if job is not None:
                 return job
         # Nothing reports the end of a block. Sparse shards that are too few for a file stay ready, until another joins.
@@ -186,18 +197,21 @@ class CompactionScheduler:
         return shard_ids
 
     def _bucket_job(
-        self, inputs: Iterable[tuple[Shard, CompactionInput]], conditions: Conditions
+        self, inputs: Iterator[tuple[Shard, CompactionInput]], room_bytes: float
     ) -> AnyCompactionJob | None:
-        """Return a job for the first of these shards of one bucket, or for several that can share a file."""
+        """Return a job for the first of these shards of one bucket, or for several that share files or should."""
         shared_inputs: list[tuple[Shard, CompactionInput]] = []
-        spare_bytes = min(conditions.options.compaction_bytes_max, max(conditions.room_bytes, SHARED_FLUSH_BYTES))
+        spare_bytes = min(self._store.options.compaction_bytes_max, max(room_bytes, SHARED_FLUSH_BYTES))
         fallback: tuple[Shard, CompactionInput] | None = None  # the first shard that can be compacted by itself
         for shard, chosen in inputs:
-            if chosen.sparse or all(isinstance(file, FilePart) for file in chosen.files):
+            only_parts = all(isinstance(file, FilePart) for file in chosen.files)
+            if chosen.sparse or (only_parts and (chosen.expired or not has_grown(shard))):
                 spare_bytes -= total_bytes(chosen.files)
                 if shared_inputs and spare_bytes < 0:
                     break
                 shared_inputs.append((shard, chosen))
+            elif fallback is None and _is_separation(shard, chosen):
+                return self._separation_job((shard, chosen), inputs, spare_bytes)
             elif fallback is None:
                 return self._single_shard_job(shard, chosen)
             if not chosen.sparse:
@@ -215,13 +229,31 @@ class CompactionScheduler:
         if len(inputs) == 1 and inputs[0][1].sparse and inputs[0][0].manifest is None:
             return False  # the result would be sparse again
         return len(inputs) >= self._store.shared_shards_min or any(
-            shard.manifest is None and not chosen.sparse and is_small(shard) for shard, chosen in inputs
+            shard.manifest is None and not chosen.sparse for shard, chosen in inputs
         )
 
     def _shared_job(self, inputs: Sequence[tuple[Shard, CompactionInput]]) -> SharedCompactionJob:
         self.backlog.record_served(inputs[-1][0].id)
         ordered = sorted(inputs, key=lambda item: item[0].id)
         return SharedCompactionJob(self._store, [(*item, self._take_input(*item)) for item in ordered])
+
+    def _separation_job(
+        self, first: tuple[Shard, CompactionInput], following: Iterable[tuple[Shard, CompactionInput]], bytes_max: float
+    ) -> AnyCompactionJob:
+        """Return a job that moves a grown shard out of shared files, with the following ones that need the same."""
+        members = [first]
+        size = total_bytes(first[1].files)
+        for shard, chosen in islice(following, SPLIT_SHARDS_MAX - 1):
+            size += total_bytes(chosen.files)
+            if size <= bytes_max and _is_separation(shard, chosen):
+                members.append((shard, chosen))
+        if len(members) == 1:
+            return self._single_shard_job(*first)
+
+        self.backlog.record_served(members[-1][0].id)
+        members.sort(key=lambda item: item[0].id)
+        inputs = [(shard, reader) for shard, chosen in members if (reader := self._take_input(shard, chosen))]
+        return SeparationJob(self._store, inputs, interim=all(chosen.interim for _, chosen in members))
 
     def _single_shard_job(self, shard: Shard, chosen: CompactionInput) -> CompactionJob:
         self.backlog.record_served(shard.id)
@@ -230,16 +262,31 @@ class CompactionScheduler:
     def _take_input(self, shard: Shard, chosen: CompactionInput) -> ShardReader | None:
         """Record that a job takes these files, and return the reader that pins them, unless they have expired."""
         shard.activity.consolidations += chosen.consolidates
+        shard.activity.was_separated |= _is_separation(shard, chosen)
         return None if chosen.expired else self._store.pin_for_job(shard, chosen.files)
 
     def request_merge(self, request: MergeRequest) -> None:
         """Request a MERGE or FULL MERGE of all shards. `pick` then returns the necessary jobs."""
+        if request is MergeRequest.FULL:
+            self._store.shared.hasten_rewrites()
         for shard in self._shards.values():
             shard.merge = max(shard.merge, request)
             shard.mark_changed()
 
+    def hasten_for_backup(self, shard_id: ShardId) -> None:
+        """Let compaction merge a shard without its usual wait, if its present files would be slow to restore."""
+        shard = self._shards.get(shard_id)
+        if shard is not None and is_scattered(shard, self._store.first_open_partition):
+            shard.delays_backup = True
+            shard.mark_changed()
+
+    def delays_backup(self, shard_id: ShardId) -> bool:
+        """Return whether the work of `hasten_for_backup` is unfinished, and not blocked."""
+        shard = self._shards.get(shard_id)
+        return shard is not None and shard.delays_backup and (shard.compacting or self._store.may_compact(shard))
+
     def pending_merges(self) -> list[ShardId]:
         """Return the sorted ids of the shards with an unfinished MERGE request."""
         return sorted(
-            shard.id for shard in self._shards.values() if shard.merge and shard.id not in self._store.corrupt
+            shard.id for shard in self._shards.values() if _awaits_merge(shard) and shard.id not in self._store.corrupt
         )

@@ -6,7 +6,7 @@ Each shard ends up with the same content and durability as after a job of its ow
 from __future__ import annotations
 
 import threading
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -40,6 +40,7 @@ from iotdb_cluster.storage.maintenance.jobs import (
     write_memtable,
 )
 from iotdb_cluster.storage.maintenance.rewrite import rewrite
+from iotdb_cluster.storage.maintenance.separation_job import SeparationJob
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.shards.shard import SealedMemtable, Shard, folded_after_merge
@@ -62,9 +63,9 @@ class _PartExtent:
     last_time: int = INT64_MIN
     count: int = 0
 
-    def info(self, shard: Shard, number: int, written: WrittenFile, rows: int) -> tuple[int, FileInfo]:
-        """Return the file number and manifest entry of a shard's part, in a shared file with `rows` rows in total."""
-        file_number, share = shard.next_file_number(), max(1, written.bytes * self.count // rows)
+    def info(self, shard: Shard, number: int, written: WrittenFile, share: int) -> tuple[int, FileInfo]:
+        """Return the file number and manifest entry of a shard's part, which counts as `share` bytes."""
+        file_number = shard.next_file_number()
         times, part_of = (self.first_time, self.last_time), (number, written.bytes)
         positions = self.low, self.high, self.folded
         return file_number, FileInfo(
@@ -86,11 +87,27 @@ class _ManifestChange:
 def _part_infos(
     number: int, written: WrittenFile | None, shards: Sequence[tuple[Shard, _PartExtent]]
 ) -> list[dict[int, FileInfo]]:
-    """Return each shard's manifest entry for a new shared file, by file number; empty if it has no rows."""
-    rows = sum(extent.count for _, extent in shards)
+    """Return each shard's manifest entry for a new shared file, by file number; empty if it has no rows.
+
+    The bytes are divided by rows. Each part gets at least one and none is left over, so a dead part shows in the sum.
+    """
     if written is None:
         return [{} for _ in shards]
-    return [dict([extent.info(shard, number, written, rows)] if extent.count else []) for shard, extent in shards]
+    rows_left = sum(extent.count for _, extent in shards)
+    spare_bytes = written.bytes - sum(extent.count > 0 for _, extent in shards)
+    entries: list[dict[int, FileInfo]] = []
+    for shard, extent in shards:
+        share = spare_bytes * extent.count // max(1, rows_left)
+        entries.append(dict([extent.info(shard, number, written, 1 + share)] if extent.count else []))
+        spare_bytes -= share
+        rows_left -= extent.count
+    return entries
+
+
+def _fill_shared(fill: Callable[[ChunkWriter], Iterator[None]], part_count: int, writer: ChunkWriter) -> Iterator[None]:
+    """Write a shared file through `fill`, with at least one byte for each part however well its rows compress."""
+    yield from fill(writer)
+    writer.pad_to(part_count)
 
 
 @contextmanager
@@ -228,7 +245,9 @@ class SharedFlushJob:
         if combined.has_rows:
             number, path = store.shared.new_file()
             options = store.options.flush_level, PAGE_ROWS
-            fill = partial(write_memtable, shard=members[0][0].id, memtable=combined)
+            fill = partial(
+                _fill_shared, partial(write_memtable, shard=members[0][0].id, memtable=combined), len(members)
+            )
             written = run_to_completion(write_file(store, path, *options, fill, sync_name=False))
         shards = list(zip((shard for shard, _ in members), _memtable_extents(memtables, times), strict=True))
         added = _part_infos(number, written, shards)
@@ -332,7 +351,9 @@ class SharedCompactionJob(SteppedJob):
         if any(member.reader is not None for member in self._members):
             number, path = store.shared.new_file()
             options = store.options.compaction_level, COMPACTED_PAGE_ROWS
-            written = yield from write_file(store, path, *options, self._merge)
+            written = yield from write_file(
+                store, path, *options, partial(_fill_shared, self._merge, len(self._members))
+            )
         added = _part_infos(number, written, [(member.shard, member.extent) for member in self._members])
         changes = []
         for member, parts in zip(self._members, added, strict=True):
@@ -381,4 +402,4 @@ class SharedCompactionJob(SteppedJob):
 
 
 AnyFlushJob: TypeAlias = FlushJob | SharedFlushJob
-AnyCompactionJob: TypeAlias = CompactionJob | SharedCompactionJob
+AnyCompactionJob: TypeAlias = CompactionJob | SharedCompactionJob | SeparationJob

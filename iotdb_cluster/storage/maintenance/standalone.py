@@ -14,7 +14,7 @@ from iotdb_cluster.storage.disk.filenames import chunk_name
 from iotdb_cluster.storage.maintenance.jobs import JobStore, run_to_completion, write_file, write_files
 from iotdb_cluster.storage.maintenance.rewrite import rewrite, split
 from iotdb_cluster.storage.read.reader import ShardReader
-from iotdb_cluster.storage.shards.shard import applied_position
+from iotdb_cluster.storage.shards.shard import applicable_tombstones
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
 from iotdb_cluster.storage.types import NO_POSITION, FileInfo
 
@@ -30,7 +30,7 @@ def standalone_files(store: JobStore, shard: ShardSnapshot) -> Iterator[list[Chu
     with ExitStack() as opened:
         for number, file in enumerate(shard.files, 1):
             info: FileInfo | None = file.info
-            if file.info.part_of is not None or _has_deletions(shard, file.info):
+            if file.info.part_of is not None or applicable_tombstones(file.info, shard.tombstones):
                 info = _rewritten(store, replace(shard, files=(file,)), _new_path(store, shard, number))
             if info is not None:
                 info = info._replace(name=chunk_name(number), low=(0, number), high=(0, number), folded=NO_POSITION)
@@ -62,13 +62,6 @@ def separate_shards(store: JobStore, readers: Sequence[ShardReader]) -> list[Sha
 
 def _new_path(store: JobStore, shard: ShardSnapshot, number: int) -> str:
     return f"{store.directory}/{shard.shard.shard_key}.{chunk_name(number)}"
-
-
-def _has_deletions(shard: ShardSnapshot, info: FileInfo) -> bool:
-    return any(
-        item.position > applied_position(info) and item.low <= info.last_time and item.high >= info.first_time
-        for item in shard.tombstones
-    )
 
 
 def _rewritten(store: JobStore, shard: ShardSnapshot, path: str) -> FileInfo | None:

@@ -1,7 +1,8 @@
-"""Reads file indexes for compaction: how much of each file deletions hide, and which files are outdated."""
+"""Reads file indexes for compaction: how much of each file deletions hide, its version, and its rows."""
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from functools import cached_property
 from typing import NamedTuple
@@ -11,18 +12,17 @@ import numpy as np
 from iotdb_cluster.common.columns import Float64Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.chunk.reader import ChunkFile
+from iotdb_cluster.storage.maintenance.file_runs import TIER_BYTES
+from iotdb_cluster.storage.maintenance.sharing import has_grown
 from iotdb_cluster.storage.read.reader import ShardReader
-from iotdb_cluster.storage.shards.shard import HiddenShare, Shard, applied_position
+from iotdb_cluster.storage.shards.shard import HiddenShare, Shard, applicable_tombstones
 from iotdb_cluster.storage.shared.parts import ShardFile, whole_file
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, ShardId
 
+logger = logging.getLogger(__name__)
+
 SURVEY_SHARDS_MAX = 512  # shards that one survey examines
-
-
-def _applicable_tombstones(info: FileInfo, tombstones: Sequence[Tombstone]) -> list[Tombstone]:
-    since = applied_position(info)
-    return [s for s in tombstones if s.position > since and s.low <= info.last_time and s.high >= info.first_time]
 
 
 def unsurveyed_files(shard: Shard) -> list[ShardFile]:
@@ -30,11 +30,23 @@ def unsurveyed_files(shard: Shard) -> list[ShardFile]:
     deletions = [tombstone for tombstone in shard.tombstones if tombstone.pattern is not None]
     files = []
     for file in shard.files:
-        tombstones, estimate = _applicable_tombstones(file.info, deletions), shard.hidden.get(file)
+        tombstones, estimate = applicable_tombstones(file.info, deletions), shard.hidden.get(file)
         is_touched = tombstones and (estimate is None or estimate.position < tombstones[-1].position)
         if is_touched or file not in shard.outdated:
             files.append(file)
     return files
+
+
+def _row_count(file: ChunkFile) -> int:
+    """Return the rows of a file, or 0 if its index is corrupt.
+
+    That is left to scrubbing, which keeps the other files of an only replica readable.
+    """
+    try:
+        return sum(group.rows for group in file.index.multi_device_groups)
+    except CorruptData as error:
+        logger.warning("cannot count the rows of a data file: %s", error)
+        return 0
 
 
 class _ColumnExtents:
@@ -96,6 +108,7 @@ class CompactionSurvey:
 
     def __init__(self, targets: Sequence[SurveyTarget]) -> None:
         self._outdated: list[tuple[Shard, ShardFile, bool]] = []
+        self._rows: list[tuple[Shard, ShardFile, int]] = []
         self._targets = targets
         self._shares: list[tuple[Shard, ShardFile, HiddenShare]] = []
         self._corrupt: list[tuple[Shard, str]] = []
@@ -115,9 +128,12 @@ class CompactionSurvey:
     def _examine(self, chunk_file: ChunkFile, members: Sequence[tuple[SurveyTarget, ShardFile]]) -> None:
         is_outdated = chunk_file.is_outdated()
         self._outdated += [(target.shard, file, is_outdated) for target, file in members]
+        if small := [(target.shard, file) for target, file in members if file.info.bytes <= TIER_BYTES]:
+            rows = _row_count(chunk_file)
+            self._rows += [(shard, file, rows * file.info.bytes // chunk_file.info.bytes) for shard, file in small]
         extents = None
         for (shard, reader), file in members:
-            tombstones = _applicable_tombstones(file.info, reader.snapshot.tombstones)
+            tombstones = applicable_tombstones(file.info, reader.snapshot.tombstones)
             if any(tombstone.pattern is not None for tombstone in tombstones):
                 extents = extents or _ColumnExtents(chunk_file)
                 self._shares.append(
@@ -130,6 +146,12 @@ class CompactionSurvey:
             if file in shard.files:
                 shard.outdated[file] = is_outdated
                 shard.report_outdated()
+        for shard, file, rows in self._rows:
+            if file in shard.files:
+                was_grown = has_grown(shard)
+                shard.rows[file] = rows
+                if has_grown(shard) and not was_grown:
+                    shard.mark_changed()
         for shard, file, share in self._shares:
             if file in shard.files:
                 shard.hidden[file] = share

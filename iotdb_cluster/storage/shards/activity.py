@@ -19,6 +19,7 @@ class ShardActivity:
     idle_since_ms: float = math.inf  # infinite while it has rows in memory
     grown_ms: float = -math.inf
     due_ms: float = math.inf  # when a wait ends that the last search for work has found
+    was_separated: bool = False  # it has been moved out of shared files because of its size
     _position: Position | None = None
     _file_bytes: int = 0
 

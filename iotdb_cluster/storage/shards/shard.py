@@ -29,6 +29,12 @@ def applied_position(info: FileInfo) -> Position:
     return max(info.high, info.folded)
 
 
+def applicable_tombstones(info: FileInfo, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
+    """Return the tombstones that are not yet applied to a file, and overlap its time range."""
+    since = applied_position(info)
+    return [s for s in tombstones if s.position > since and s.low <= info.last_time and s.high >= info.first_time]
+
+
 def folded_after_merge(tombstones: Iterable[Tombstone], infos: Iterable[FileInfo]) -> Position:
     """Return the position up to which tombstones are applied in the file that results from merging `infos`.
 
@@ -119,6 +125,8 @@ class Shard:
         self.files: list[ShardFile] = []
         self.hidden: dict[ShardFile, HiddenShare] = {}  # estimated share of deleted points, for each surveyed file
         self.outdated: dict[ShardFile, bool] = {}  # of the surveyed files: whether they have an earlier version
+        self.rows: dict[ShardFile, int] = {}  # estimated, for the surveyed files of the lowest size tier
+        self.delays_backup = False  # a backup waits until compaction has brought the shard's rows together
         self.abandoned = False  # its database is dropped, but this replica has not applied that yet
         self.is_confirmed = False  # since it was loaded, a majority of the replicas has found no point missing
         self.active = Memtable(key_partition(self.id.shard_key))
@@ -177,6 +185,7 @@ class Shard:
         self.files.sort(key=lambda file: file.info.high)
         self.hidden = {file: share for file, share in self.hidden.items() if file in self.files}
         self.outdated = {file: self.outdated[file] for file in self.files if file in self.outdated}
+        self.rows = {file: self.rows[file] for file in self.files if file in self.rows}
         self.report_outdated()
 
     def report_outdated(self) -> None:

@@ -7,6 +7,7 @@ directory and a manifest, which takes precedence from then on.
 from __future__ import annotations
 
 import logging
+import math
 import struct
 import threading
 from collections.abc import Iterable, Mapping
@@ -58,7 +59,7 @@ class SharedFiles:
         self._lock = threading.Lock()  # guards the following attributes
         self._shared: dict[int, SharedFile] = {}
         self._next_number = 1
-        self._shrunk: dict[SharedFile, None] = {}  # files in use that have become mostly unused
+        self._shrunk: dict[SharedFile, None] = {}  # files in use that have lost a part
 
     @classmethod
     def open(cls, files: FileSystem, store: str, cache: FileCache) -> SharedFiles:
@@ -195,8 +196,7 @@ class SharedFiles:
         """Release a part of a shared file. Return the paths to delete: the file's if this was its last part."""
         with self._lock:
             part.shared.live_bytes -= part.info.bytes
-            if part.shared.is_mostly_dead:
-                self._shrunk[part.shared] = None
+            self._shrunk[part.shared] = None
             part.shared.users -= 1
             if part.shared.users:
                 return []
@@ -207,10 +207,16 @@ class SharedFiles:
         return [part.shared.file.info.path]
 
     def take_stranded(self) -> list[ShardId]:
-        """Return the shards that may have a part in a file that has become mostly unused since the last call."""
+        """Return the shards that may have a part in a file that has lost another part since the last call."""
         with self._lock:
             shrunk, self._shrunk = self._shrunk, {}
             return [shard_id for file in shrunk for shard_id in file.shards]
+
+    def hasten_rewrites(self) -> None:
+        """Let compaction rewrite each of the present files as soon as it has a dead part."""
+        with self._lock:
+            for shared in self._shared.values():
+                shared.rewrite_from_ms = -math.inf
 
     def unused_files(self) -> list[str]:
         """Return the paths of the files that no shard uses. Call this at startup, once all shards are open."""

@@ -7,6 +7,7 @@ data in the file, its *file part*, is identified by its first and last timestamp
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterator, Sequence
 from typing import TypeAlias
 
@@ -17,6 +18,8 @@ from iotdb_cluster.storage.rows.merge import MemorySource, PagedSource, merge_so
 from iotdb_cluster.storage.rows.row_set import concat_row_sets
 from iotdb_cluster.storage.tombstones import TimeRangeSet
 from iotdb_cluster.storage.types import FileInfo, ShardId
+
+DEAD_SHARE_MIN = 0.25  # of a file that is rewritten at once; all such rewrites write at most three times its size
 
 
 class SharedFile:
@@ -30,11 +33,20 @@ class SharedFile:
         self.users = 0
         self.shards: list[ShardId] = []  # those that have had a part
         self.live_bytes = 0
+        self.rewrite_from_ms = math.inf  # set by compaction: the time from which it may keep no dead part
 
     @property
-    def is_mostly_dead(self) -> bool:
-        """Whether more than half of the file belongs to parts that no shard has any more."""
-        return 2 * self.live_bytes < self.file.info.bytes
+    def has_dead_parts(self) -> bool:
+        """Whether the file may have rows that no shard refers to any more, and that no deletion can therefore reach.
+
+        The sizes of its parts add up to its own. Releases up to 0.7.0 rounded them, so their files are rewritten once.
+        """
+        return self.live_bytes != self.file.info.bytes
+
+    @property
+    def is_largely_dead(self) -> bool:
+        """Whether dead parts take up enough of the file to pay for rewriting the others."""
+        return self.live_bytes <= (1 - DEAD_SHARE_MIN) * self.file.info.bytes
 
 
 class FilePart:

@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.serving import census
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.storage.disk.filenames import MANIFEST
-from iotdb_cluster.storage.maintenance import compaction_policy
+from iotdb_cluster.storage.maintenance import sharing
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
@@ -116,7 +116,7 @@ def test_search_for_expired_devices_reads_future_shards_only_if_needed(monkeypat
 
 @pytest.mark.parametrize("flushes", [2, 8])
 def test_restart_neither_replays_nor_syncs_finished_shards(flushes: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(compaction_policy, "TIER_BYTES", 1)  # small shards would move into a shared file
+    monkeypatch.setattr(sharing, "TIER_BYTES", 1)  # small shards would move into a shared file
     with Trial(1, 1, replication=1, partition_interval_ms=DAY_MS, shared_shards_min=0) as trial:
         tree = SqlSession(trial, tables=False)
         for time in range(flushes):
