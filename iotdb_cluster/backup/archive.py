@@ -63,12 +63,14 @@ class ArchiveIndex(msgspec.Struct, omit_defaults=True):
     shards: list[ArchivedShard]
     corrections: list[PartialCorrection] = []
     shard_maps: dict[int, ShardMap] = {}  # by database id; backups below cluster level 9 have none
+    without_overwrites: list[ShardId] = []  # shards whose overlapping files have no point twice; for the next backup
 
     def extend(self, other: ArchiveIndex) -> None:
         self.schemas.update(other.schemas)
         self.shards += other.shards
         self.corrections += other.corrections
         self.shard_maps.update(other.shard_maps)
+        self.without_overwrites += other.without_overwrites
 
     def only(self, database_ids: Iterable[int]) -> ArchiveIndex:
         """Return the entries of these databases."""

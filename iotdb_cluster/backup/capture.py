@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from msgspec import structs
 
 from iotdb_cluster.backup.archive import ArchivedFile
+from iotdb_cluster.backup.dead_values import find_without_overwrites
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.maintenance import corrupt_replica_error
@@ -46,6 +47,7 @@ from iotdb_cluster.data.shards import ShardMap, SpreadPartition
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import RaftSnapshot
 from iotdb_cluster.runtime.tasks import gather_all
+from iotdb_cluster.storage import ShardId
 
 OPEN_MS = 600_000  # includes flushing the group
 BARRIER_MS = 30_000
@@ -115,6 +117,7 @@ class Capturer:
 
     _node: NodeContext
     _take_checkpoint: Callable[[int], Awaitable[tuple[RaftSnapshot, GroupCopy]]]
+    _merge_for_backup: Callable[[int, GroupCopy], Awaitable[bool]]
     _comparison: ReplicaComparison
     _shared: CopyServer
     _fetcher: FileFetcher
@@ -200,28 +203,45 @@ class Capturer:
             raise CallerError(
                 Status.WRITE_PROCESS_REJECT, f"node {self._node.id} is already serving {COPIES_MAX} copies, try again"
             )
-        earlier = corrections_of(self._node.machines[group.id].data)  # one may end before the checkpoint is taken
         with ExitStack() as until_released:
             self._open_copies += 1
             until_released.callback(self._on_release)
-            try:
-                _, copy = await self._take_checkpoint(group.id)
-            except CorruptData as error:
-                raise corrupt_replica_error(self._node.id, group.id, error) from None
-            until_released.callback(copy.release)
+            copy, corrections, shard_maps = await self._checkpoint(group.id, until_released)
+            if leader_only and await self._merge_for_backup(group.id, copy):
+                copy, corrections, shard_maps = await self._checkpoint(group.id, until_released)
+            without_overwrites = await self._without_overwrites(copy)
             files, release = [(0, file) for file in copy.files], until_released.pop_all().close
-        data = self._node.machines[group.id].data
         shared = self._shared.share(files, release, idle_ms_max=COPY_IDLE_MS_MAX)
         self._last_copies[request] = shared.copy
-        corrections = _merge_corrections(earlier, corrections_of(data))
         return BackedUpGroup(
             copy=shared.copy,
             files=shared.files,
             index=copy.index,
             term=copy.term,
             corrections=corrections,
-            shard_maps=shard_maps_of(data),
+            shard_maps=shard_maps,
+            without_overwrites=without_overwrites,
         )
+
+    async def _checkpoint(
+        self, group_id: int, until_released: ExitStack
+    ) -> tuple[GroupCopy, tuple[PartialCorrection, ...], dict[int, ShardMap]]:
+        """Pin a new checkpoint of a group, and return it with its half-done corrections and its buckets."""
+        local_replica(self._node.driver, group_id)  # raises if the replica was removed during a wait
+        earlier = corrections_of(self._node.machines[group_id].data)  # one may end before the checkpoint is taken
+        try:
+            _, copy = await self._take_checkpoint(group_id)
+        except CorruptData as error:
+            raise corrupt_replica_error(self._node.id, group_id, error) from None
+        until_released.callback(copy.release)
+        data = self._node.machines[group_id].data
+        return copy, _merge_corrections(earlier, corrections_of(data)), shard_maps_of(data)
+
+    async def _without_overwrites(self, copy: GroupCopy) -> tuple[ShardId, ...]:
+        if not self._node.meta.state.features.overwrite_checks:
+            return ()
+        snapshots = [shard.reader.snapshot for shard in copy.shards]
+        return await blocking(self._node.world, find_without_overwrites, snapshots)
 
     def _on_release(self) -> None:
         self._open_copies -= 1

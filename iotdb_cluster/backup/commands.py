@@ -57,7 +57,14 @@ class BackupCommands:
         self._world = node.world
         self._audit = audit
         take_checkpoint = partial(maintenance.checkpointer.pin_checkpoint, fresh=True)
-        self._capturer = Capturer(node, take_checkpoint, maintenance.comparison, slot_moves.copies, slot_moves.fetcher)
+        self._capturer = Capturer(
+            node,
+            take_checkpoint,
+            maintenance.compaction.merge_for_backup,
+            maintenance.comparison,
+            slot_moves.copies,
+            slot_moves.fetcher,
+        )
         self._uploader = Uploader(node)
         delivery = ShardDelivery(node, slot_moves.copies, slot_moves.fetcher, maintenance.health)
         self._restore_services = RestoreServices(StoredChecksums(node), delivery)

@@ -38,7 +38,10 @@ def test_only_changed_shards_are_copied_after_compaction_restarts_and_a_leader_c
     with Plant(3, replication=3) as plant:
         plant.write(range(15))
         plant.sql("FLUSH")
-        plant.write(range(15), 5)
+        # The files overlap in time, but their merge erases no value.
+        late = {(week * WEEK_MS + 1, "s0"): 0.5 for week in range(15)}
+        plant.sql("INSERT INTO m VALUES " + ", ".join(str((*key, value)) for key, value in late.items()))
+        plant.model |= late
         first, model, stored = plant.job("backup")["snapshot"], plant.model, chunks(plant)
         plant.execute("FULL MERGE")
         plant.simulation.run_until(3_000)

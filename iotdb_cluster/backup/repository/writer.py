@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import closing
 from datetime import UTC, datetime
 
@@ -9,7 +10,14 @@ import msgspec
 from crc32c import crc32c
 from msgspec import structs
 
-from iotdb_cluster.backup.archive import ArchivedFile, ArchiveIndex, index_group, index_shard, manifest_paths
+from iotdb_cluster.backup.archive import (
+    ArchivedFile,
+    ArchivedShard,
+    ArchiveIndex,
+    index_group,
+    index_shard,
+    manifest_paths,
+)
 from iotdb_cluster.backup.capture import BARRIER_MS, Capture, PinnedCopy, read_piece
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.repository.layout import PENDING, SNAPSHOTS, SPARES, BackupSnapshot, Repository
@@ -22,6 +30,7 @@ from iotdb_cluster.cluster.transport.messages import BACKUP_STORE, StoreObject
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.backups import CompletedBackup
+from iotdb_cluster.storage import ShardId
 
 STORE_MS = 600_000  # for one object, including the wait for its turn
 
@@ -35,18 +44,29 @@ def _last_loss(state: MetaState) -> int:
     return state.losses[-1].meta_index if state.losses else 0
 
 
+def _pinned_index(capture: Capture, copy: PinnedCopy, manifests: Mapping[str, bytes]) -> ArchiveIndex:
+    """Return the schemas and shards of a pinned group, without those of dropped databases."""
+    files = copy.files()
+    shards = [index_shard(files, path, manifest) for path, manifest in manifests.items()]
+    return index_group(files, shards).only(database.id for database in capture.meta.databases(hidden=True))
+
+
 class _GroupUpload:
     """The index of one pinned group, and its files that the base snapshot lacks."""
 
-    def __init__(self, capture: Capture, copy: PinnedCopy, manifests: dict[str, bytes], base: BaseSnapshot) -> None:
+    def __init__(
+        self, copy: PinnedCopy, pinned: ArchiveIndex, base: BaseSnapshot, reusable: Mapping[ShardId, ArchivedShard]
+    ) -> None:
         self.copy = copy
         self.stored: dict[ArchivedFile, ArchivedFile] = {}  # by pinned file
-        files = copy.files()
-        shards = [index_shard(files, path, manifest) for path, manifest in manifests.items()]
-        pinned = index_group(files, shards).only(database.id for database in capture.meta.databases(hidden=True))
+        self._without_overwrites = [
+            shard.id
+            for shard in pinned.shards
+            if shard.id in (base.without_overwrites if shard.id in reusable else copy.listing.without_overwrites)
+        ]
         self._unchanged, self._changed = [], ArchiveIndex(pinned.schemas, [])
         for shard in pinned.shards:
-            if same_shard := base.same_shard(shard):
+            if same_shard := reusable.get(shard.id):
                 self._unchanged.append(same_shard)
                 continue
             self._changed.shards.append(shard)
@@ -63,7 +83,8 @@ class _GroupUpload:
         ]
         schemas = {database_id: self.stored[file] for database_id, file in self._changed.schemas.items()}
         shards = sorted([*self._unchanged, *changed], key=lambda shard: shard.id)
-        return ArchiveIndex(schemas, shards, list(self.copy.listing.corrections), self.copy.listing.shard_maps)
+        listing = self.copy.listing
+        return ArchiveIndex(schemas, shards, list(listing.corrections), listing.shard_maps, self._without_overwrites)
 
 
 class SnapshotWriter:
@@ -98,13 +119,7 @@ class SnapshotWriter:
             raise CallerError(Status.QUERY_PROCESS_ERROR, "data loss was accepted during the backup: start it again")
         self._job.begin_phase("comparing with the repository", len(capture.copies), "groups")
         self._generation = await blocking(world, repository.generation)
-        uploads: list[_GroupUpload] = []
-
-        async def plan(copy: PinnedCopy) -> None:
-            uploads.append(await blocking(world, _GroupUpload, capture, copy, await self._manifests(copy), base))
-            self._job.done += 1
-
-        await for_each(capture.copies, plan)
+        uploads = await self._plan(capture)
         self._job.begin_phase("copying", sum(file.size for upload in uploads for file in upload.missing), "bytes")
         await self._store_missing(uploads)
         (meta, *indexes), total = await blocking(world, self._store_metadata, capture, uploads)
@@ -116,6 +131,24 @@ class SnapshotWriter:
         )
         await blocking(world, self._commit, snapshot)
         return CompletedBackup(capture.taken_ms, name, repository.location, total, self._added_bytes)
+
+    async def _plan(self, capture: Capture) -> list[_GroupUpload]:
+        """Compare the pinned groups with the base snapshot."""
+        world = self._node.world
+        groups: list[tuple[PinnedCopy, ArchiveIndex]] = []
+
+        async def read_index(copy: PinnedCopy) -> None:
+            groups.append((copy, await blocking(world, _pinned_index, capture, copy, await self._manifests(copy))))
+            self._job.done += 1
+
+        def compare() -> list[_GroupUpload]:
+            shards = [shard for _, index in groups for shard in index.shards]
+            without_overwrites = {shard_id for copy, _ in groups for shard_id in copy.listing.without_overwrites}
+            reusable = self._base.reusable_shards(shards, without_overwrites)
+            return [_GroupUpload(copy, index, self._base, reusable) for copy, index in groups]
+
+        await for_each(capture.copies, read_index)
+        return await blocking(world, compare)
 
     async def _manifests(self, copy: PinnedCopy) -> dict[str, bytes]:
         files, manifests = await blocking(self._node.world, copy.files), {}

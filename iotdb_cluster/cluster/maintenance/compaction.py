@@ -23,6 +23,7 @@ from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_text
+from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.query.requests import MergeInfo
 from iotdb_cluster.runtime.tasks import completes_within
@@ -39,6 +40,9 @@ CONVERSION_PAUSE_FACTOR = 4  # conversions take at most about a quarter of the t
 LAST_FLUSH_MARGIN_MS = 600_000  # beyond the maximum age of memtables, until a partition that has ended is in files
 STEP_BYTES = 1 * MIB
 SURVEY_PAUSE_FACTOR = 10  # surveys of deletions take at most about a tenth of the time
+BACKUP_WAIT_MS_MAX = 240_000  # well within the time for which a backup waits for a group, and keeps the others pinned
+BACKUP_POLL_MS = 100
+BACKUP_STEP_SHARDS = 256  # examined at a time on the event loop
 
 
 @dataclass(slots=True)
@@ -72,7 +76,7 @@ class Compaction:
             busy = False
             await self._apply_request()
             for group_id, machine in list(self._node.machines.items()):
-                if self._node.machines.get(group_id) is machine:
+                if self._node.machines.get(group_id) is machine and self._is_survey_due(group_id):
                     await self._survey(group_id, machine.data.store)
                 if self._node.machines.get(group_id) is machine:
                     busy |= await self._compact(group_id, machine.data.store)
@@ -83,10 +87,7 @@ class Compaction:
         """Run a store's next job, and return whether it may have more work."""
         if self._room_bytes() < 0:  # the node may be unable to accept the log up to the drop entry
             store.compaction.abandon(self._is_dropped)
-        settings = self._node.settings
-        flushed_until_ms = self._node.world.clock.wall_ms() - settings.memtable_flush_age_ms - LAST_FLUSH_MARGIN_MS
-        if self._node.meta.state.settings:  # a node that has just started may not have replayed them yet
-            store.current_partition = self._node.partition_at(flushed_until_ms)
+        self._update_current_partition(store)
         job = store.compaction.pick(self._node.world.clock.monotonic_ms(), self._room_bytes())
         if job is not None:
             await self._run_job(store, job)
@@ -95,6 +96,12 @@ class Compaction:
         if store.has_garbage:  # also after drops, and after the last reader of a replaced file has closed
             await self._checkpoints.collect_garbage(group_id)
         return job is not None or store.compaction.is_search_incomplete
+
+    def _update_current_partition(self, store: Store) -> None:
+        settings = self._node.settings
+        flushed_until_ms = self._node.world.clock.wall_ms() - settings.memtable_flush_age_ms - LAST_FLUSH_MARGIN_MS
+        if self._node.meta.state.settings:  # a node that has just started may not have replayed them yet
+            store.current_partition = self._node.partition_at(flushed_until_ms)
 
     async def _shorten_manifests(self, group_id: int, store: Store) -> None:
         """Rewrite the manifests of finished shards, whose edits each start would otherwise replay and sync."""
@@ -157,11 +164,14 @@ class Compaction:
         state = self._node.meta.state
         return database_id <= state.applied and state.database(database_id) is None
 
+    def _is_survey_due(self, group_id: int) -> bool:
+        return self._node.world.clock.monotonic_ms() >= self._survey_from_ms.get(group_id, -math.inf)
+
     async def _survey(self, group_id: int, store: Store) -> None:
-        """Estimate on a worker how much of a store's files is deleted, if a survey is due."""
+        """Estimate on a worker how much of a store's files is deleted, and how many rows they have."""
         clock = self._node.world.clock
         began_ms = clock.monotonic_ms()
-        survey = store.compaction.survey() if began_ms >= self._survey_from_ms.get(group_id, began_ms) else None
+        survey = store.compaction.survey()
         if survey is None:
             return
         try:
@@ -219,6 +229,39 @@ class Compaction:
         due_ms = begun_ms + 1000 * (job.written - written_before) / self._node.settings.compaction_bytes_per_s
         await asyncio.sleep(max(0.0, due_ms - clock.monotonic_ms()) / 1000)
         return False
+
+    # --- backups ------------------------------------------------------------------------------------------------------
+
+    async def merge_for_backup(self, group_id: int, copy: GroupCopy) -> bool:
+        """Wait a limited time for the merges that a recent load still needs, and return whether there were any.
+
+        In that case `copy` is released, and the caller must pin the group again.
+        """
+        machine = self._node.machines.get(group_id)
+        if machine is None or not (waiting := await self._hasten(group_id, machine.data.store, copy)):
+            return False
+        copy.release()
+        self._requested.set()
+        deadline = self._node.deadline(BACKUP_WAIT_MS_MAX)
+        while waiting and not deadline.passed and self._node.machines.get(group_id) is machine:
+            if machine.data.store.compaction.delays_backup(waiting[-1]):
+                await asyncio.sleep(BACKUP_POLL_MS / 1000)
+            else:
+                waiting.pop()
+        return True
+
+    async def _hasten(self, group_id: int, store: Store, copy: GroupCopy) -> list[ShardId]:
+        """Request the merges that should precede a backup, and return their shards."""
+        self._update_current_partition(store)
+        waiting = []
+        for begin in range(0, len(copy.shards), BACKUP_STEP_SHARDS):
+            await self._survey(group_id, store)  # of the files that were just flushed
+            for shard_id, *_ in copy.shards[begin : begin + BACKUP_STEP_SHARDS]:
+                store.compaction.hasten_for_backup(shard_id)
+                if store.compaction.delays_backup(shard_id):
+                    waiting.append(shard_id)
+            await asyncio.sleep(0)
+        return waiting
 
     # --- MERGE, SHOW MERGE --------------------------------------------------------------------------------------------
 

@@ -40,6 +40,7 @@ from iotdb_cluster.data.schema_outcomes import SetLookup, SetSchema
 from iotdb_cluster.query.metadata.schema_reads import FindSeries
 from iotdb_cluster.rpc.published_messages import RejectedTopic, RuleCounts
 from iotdb_cluster.rpc.rejected_writes import RejectedKind
+from iotdb_cluster.storage import ShardId
 
 METHODS = {
     method.name: method
@@ -421,6 +422,11 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         "backup open",
         '{"copy":2,"files":[[0,"state-65.ckpt",268,3701838229]],"index":65,"term":7}',
         m.BackedUpGroup(copy=2, files=[(0, "state-65.ckpt", 268, 3701838229)], index=65, term=7),
+    ),
+    (
+        "backup open",
+        '{"copy":2,"files":[],"index":65,"term":7,"without_overwrites":[[3,9]]}',
+        m.BackedUpGroup(copy=2, files=[], index=65, term=7, without_overwrites=(ShardId(3, 9),)),
     ),
     ("snapshot offer", '{"have":[0,236],"wanted":true}', m.SnapshotOfferResponse(True, [0, 236])),
     ("snapshot offer", '{"wanted":false}', m.SnapshotOfferResponse(False)),
