@@ -25,7 +25,7 @@ class ImportedData:
     types: dict[str, str] = field(default_factory=dict)
     counts: ValueCounts = field(default_factory=ValueCounts)
     reasons: list[str] = field(default_factory=list)
-    inputs: list[PlannedInput] = field(default_factory=list)
+    inputs: list[PlannedInput] = field(default_factory=list, repr=False, compare=False)
 
     @property
     def warnings(self) -> list[str]:

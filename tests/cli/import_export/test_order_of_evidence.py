@@ -82,6 +82,8 @@ def test_conflicting_or_missing_evidence_is_a_question(load, header, form, days,
     [
         ("%d.%m.%Y", " ".join(f"2025-{month:02}-01" for month in range(1, 13))),
         ("%d.%m.%y", "2015-03-25"),
+        ("%d.%m.%y", "2030-06-24"),
+        ("%y/%m/%d", "2024-03-28 2024-03-29"),
         ("%m/%d/%Y", "2025-10-03 2025-10-04"),
     ],
 )
@@ -103,14 +105,14 @@ def test_yearly_readings_keep_the_usual_order(load):
         ("LNG pump;Roof E/W;Long string", "750W;3200W;410W", [750, 3200, 410], 0),
         ("LNG pump;Coordinator;wind;wind 2", "75W;1.2W;270°W;90.5°W", [75, 1.2, 270, 90.5], 0),
         ("Roof E/W;LNG;vane", "32.5W;75W;90°W", [32.5, 75, 90], 3),
-        ("output;Long string", "1.2345W;41.2345W", [1.2345, 41.2345], 2),
+        ("output;Roof E/W;Lat. sensor", "1.2345W;41.2345W;6.6027S", [1.2345, 41.2345, 6.6027], 3),
         ("motor;thrust", "80.5W;12.5N", [80.5, 12.5], 1),
         ("lat;long;LNG pump", "33S;70W;75W", [-33, -70, 75], 0),
         ("wind farm lat;wind farm lon", "33,4S;70,6W", [-33.4, -70.6], 0),
         ("y;x", "33.4489S;70.6693W", [-33.4489, -70.6693], 2),
         ("longitude", "7040.158W", [-7040.158], 1),
-        ("energy", "1,234 kWh", [1234], 1),
-        ("a;b;c", "1.5;1,5;1,234", [1.5, 1.5, 1234], 1),
+        ("energy", "1,234 kWh", [1.234], 1),
+        ("a;b;c", "1.5;1,5;1,234", [1.5, 1.5, 1.234], 1),
     ],
 )
 def test_signs_and_decimal_separators(load, headers, cells, values, warnings):

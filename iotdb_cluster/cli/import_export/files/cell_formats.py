@@ -54,8 +54,9 @@ class FormatChoices:
     def warnings(self, indexes: Collection[int], typed: Collection[int]) -> Iterator[str]:
         """Yield the doubts about these columns of numbers, or "". Those in `typed` are named by --type."""
         for index in indexes:
-            if self._separator(self._survey.columns[index]).is_open:
-                yield f"{self._ambiguity(index)}, and is read as with --decimal '.'; if that is wrong, use --decimal ,"
+            if (separator := self._separator(self._survey.columns[index])).is_open:
+                chosen, other = (f"--decimal '{mark}'" for mark in separator.remaining)
+                yield f"{self._ambiguity(index)}, and is read as with {chosen}; if that is wrong, use {other}"
             if index in self._compass:
                 yield suffix_warning(self._compass[index], self._suffixes[index], has_type=index in typed)
 
@@ -72,8 +73,10 @@ class FormatChoices:
         return replace(surveyed, decimal=decimal, unit=unit, has_hemispheres=is_signed)
 
     def _separator(self, evidence: ColumnEvidence) -> Decision[str]:
+        # If the decision stays open, the first applies. Files have semicolons because their numbers have commas.
+        prefers_comma = evidence.ambiguous_comma and self._layout.dialect.separator == ";"
         return decide(
-            ".,",
+            ",." if prefers_comma else ".,",
             option=[self._decimal] if self._decimal else (),
             possible=_separators(evidence) or self._file_separators,
             usual=() if self._ambiguous_number(evidence) else ["."],

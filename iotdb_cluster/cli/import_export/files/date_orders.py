@@ -61,9 +61,8 @@ class _Reading:
         return bool((steps >= 0).all() or (steps <= 0).all())
 
     @property
-    def is_scattered_into_future(self) -> bool:
-        """Whether the dates jump between the past and years to come, as days do that are read as years."""
-        return not self.is_sorted and self.span > _SCATTERED_DAYS and int(self.days.max()) > current_day() + _YEAR_DAYS
+    def reaches_far_ahead(self) -> bool:
+        return int(self.days.max()) > current_day() + _YEAR_DAYS
 
     @property
     def follows_calendar(self) -> bool:
@@ -103,7 +102,7 @@ def choose_order(
         readings,
         stated=[reading for reading in readings if reading.order in stated_orders],
         possible=possible,
-        usual=[] if is_packed else [reading for reading in readings if reading.order in _usual_orders(dates)],
+        usual=[] if is_packed else _usual(possible, dates),
         pattern=_continuous(possible) or _compact_and_sorted(possible),
     )
     chosen = decision.reading
@@ -149,15 +148,24 @@ def _possible(readings: Sequence[_Reading]) -> list[_Reading]:
     most = max(reading.valid_times for reading in readings)
     readable = [reading for reading in readings if reading.valid_times >= _READABLE_SHARE * most]
     continuous = _continuous(readable)
-    valid = [reading for reading in readable if reading.valid_times == most or reading in continuous]
-    if not any(reading.is_sorted or reading in continuous for reading in valid):
-        return valid
-    return [reading for reading in valid if reading in continuous or not reading.is_scattered_into_future]
+    return [reading for reading in readable if reading.valid_times == most or reading in continuous]
 
 
-def _usual_orders(dates: Collection[str]) -> tuple[DateOrder, ...]:
-    """Return the conventional orders: a short year is last, and with dots the day is first."""
-    return (DateOrder.DAY,) if all("." in date for date in dates) else (DateOrder.DAY, DateOrder.MONTH)
+def _usual(readings: Sequence[_Reading], dates: Collection[str]) -> list[_Reading]:
+    """Return the conventional readings: a short year is last, and with dots the day is first.
+
+    Measurements are rarely spread over years to come, so a year in front that avoids this is no less usual.
+    """
+    orders = (DateOrder.DAY,) if all("." in date for date in dates) else (DateOrder.DAY, DateOrder.MONTH)
+    usual = [reading for reading in readings if reading.order in orders]
+    usual = usual or [reading for reading in readings if reading.order is DateOrder.MONTH]
+    year_first = [reading for reading in readings if reading.order is DateOrder.YEAR]
+    is_spread_ahead = all(
+        reading.reaches_far_ahead and not reading.follows_calendar and reading.span > other.span
+        for reading in usual
+        for other in year_first
+    )
+    return [*usual, *year_first] if is_spread_ahead else usual
 
 
 def _continuous(readings: Sequence[_Reading]) -> list[_Reading]:

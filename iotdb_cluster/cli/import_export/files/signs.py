@@ -6,6 +6,7 @@ import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import cached_property
 from typing import NamedTuple
 
 from iotdb_cluster.cli.import_export.files.decisions import Basis, Decision, decide
@@ -65,14 +66,15 @@ class _Name:
 
         self.subject = [word for word in rest.split() if word not in ("x", "y", *axis.letters)]  # `ship` in `ship lon`
         self.is_full = bool(re.search(axis.full_names, words))
-        self.is_abbreviated = axis.abbreviation in core.split()
+        is_abbreviated = axis.abbreviation in core.split()
         self.mentions_axis = bool(axis_words or position_words)
         # The last word says what a column is: `site long` may be a longitude, but `long string` is a string.
-        self.ends_with_axis = bool(re.search(rf"(?:{short_names})$|\b[ck]oord\w*$", words)) and self.mentions_axis
-        self.ends_with_abbreviation = core.split()[-1:] == [axis.abbreviation]
+        last_word = core.rpartition(" ")[2]
+        self.ends_with_axis = bool(re.fullmatch(short_names, last_word)) or (self.mentions_axis and not self.subject)
+        self.ends_with_abbreviation = last_word == axis.abbreviation
         self.is_quantity = bool(_QUANTITY_NAME.search(words)) and not self.ends_with_abbreviation
         self.is_coordinate = self.is_full or (
-            not self.subject and (self.is_abbreviated or bool(axis_words and position_words))
+            not self.subject and (is_abbreviated or bool(axis_words and position_words))
         )
 
 
@@ -84,24 +86,24 @@ class CompassColumn:
     new_name: str
     cells: CompassEvidence
 
-    @property
+    @cached_property
     def axis(self) -> _Axis:
         return _LATITUDE if self.cells.letters <= _LATITUDE.letters else _LONGITUDE
 
-    @property
+    @cached_property
     def name(self) -> _Name:
         return _Name(self.header, self.axis)
 
-    @property
+    @cached_property
     def fits_axis(self) -> bool:
         return self.cells.letters <= self.axis.letters and self.cells.largest <= self.axis.degrees_max
 
-    @property
+    @cached_property
     def has_angles(self) -> bool:
         """Whether the suffixes have a degree sign or are spelled out, so that they cannot be watts or siemens."""
         return all(len(suffix) > 1 for suffix in self.cells.suffixes)
 
-    @property
+    @cached_property
     def requested_meaning(self) -> list[Suffix]:
         """The meaning that --rename gives to the suffixes, if any."""
         name = _Name(self.new_name.rpartition(".")[2], self.axis)
@@ -109,7 +111,7 @@ class CompassColumn:
             return [] if self.cells.suffixes == {"s"} and not name.is_full else [Suffix.HEMISPHERE]
         return [Suffix.UNIT] if name.is_quantity and not name.mentions_axis else []
 
-    @property
+    @cached_property
     def stated_meaning(self) -> list[Suffix]:
         """The meaning that the header gives to the suffixes, if any."""
         name = self.name
@@ -129,9 +131,9 @@ def choose_suffix(column: CompassColumn, columns: Collection[CompassColumn]) -> 
 
     # A letter after a number is usually a unit. That does not hold for an angle, or under a name that may be an axis.
     is_bare_pair = bool(namesakes) and not name.subject  # x and y
-    may_be_position = column.has_angles or name.ends_with_axis or name.is_abbreviated or is_bare_pair
+    may_be_position = column.has_angles or name.ends_with_axis or is_bare_pair
     has_hint = is_bare_pair or name.ends_with_abbreviation or (name.mentions_axis and not name.subject)
-    has_hint = has_hint or (bool(partners) and not may_be_position)  # any partner is enough for a warning
+    has_hint = has_hint or ((bool(partners) or name.mentions_axis) and not may_be_position)  # enough for a warning
     resembles_position = (
         column.cells.decimals >= (1 if has_hint else _PRECISE_DECIMALS)
         or len(column.cells.letters) > 1
