@@ -8,10 +8,10 @@ import re
 import sys
 from collections.abc import Mapping
 from datetime import UTC, datetime
-from iotdb_cluster.server.log_handlers import DailyFileHandler, QueuedOutputHandler, SizedFileHandler
 from pathlib import Path
 
 from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_SHOWN_CHARS_MAX
+from iotdb_cluster.server.log_handlers import DailyFileHandler, QueuedOutputHandler, SizedFileHandler
 
 DAYS_KEPT = 7
 AUDIT_BYTES, AUDIT_FILES_KEPT = 32 * MIB, 10
@@ -89,9 +89,7 @@ def start_logging(directory: Path, environment: Mapping[str, str], process: int 
         return JsonFormatter(process) if log_format == "json" else TextFormatter(text)
 
     def daily(name: str) -> logging.Handler:
-        return DailyFileHandler(
-            directory / name, when="midnight", backupCount=DAYS_KEPT, encoding="utf-8", delay=True
-        )
+        return DailyFileHandler(directory / name, when="midnight", backupCount=DAYS_KEPT, encoding="utf-8", delay=True)
 
     root_handlers: list[logging.Handler] = [_output_handler(), daily("log_all.log")]
     for handler in root_handlers:

@@ -169,6 +169,7 @@ def unstored(db):
         ("local IN (SELECT CASE WHEN n = 6 THEN '1970-01-01 07:00' ELSE '' END FROM t)", [6]),
         ("(local, concat('a ', n::text)) <= ('1970-01-01 07:00', 'a 6')", [0, 6]),
         ("(concat('a ', n::text), local) <= ('a 0', '1970-02')", [0]),
+        ("local = ANY (ARRAY['total', '1970-01-01 07:00:00'])", [6]),
         ("list < '{1'", [0]),
         ("list LIKE '{1%'", [12, 18]),
         ("list = '{12}'", [12]),

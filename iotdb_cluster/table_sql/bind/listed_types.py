@@ -15,12 +15,20 @@ from sqlglot import exp
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.table_sql.bind.scopes import ComparedOperands, Workspace
+from iotdb_cluster.table_sql.expressions.arrays import map_elements
 from iotdb_cluster.table_sql.expressions.casts import coerce_to_time
 from iotdb_cluster.table_sql.expressions.temporal.conversions import to_local
 from iotdb_cluster.table_sql.expressions.temporal.table_rules import TableRules
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import Sql
-from iotdb_cluster.table_sql.expressions.types import LOCAL_TIMESTAMP, STRING, STRING_TYPES, TIMESTAMP, client_type
+from iotdb_cluster.table_sql.expressions.types import (
+    LOCAL_TIMESTAMP,
+    STRING,
+    STRING_TYPES,
+    TIMESTAMP,
+    ArrayType,
+    client_type,
+)
 from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value, constant, evaluate_once, widen
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -105,6 +113,8 @@ def as_operand(workspace: Workspace, node: exp.Expr, value: SqlValue, position: 
             compared.times.add(position)
         elif value.type in STRING_TYPES and is_retried and position in compared.times:
             return _comparable_text(workspace, value, is_bound=isinstance(operation, _ORDER_TESTS))
+        elif value.type in map(ArrayType, STRING_TYPES) and is_retried and position in compared.times:
+            return map_elements(value, lambda element: _comparable_text(workspace, element, is_bound=False))
         elif value.type in STRING_TYPES and not value.is_constant:
             compared.strings.add(position)
     return _if_unlisted(workspace, value) if is_retried else value

@@ -65,7 +65,11 @@ def test_view_follows_late_rows_overwrites_deletes_gaps_and_resets(sql: SqlSessi
         assert refreshed(sql) == energy_by_site(readings)
 
 
-@pytest.mark.parametrize("meter", ["'it''s'", "NULL", None], ids=["tag", "null tag", "no tags"])
+@pytest.mark.parametrize(
+    "meter",
+    ["'it''s'", *(pytest.param(each, marks=pytest.mark.slow) for each in ("NULL", None))],
+    ids=["tag", "null tag", "no tags"],
+)
 def test_steps_reach_across_windows_of_nan(sql: SqlSession, meter: str | None) -> None:
     def write(values: dict[int, object]) -> dict[int, float]:
         rows = (f"({hour * HOUR}, {meter or 'NULL'}, {value!r})" for hour, value in values.items())
