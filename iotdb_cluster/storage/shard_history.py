@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple, Self
 
+from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.store import Store
 from iotdb_cluster.storage.types import ShardId
@@ -16,7 +17,7 @@ class _PastState(NamedTuple):
     """A shard as it was before the entry at `end_index` changed it."""
 
     end_index: int
-    reader: ShardReader
+    reader: ShardReader | None
 
 
 class ShardHistory:
@@ -27,7 +28,7 @@ class ShardHistory:
 
     def __init__(self, store: Store, shards: Iterable[ShardId]) -> None:
         self._store = store
-        self._instances = {shard: store.instance_id(shard) for shard in shards if store.is_readable(shard)}
+        self._instances = {shard: number for shard in shards if (number := store.instance_id(shard)) is not None}
         self.shards = list(self._instances)
         self._past: dict[ShardId, list[_PastState]] = {shard: [] for shard in self.shards}
         self._current: dict[ShardId, ShardReader] = {}
@@ -66,9 +67,12 @@ class ShardHistory:
             return self._pin_current(shard)
         return next((state.reader for state in self._past[shard] if state.end_index > index), None)
 
-    def _pin_current(self, shard: ShardId) -> ShardReader:
+    def _pin_current(self, shard: ShardId) -> ShardReader | None:
         if shard not in self._current:
-            self._current[shard] = self._store.reader(shard)
+            try:
+                self._current[shard] = self._store.reader(shard)
+            except CorruptData:  # a worker has just marked it, which must not fail the entry that is being applied
+                return None
             self._readers.append(self._current[shard])
         return self._current[shard]
 

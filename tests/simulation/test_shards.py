@@ -18,6 +18,7 @@ from iotdb_cluster.coordinator.read.group_reader import GroupReader
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.partition.buckets import device_hashes
 from iotdb_cluster.runtime.world import World, read_file
+from iotdb_cluster.simulation.checked_node import CheckedNode
 from iotdb_cluster.simulation.client import InsertRow, SimulatedClient
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import (
@@ -57,7 +58,7 @@ class Cluster:
         self.node_settings[name] = node_settings(name, self.names, joins=joins, **self.settings)
 
         async def main(world: World) -> None:
-            self.nodes[name] = ClusterNode(world, self.node_settings[name])
+            self.nodes[name] = CheckedNode(world, self.node_settings[name])
             with suppress(NodeRemoved):
                 await self.nodes[name].run()
 
