@@ -36,9 +36,10 @@ def comparing(trial: Trial, group: int, shard: ShardId, nodes: Iterable[int]) ->
         task.cancel()
 
 
-async def repeat(sql: SqlSession, statement: str) -> None:
-    for step in itertools.count(10):
-        await sql.rows(statement.format(step))
+async def repeat(sql: SqlSession, statement: str, stop: asyncio.Event) -> None:
+    steps = itertools.count(10)
+    while not stop.is_set():
+        await sql.rows(statement.format(next(steps)))
 
 
 @pytest.mark.slow
@@ -63,8 +64,9 @@ def test_one_comparison_decides_under_constant_writes_and_deletes() -> None:
         leader = trial.leader(group)
         short, slow = sorted({1, 2, 3} - {leader})
         lose_files(trial, short, group, shard)
-        for statement in ("INSERT INTO m (k, time, v) VALUES ('old', {}, 1)", "DELETE FROM m WHERE time >= 10"):
-            trial.simulation.spawn(repeat(SqlSession(trial, leader), statement))
+        stop = asyncio.Event()
+        statements = "INSERT INTO m (k, time, v) VALUES ('old', {}, 1)", "DELETE FROM m WHERE time >= 10"
+        writers = [trial.simulation.spawn(repeat(SqlSession(trial, leader), text, stop)) for text in statements]
         trial.simulation.run_until(50)
         trial.simulation.set_pace(f"node{slow}", (60, 80))
         stores = {node: trial.machines(node)[group].data.store for node in (leader, short)}
@@ -74,6 +76,8 @@ def test_one_comparison_decides_under_constant_writes_and_deletes() -> None:
             assert store.position(shard) > before
         assert stores[leader].is_confirmed(shard)
         assert shard in stores[short].corrupt
+        stop.set()
+        trial.until(lambda: all(writer.done() for writer in writers))
 
 
 def test_replicas_that_disagree_with_each_other_outvote_nobody() -> None:

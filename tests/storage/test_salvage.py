@@ -178,11 +178,11 @@ def test_outvoted_replica_undoes_no_change_that_it_has_missed(order: int, tmp_pa
     assert salvage([damaged, outvoted][::order]) == {2: 4, 10: 5, 12: 7, 20: 8}
 
 
-@pytest.mark.parametrize(("is_merged", "expected"), [(False, {1: 2, 3: 4}), (True, {})])
+@pytest.mark.parametrize(("is_merged", "expected"), [(False, {2: 2, 3: 4}), (True, {})])
 def test_lagging_replica_fills_a_hole_if_all_later_deletions_are_known(
     is_merged: bool, expected: dict[int, int], tmp_path: Path
 ) -> None:
-    damaged = replica_after(tmp_path / "a", {2: [1, 2, 3], 3: 2, 4: [3]})
+    damaged = replica_after(tmp_path / "a", {2: [1, 2, 3], 3: 1, 4: [3]})
     if is_merged:
         merge_files(damaged)
     Path(damaged.files_of(SHARD)[0].path).unlink()
