@@ -15,7 +15,7 @@ from functools import partial
 
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.maintenance.query_priority import QueryPriority
-from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.replicas import NodeContext, is_damaged_input
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import MERGE, CompactionRequest
 from iotdb_cluster.common.errors import CorruptData, SystemFault
@@ -209,6 +209,9 @@ class Compaction:
                 store.mark_corrupt(job.shard, str(error))
             logger.error("cannot compact corrupt shard %s: %s", job.shard, error)
         except SystemFault as error:
+            if await is_damaged_input(self._node, store, job.shard, error):
+                logger.error("cannot compact unreadable shard %s: %s", job.shard, error)
+                return
             if not disk_is_full(error):
                 raise
             logger.warning("cannot compact shard %s, the disk is full: %s", job.shard, error)

@@ -60,10 +60,6 @@ class FilePart:
     def __repr__(self) -> str:
         return f"FilePart({self.info.path}, {self.info.first_time} to {self.info.last_time})"
 
-    def verify(self) -> None:
-        """Verify the checksum of the whole shared file. Raises CorruptData on a mismatch."""
-        self.shared.file.verify()
-
     def has_device(self, device: str) -> bool:
         """Return whether the shared file has rows of a device, though not necessarily in this part."""
         return self.shared.file.has_device(device)
