@@ -38,6 +38,8 @@ MEASUREMENT_MS_MAX = 2 * CHECKUP_SYNC_MS_MAX  # a node whose disk hangs must sti
 TEST_FILE = "doctor.tmp"  # the log removes files of this kind when it is opened
 TOPICS_SHOWN_MAX = 10
 _WITHOUT_RULE = "create a rule for the topic on the console's MQTT page, or correct the cause; see docs/mqtt.md"
+# Advice, because the mode is set on purpose, and scripts check the exit code of `iotdb doctor` during maintenance.
+_READ_ONLY = Finding(False, "the cluster is read-only and refuses all writes", "to end that, run SET SYSTEM TO RUNNING")
 _SEARCH_UNFINISHED = Finding(False, "its search for points dated in the future is still running", "check again later")
 _BLOCK = bytes(4 * KIB)
 
@@ -110,6 +112,7 @@ class Checkup:
             warnings=[warning.sentence for warning in await self._warnings()],
             findings=[
                 *(Finding(True, f"cannot reach node {other}: {what}", do) for other, (_, what, do) in problems.items()),
+                *([_READ_ONLY] if node.meta.state.read_only and node.meta.leads else []),
                 *self._rejected.findings(),
                 *self._clients.findings(),
                 *self._future_devices.findings(),

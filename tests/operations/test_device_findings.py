@@ -26,6 +26,13 @@ def reported(trial: Trial, words: str) -> list[LocatedFinding]:
     return [finding for finding in report if words in finding.what]
 
 
+def test_read_only_mode_is_reported_once_until_it_ends(trial: Trial) -> None:
+    trial.execute("SET SYSTEM TO READONLY")
+    assert [finding.wrong for finding in reported(trial, "read-only")] == [False]
+    trial.execute("SET SYSTEM TO WRITABLE")
+    assert reported(trial, "read-only") == []
+
+
 def test_future_points_are_reported_until_they_are_deleted(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
     def gauge() -> float:
         metrics = [metric for node in trial.nodes.values() for metric in node.metrics()]
