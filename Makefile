@@ -164,6 +164,9 @@ sim: env         ## deterministic simulation of nodes, clients and faults: SEED=
 sim-membership: env ## random sequences of joins and leaves with crashes, simulated: SEED=n for one; SEEDS=m START=n JOBS=2; PRECISION=us, ns
 	$(PY) -m iotdb_cluster.simulation --growth $(if $(ROLLUPS),--rollups) $(if $(CORRECTIONS),--corrections) $(if $(SIGNALS),--signals) --jobs $(JOBS) --precision $(PRECISION) $(if $(SEEDS),--seeds $(SEEDS) --seed $(START),--seed $(SEED))
 
+sim-installation: env ## a whole installation against one model: 20 seeds; SEEDS=m START=n JOBS=2; PROCESSES=1 real nodes
+	$(PY) -m tests.installation --pairs $(if $(PROCESSES),--processes,--reduce) --jobs $(JOBS) --seeds $(or $(SEEDS),20) --seed $(START)
+
 sim-links: env   ## an edge and its center with faults, outages and restores, simulated: 200 seeds; SEEDS=m START=n JOBS=2
 	$(PY) -m iotdb_cluster.simulation --links --jobs $(JOBS) --seeds $(or $(SEEDS),200) --seed $(START)
 

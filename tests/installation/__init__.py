@@ -1,0 +1,1 @@
+"""Tests the installation that the manual recommends against one model; see docs/design/installation-test.md."""

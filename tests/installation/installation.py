@@ -1,0 +1,175 @@
+"""The state of a run: the two clusters, what the operator has defined in them, and the model of their rows."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from random import Random
+
+from tests.installation.cluster import Cluster
+from tests.installation.interfaces import insert_statement
+from tests.installation.known_faults import KnownFault
+from tests.installation.model import Change, Insert, Row, States, TableModel
+from tests.installation.queries import ALL_ROWS, DOORS, HOUR, MATERIALIZED_VIEWS, MINUTE, TEMPS, Condition
+from tests.installation.sessions import Sessions, password_of
+
+SITES = ("north", "south", "east")
+FIRST_NAMES = {"table": "cold.rooms", **{name: name for name in Row._fields[1:]}}
+HISTORY_HOURS = 6
+# Past rows lie at the start of their hour. A TTL that ends just after them hides no further row during a run.
+FILLED_MS = 15 * MINUTE
+LINE_CHARS_MAX = 260
+
+
+@dataclass
+class Definitions:
+    """Everything besides the table's rows that a full restore puts back."""
+
+    oldest_hour: int  # the start of the first hour that has not expired
+    names: dict[str, str] = field(default_factory=FIRST_NAMES.copy)
+    temp_type: str = "INT32"
+    customer_sites: set[str] = field(default_factory=lambda: {"north"})
+    granted_tags: list[str] = field(default_factory=lambda: ["site"])  # the names in the customer's conditions
+    expired: list[Row] = field(default_factory=list)  # the materialized views and the center keep these
+    models: dict[str, str] = field(default_factory=dict)  # an attribute, by unit
+
+
+@dataclass
+class Backup:
+    states: States
+    definitions: Definitions
+
+
+@dataclass
+class CenterModel:
+    """What makes the center's table differ from the edge's."""
+
+    own_rows: list[Row] = field(default_factory=list)  # loaded there, under the edge's name
+    range_deletes: list[Condition] = field(default_factory=list)  # only these may remove such rows
+    has_view_break: bool = False  # it may then keep any earlier row of a materialized view
+    protected: list[Row] = field(default_factory=list)  # the rows that it was seen to have before its horizon
+    horizon: int = 0  # no earlier than that of the last break
+
+
+@dataclass(eq=False)
+class Refusal:
+    """A time in which the operator has made valid writes fail, for one unit or for all."""
+
+    fault: KnownFault
+    unit: str = ""
+    has_ended: bool = False
+
+
+class Installation:
+    """An edge with the table `cold.rooms`, and a center that receives it as `fleet.rooms`."""
+
+    def __init__(self, edge: Cluster, center: Cluster, seed: int, units: list[str]) -> None:
+        self.now_ms = edge.world.clock.wall_ms
+        self.start_ms = self.now_ms()
+        self.history: list[str] = []
+        self.counts: Counter[str] = Counter()
+        self.edge = Sessions(edge, Random(f"edge:{seed}"), lambda: self.defined.names, self.note)
+        self.center = Sessions(
+            center,
+            Random(f"center:{seed}"),
+            lambda: FIRST_NAMES | {"table": "fleet.rooms"},
+            lambda text: self.note(f"at the center, {text}"),
+        )
+        self.sites = {unit: SITES[number % len(SITES)] for number, unit in enumerate(units)}
+        self.current_hour = self.start_ms - self.start_ms % HOUR
+        self.defined = Definitions(self.current_hour - HISTORY_HOURS * HOUR)
+        self.table = TableModel()
+        self.rows: list[Row] = []  # as of the last check
+        self.at_center = CenterModel()
+        self.backup: Backup | None = None
+        self.restores = 0  # that have replaced the table
+        self.refusals: list[Refusal] = []
+        self.damaged_node = 0  # only one disk is faulty, so that an intact copy survives the loss of another node
+        self._used_times: set[int] = set()
+
+    def note(self, text: str) -> None:
+        self.history.append(f"{(self.now_ms() - self.start_ms) / 1000:7.2f}  {text[:LINE_CHARS_MAX]}")
+
+    def new_row(self, rng: Random, unit: str, time: int) -> Row:
+        """Return a reading at the first time from `time` on that no other has."""
+        while time in self._used_times:
+            time += 1
+        self._used_times.add(time)
+        return Row(time, self.sites.get(unit, SITES[0]), unit, rng.choice(TEMPS), rng.choice(DOORS))
+
+    def late_time(self, rng: Random) -> int:
+        """Return a past time, but none in the oldest hour, which the present round can hide or expire."""
+        return rng.randrange(self.defined.oldest_hour + HOUR, self.current_hour, HOUR) + rng.randrange(FILLED_MS)
+
+    def example(self, rng: Random) -> Row:
+        """Return a row for a condition to select."""
+        return rng.choice(self.rows or [self.new_row(rng, "none", self.start_ms)])
+
+    @contextmanager
+    def refusing(self, fault: KnownFault, unit: str = "") -> Iterator[None]:
+        refusal = Refusal(fault, unit)
+        self.refusals.append(refusal)
+        yield
+        refusal.has_ended = True
+
+    # --- statements that the set-up and the steps share ---------------------------------------------------------------
+
+    async def change(self, change: Change, statement: str, user: str = "root") -> None:
+        self.table.begin(change)
+        self.table.acknowledge(change, was_resent=await self.edge.execute(statement, user))
+
+    async def insert(self, rows: list[Row]) -> None:
+        await self.change(Insert({row.key: row for row in rows}), insert_statement(rows))
+
+    async def create_user(self, user: str) -> None:
+        await self.edge.execute(f"CREATE USER {user} '{password_of(user)}'", repeated="already exists")
+
+    async def keep_from(self, hour: int) -> None:
+        """Set a TTL that hides the rows before an hour."""
+        cutoff = hour - HOUR + FILLED_MS + MINUTE
+        await self.edge.execute(f"ALTER TABLE {{table}} SET PROPERTIES TTL={self.now_ms() - cutoff}")
+
+    async def define_views(self) -> None:
+        await self.edge.execute(f"CREATE OR REPLACE VIEW cold.saved AS {ALL_ROWS.sql}")
+        for name, query in MATERIALIZED_VIEWS.items():
+            await self.edge.execute(f"CREATE OR REPLACE MATERIALIZED VIEW cold.{name} AS {query.sql}")
+
+    async def admit_devices(self) -> None:
+        """Define the grant and the MQTT rule of the devices, with the present names."""
+        await self.edge.execute("GRANT INSERT ON TABLE {table} WHERE {unit} = current_user TO ROLE devices")
+        await self.edge.execute(
+            "CREATE OR REPLACE MQTT RULE rooms TOPIC 'json/{{{site}}}/{{{unit}}}' INTO {table} WITH (time='t')"
+        )
+
+    async def set_up(self, rng: Random) -> None:
+        edge = self.edge
+        await self.center.until_serving()
+        await self.center.execute(f"CREATE USER gateway '{password_of('gateway')}'")
+        await self.center.execute("CREATE SITE depot USER gateway INTO DATABASE fleet WITH (tag='origin')")
+
+        await edge.until_serving()
+        await edge.execute("CREATE DATABASE cold")
+        await edge.execute("CREATE TABLE {table} (site TAG, unit TAG, model ATTRIBUTE, temp INT32, door STRING)")
+        await self.keep_from(self.defined.oldest_hour)
+        await edge.nodetool("erase-expired")
+        await self.define_views()
+
+        await edge.execute("CREATE ROLE devices")
+        await self.admit_devices()
+        for unit in self.sites:
+            await self.create_user(unit)
+            await edge.execute(f"GRANT ROLE devices TO {unit}")
+        await self.create_user("acme")
+        await edge.execute("GRANT ALL ON DATABASE cold WHERE site = 'north' TO USER acme")
+
+        hours = range(self.defined.oldest_hour, self.current_hour, HOUR)
+        units = list(self.sites) * rng.choice((1, 3, 8))
+        await self.insert(
+            [self.new_row(rng, unit, hour + rng.randrange(FILLED_MS)) for hour in hours for unit in units]
+        )
+        await edge.execute("FLUSH")
+        host, port = self.center.cluster.address(self.center.cluster.members[0], "web")
+        login = f"USER gateway PASSWORD '{password_of('gateway')}'"
+        await edge.execute(f"CREATE LINK up FOR DATABASE cold TO 'http://{host}:{port}' {login}")

@@ -1,0 +1,157 @@
+"""The states that each row of a table may have, given what its clients have sent and been told.
+
+The model imports nothing from the server. A row has several possible states while a change of it is in progress, if two
+changes have overlapped, or if a request has failed. Reading the idle table leaves one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+FIELDS = ("temp", "door")
+EXAMPLES_MAX = 3
+
+
+class Violation(AssertionError):
+    """A broken promise. A reduced history must break the same `promise`, with any details."""
+
+    def __init__(self, promise: str, details: object) -> None:
+        super().__init__(f"{promise}: {details}")
+        self.promise = promise
+
+
+Key = tuple[int, str]
+
+
+class Row(NamedTuple):
+    time: int
+    site: str
+    unit: str
+    temp: float | None
+    door: str | None
+
+    @property
+    def key(self) -> Key:
+        return self.time, self.unit
+
+
+State = Row | None  # None: the row does not exist
+States = dict[Key, frozenset[State]]
+ABSENT: frozenset[State] = frozenset([None])
+
+
+@dataclass(eq=False)
+class Insert:
+    """Writes the values of rows. A null leaves the stored value."""
+
+    rows: Mapping[Key, Row]
+
+    def keys(self, _: Collection[Key]) -> Collection[Key]:
+        return self.rows
+
+    def result(self, key: Key, state: State, fields: Collection[str] = FIELDS) -> State:
+        if (row := self.rows.get(key)) is None:
+            return state
+        values = {name: getattr(row, name) for name in fields if getattr(row, name) is not None}
+        return (state or row._replace(temp=None, door=None))._replace(**values)
+
+    def partial_results(self, key: Key, state: State) -> Iterable[State]:
+        """Return what an unsuccessful attempt can leave: a rejected value does not keep the others out."""
+        return [self.result(key, state, fields) for fields in ((), *zip(FIELDS))] if key in self.rows else ()
+
+
+@dataclass(eq=False)
+class Correction:
+    """An UPDATE or DELETE that can safely run twice."""
+
+    selects: Callable[[Row], bool]
+    corrected: Callable[[Row], State]
+
+    def keys(self, existing: Collection[Key]) -> Collection[Key]:
+        return list(existing)
+
+    def result(self, _: Key, state: State) -> State:
+        return self.corrected(state) if state and self.selects(state) else state
+
+    def partial_results(self, key: Key, state: State) -> Iterable[State]:
+        return [self.result(key, state)]
+
+
+Change = Insert | Correction
+
+
+@dataclass
+class TableModel:
+    """The possible states of a table's rows."""
+
+    states: States = field(default_factory=dict)
+    _open: dict[Change, list[Change]] = field(default_factory=dict)  # each with the changes that have overlapped it
+    _watchers: dict[object, States] = field(default_factory=dict)
+
+    def begin(self, change: Change) -> None:
+        """Record that a change may take effect at any time from now on."""
+        for overlapping in self._open.values():
+            overlapping.append(change)
+        self._open[change] = list(self._open)
+        for key in change.keys(self.states):
+            self._store(key, self.states.get(key, ABSENT), self._open)
+
+    def acknowledge(self, change: Change, *, was_resent: bool = False) -> None:
+        """Record that a change has taken effect. If it was resent, an earlier attempt can still repeat it."""
+        overlapping = [change, *self._open[change]] if was_resent else self._open.pop(change)
+        for key in change.keys(self.states):
+            self._store(key, {change.result(key, state) for state in self.states.get(key, ABSENT)}, overlapping)
+
+    def _store(self, key: Key, states: Iterable[State], later: Collection[Change]) -> None:
+        """Give a row these states, and all that the `later` changes can make of them in any order."""
+        reached = set(states)
+        pending = list(reached)
+        while pending:
+            state = pending.pop()
+            new = {result for change in later for result in change.partial_results(key, state)} - reached
+            reached |= new
+            pending += new
+        self.states[key] = frozenset(reached)
+        for seen in self._watchers.values():
+            seen[key] = seen.get(key, ABSENT) | reached
+
+    @contextmanager
+    def watch(self) -> Iterator[States]:
+        """Collect all states that rows may have during a block. A query or a backup in it can see any of them."""
+        token = object()
+        self._watchers[token] = dict(self.states)
+        try:
+            yield self._watchers[token]
+        finally:
+            del self._watchers[token]
+
+    def replace(self, states: States) -> None:
+        """Record that a restore has replaced all rows."""
+        for key in self.states | states:
+            self._store(key, states.get(key, ABSENT), self._open)
+
+    def expire(self, before: int) -> list[Row]:
+        """Remove and return the rows before a time. None of them may have changed since `settle`."""
+        expired = [self.states.pop(key) for key in list(self.states) if key[0] < before]
+        return [row for (row,) in expired if row]
+
+    def settle(self, rows: Collection[Row]) -> None:
+        """Check the rows of the idle table, and make them the only possible ones."""
+        check_rows("the table", rows, self.states)
+        self.states = {row.key: frozenset([row]) for row in rows}
+        self._open.clear()
+
+
+def check_rows(reader: str, rows: Collection[Row], states: States) -> None:
+    """Raise a Violation unless each row, and the absence of each other one, is possible."""
+    found = {row.key: row for row in rows}
+    if len(found) < len(rows):
+        raise Violation(f"{reader} has duplicate rows", len(rows) - len(found))
+    wrong = [key for key in sorted(found | states) if found.get(key) not in states.get(key, ABSENT)]
+    if wrong:
+        examples = [f"{found.get(key)} instead of {sorted(map(str, states.get(key, ABSENT)))}" for key in wrong]
+        problem = "has wrong rows" if wrong[0] in found else "lacks rows"
+        raise Violation(f"{reader} {problem}", f"{len(wrong)}, such as {'; '.join(examples[:EXAMPLES_MAX])}")

@@ -1,0 +1,209 @@
+"""Sends statements and nodetool commands to a cluster, and repeats them until they succeed."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from random import Random
+from typing import Any, TypeVar
+
+from msgspec import convert
+
+from iotdb_cluster.common import nodetool
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.findings import LocatedFinding
+from iotdb_cluster.server.findings import findings
+from iotdb_cluster.simulation.client import SimulatedClient, send_admin_request
+from tests.installation.cluster import Cluster, Port
+from tests.installation.model import Violation
+from tests.installation.queries import Result
+from tests.installation.wire import TIMEOUT_S, Login, RequestFailed
+
+T = TypeVar("T")
+
+PATIENCE_S = 150  # for any work, including the faults that overlap it
+RETRY_S = 0.3
+RETRY_GROWTH = 0.3  # a pause also lasts this share of the time since the first attempt
+POLL_S = 0.3
+SUCCESS_CODES = (200, 400)  # the second suggests another node
+INTERNAL_ERROR = 305
+TRANSIENT_CODES = (301, 508, 606, 720)  # from docs/status-codes.md
+
+
+def password_of(user: str) -> str:
+    return "root" if user == "root" else f"secret-of-{user}"
+
+
+def check_status(code: int, message: str | None) -> None:
+    if code == INTERNAL_ERROR:
+        raise Violation("a request has failed with an internal error", message)
+    if code not in SUCCESS_CODES:
+        is_transient = code in TRANSIENT_CODES or "system mode is read-only" in str(message)
+        raise RequestFailed(f"{code}: {message}", is_final=not is_transient)
+
+
+@contextmanager
+def thrift_session(login: Login, *, tables: bool = True) -> Iterator[SimulatedClient]:
+    client = SimulatedClient(
+        login.world, *login.address, TIMEOUT_S * 1000, user=login.user, password=login.password, tables=tables
+    )
+    try:
+        yield client
+    except CallerError as error:
+        if error.message.startswith(f"{INTERNAL_ERROR}: "):
+            check_status(INTERNAL_ERROR, error.message)
+        raise RequestFailed(error.message) from None
+    finally:
+        client.disconnect()
+
+
+async def execute_in(client: SimulatedClient, statement: str) -> None:
+    status = await client.status_of(statement)
+    check_status(status.code, status.message)
+
+
+async def retry(work: str, attempt: Callable[[], Awaitable[T]]) -> T:
+    """Repeat an attempt until it does not raise RequestFailed. Raises a Violation after `PATIENCE_S`."""
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    while True:
+        try:
+            return await attempt()
+        except RequestFailed as error:
+            if clock() > began + PATIENCE_S:
+                raise Violation(f"{work} does not succeed", error) from None
+        await asyncio.sleep(RETRY_S + RETRY_GROWTH * (clock() - began))
+
+
+class Sessions:
+    """The clients of one cluster. Each attempt connects to a random member.
+
+    `names` returns the present names for the placeholders of a statement. `note` adds a line to the history.
+    """
+
+    def __init__(
+        self, cluster: Cluster, rng: Random, names: Callable[[], dict[str, str]], note: Callable[[str], None]
+    ) -> None:
+        self.cluster = cluster
+        self.statements: set[tuple[str, bool]] = set()  # each with whether a table session has sent it
+        self.commands: set[str] = set()
+        self._random = rng
+        self._names = names
+        self._note = note
+        self._job_lock = asyncio.Lock()  # a node runs one job at a time
+
+    def login(self, port: Port, user: str) -> Login:
+        address = self.cluster.address(self._random.choice(self.cluster.members), port)
+        return Login(self.cluster.world, address, user, password_of(user))
+
+    async def execute(self, template: str, user: str = "root", *, repeated: str = "", tables: bool = True) -> bool:
+        """Execute a statement, and return whether it had to be resent.
+
+        An error that contains `repeated` shows that an earlier attempt has taken effect.
+        """
+        errors: list[str] = []
+
+        async def attempt() -> None:
+            statement = template.format_map(self._names())
+            self.statements.add((statement, tables))
+            try:
+                with thrift_session(self.login("client", user), tables=tables) as client:
+                    if tables:
+                        await execute_in(client, statement)
+                    else:
+                        await client.execute(statement)
+            except RequestFailed as error:
+                if errors and repeated and repeated in str(error):
+                    return
+                if str(error) not in errors:
+                    self._note(f"{statement[:30]}... fails with {error}")
+                errors.append(str(error))
+                raise
+
+        self._note(f"{user}: {template.format_map(self._names())}")
+        await retry(" ".join(template.split()[:2]), attempt)
+        return bool(errors)
+
+    async def select(self, template: str, user: str = "root") -> Result:
+        async def attempt() -> list[dict[str, Any]]:
+            statement = template.format_map(self._names())
+            self.statements.add((statement, True))
+            with thrift_session(self.login("client", user)) as client:
+                return await client.select(statement)
+
+        records = await retry("a query", attempt)
+        return [tuple(cell.decode() if isinstance(cell, bytes) else cell for cell in row.values()) for row in records]
+
+    async def send(self, command: str, node: int = 0, **fields: Any) -> dict[str, Any]:
+        """Send a nodetool command once. Raises RequestFailed."""
+        self.commands.add(command)
+        address = self.cluster.address(node or self._random.choice(self.cluster.members), "nodetool")
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                response = await send_admin_request(self.cluster.world, *address, {"command": command, **fields})
+        except (CallerError, TimeoutError) as error:
+            raise RequestFailed(repr(error)) from None
+        if "error" in response or "forming" in response:
+            raise RequestFailed(str(response))
+        return response
+
+    async def nodetool(
+        self, command: str, node: int = 0, until: Callable[[dict[str, Any]], object] = bool, **fields: Any
+    ) -> dict[str, Any]:
+        """Repeat a nodetool command until its response meets a condition."""
+
+        async def attempt() -> dict[str, Any]:
+            if not until(response := await self.send(command, node, **fields)):
+                raise RequestFailed(str(response))
+            return response
+
+        return await retry(f"nodetool {command}", attempt)
+
+    async def job(self, command: str, *, repeated: str = "", **fields: Any) -> dict[str, Any]:
+        """Run a job on the repository, and return its result, which is empty if that of an earlier attempt was lost."""
+        node = self.cluster.members[0]
+        errors: list[str] = []
+
+        async def attempt() -> dict[str, Any]:
+            try:
+                progress = await self.send(command, node, repository=self.cluster.repository, **fields)
+                for _ in range(int(PATIENCE_S / POLL_S)):
+                    if progress["ended"]:
+                        break
+                    await asyncio.sleep(POLL_S)
+                    progress = await self.send("job", node)
+                if progress["failure"] or not progress["ended"]:
+                    raise RequestFailed(progress["failure"] or str(progress))
+            except RequestFailed as error:
+                if errors and repeated and repeated in str(error):
+                    return {}
+                if str(error) not in errors:
+                    self._note(f"nodetool {command} fails with {error}")
+                errors.append(str(error))
+                raise
+            if progress["result"].get("ok") is False or progress["result"].get("equal") is False:
+                raise Violation(f"nodetool {command} reports damage", progress["result"])
+            return dict(progress["result"])
+
+        async with self._job_lock:
+            self._note(f"nodetool {command} {fields or ''}")
+            return await retry(f"nodetool {command}", attempt)
+
+    async def until_serving(self, *nodes: int) -> None:
+        for node in nodes or list(self.cluster.members):
+            await self.nodetool("health", node, lambda health: health["serving"])
+
+    async def doctor(self) -> list[LocatedFinding]:
+        checkup = convert(await self.nodetool("checkup"), nodetool.ClusterCheckup)
+        return findings(checkup, convert(await self.nodetool("groups"), nodetool.Groups))
+
+    async def until_reported(self, phrase: str) -> None:
+        """Wait until `iotdb doctor` has a finding with this phrase."""
+
+        async def attempt() -> None:
+            reported = [finding.what for finding in await self.doctor()]
+            if not any(phrase in text for text in reported):
+                raise RequestFailed(f"it reports {reported}")
+
+        await retry(f'the wait for "{phrase}" from doctor', attempt)

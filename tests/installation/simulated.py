@@ -1,0 +1,167 @@
+"""Runs a plan in the deterministic simulation, on nodes that serve all their ports."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import replace
+from itertools import count
+from random import Random
+from typing import Any
+from urllib.parse import urlsplit
+
+from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
+from iotdb_cluster.runtime.channels import LINK_CONTENT_TYPE, ChannelError, Endpoint
+from iotdb_cluster.runtime.world import World
+from iotdb_cluster.server.http.listener import WebPort
+from iotdb_cluster.server.mqtt.listener import MqttPort
+from iotdb_cluster.server.open_files import DescriptorBudget
+from iotdb_cluster.server.postgres.listener import PostgresPort
+from iotdb_cluster.simulation import nodes
+from iotdb_cluster.simulation.checked_node import ComparingNode
+from iotdb_cluster.simulation.file_loss import put_back
+from iotdb_cluster.simulation.nodes import node_name
+from iotdb_cluster.simulation.swarm import cheap_passwords
+from iotdb_cluster.simulation.world import Simulation
+from tests.installation.cluster import Address, Port
+from tests.installation.known_faults import KnownFault
+from tests.installation.plan import Plan
+from tests.installation.queries import HOUR
+from tests.installation.scenario import LIMIT_MS, Outcome, Scenario
+from tests.installation.wire import Login, RequestFailed, post
+
+PORTS = {"meta": nodes.META_PORT, "client": nodes.CLIENT_PORT, "web": 18080, "mqtt": 1883, "postgres": 5432}
+CENTER_NODE = 51
+POWER_CUT_SHARE = 0.7  # of the crashes
+
+
+class _LinkChannel:
+    """Carries the requests of a link over the simulated network, in place of aiohttp's client."""
+
+    def __init__(self, world: World, endpoint: Endpoint) -> None:
+        url = urlsplit(endpoint.url)
+        self._login = Login(world, (url.hostname, url.port), endpoint.user, endpoint.password)
+
+    async def post(self, body: bytes, timeout_ms: float) -> bytes:
+        try:
+            async with asyncio.timeout(timeout_ms / 1000):
+                status, response = await post(self._login, "/link", body, LINK_CONTENT_TYPE)
+        except (RequestFailed, TimeoutError):
+            raise ChannelError("the center cannot be reached") from None
+        if status != 200:
+            raise ChannelError(response.decode(), is_lasting=status < 500)
+        return response
+
+    async def close(self) -> None:
+        """Do nothing, since each request has its own connection."""
+
+
+def _open_ports(world: World, node: ComparingNode) -> None:
+    """Serve the other ports on the node's event loop. A process gives two of them their own threads."""
+    descriptors = DescriptorBudget()
+    host = node.settings.address.host
+    for port in (
+        WebPort(world.network, (host, PORTS["web"]), node, descriptors, None, None),
+        MqttPort(world.network, node.settings, node.memory.buffers, node, descriptors, None),
+    ):
+        node.start_task(port.serve(lambda: None, asyncio.Event()))
+    node.start_task(PostgresPort(node, descriptors).open(world.network, host, PORTS["postgres"]))
+
+
+class SimulatedNodes:
+    """Implements `Cluster`."""
+
+    repository = "/repository"
+
+    def __init__(self, simulation: Simulation, first: int, size: int, settings: Mapping[str, Any]) -> None:
+        self.world = simulation.world(f"clients{first}")
+        self.members = list(range(first, first + size))
+        self._simulation = simulation
+        self._founders = list(self.members)
+        self._numbers = count(first + size)
+        self._settings = {"replication": size, "web_plain_passwords": True, "ttl_grace_ms": 24 * HOUR, **settings}
+        self._random = Random(f"crashes:{simulation.seed}:{first}")
+        self._nodes: dict[int, ComparingNode] = {}
+        for node in self.members:
+            self._create(node, self._founders)
+
+    def _create(self, number: int, seeds: list[int], **joining: Any) -> None:
+        name = node_name(number)
+        settings = nodes.node_settings(name, map(node_name, seeds), mqtt_listen_host=name, **self._settings, **joining)
+
+        async def main(world: World) -> None:
+            linked = replace(world, open_channel=lambda endpoint: _LinkChannel(world, endpoint))
+            node = self._nodes[number] = ComparingNode(linked, settings)
+            await node.run(lambda: _open_ports(world, node))
+
+        self._simulation.add_node(name, main)
+
+    def address(self, node: int, port: Port) -> Address:
+        name = node_name(node)
+        return name, nodes.nodetool_port(name) if port == "nodetool" else PORTS[port]
+
+    def start(self, node: int) -> None:
+        if not self._simulation.is_running(node_name(node)):
+            self._simulation.restart(node_name(node))
+
+    def kill(self, node: int) -> None:
+        if self._simulation.is_running(node_name(node)):
+            self._simulation.crash(node_name(node), power_cut=self._random.random() < POWER_CUT_SHARE)
+
+    async def stop(self, node: int) -> None:
+        self._simulation.run_as(node_name(node), self._nodes[node].request_stop)
+        await asyncio.wait([self._simulation.nodes[node_name(node)].task])
+
+    def add(self, replaces: int = 0) -> int:
+        node = next(self._numbers)
+        self._create(node, self.members, joins=True, replaces=replaces)
+        self.members.append(node)
+        return node
+
+    def wipe(self) -> None:
+        self.members = list(self._founders)
+        for node in self.members:
+            disk = self._simulation.nodes[node_name(node)].disk
+            put_back(disk, {})
+            disk.damaged_paths.clear()
+
+    @contextmanager
+    def hanging(self, node: int) -> Iterator[None]:
+        if self._simulation.is_running(node_name(node)):
+            self._simulation.pause(node_name(node))
+        yield
+        self._simulation.resume(node_name(node))
+
+    @contextmanager
+    def isolated(self, node: int) -> Iterator[None]:
+        name = node_name(node)
+        routes = [
+            route for other in self._simulation.nodes if other != name for route in ((name, other), (other, name))
+        ]
+        for route in routes:
+            self._simulation.network.block(*route)
+        yield
+        for route in routes:
+            self._simulation.network.unblock(*route)
+
+    def data_files(self, node: int) -> dict[str, int]:
+        files = self._simulation.nodes[node_name(node)].disk.files("/data")
+        return {path: size for path, size in files if path.endswith(".chunk")}
+
+    def flip_bit(self, node: int, path: str, offset: int) -> None:
+        self._simulation.nodes[node_name(node)].disk.flip(path, offset)
+
+
+def simulate(plan: Plan, excused: Collection[KnownFault] = tuple(KnownFault)) -> Outcome:
+    nodes.warm_up_parsers()
+    with cheap_passwords(), nodes.small_groups(plan.seed), Simulation(plan.seed) as simulation:
+        simulation.expected = lambda _, error: isinstance(error, NodeRemoved)
+        edge = SimulatedNodes(simulation, 1, plan.nodes, plan.settings)
+        center = SimulatedNodes(simulation, CENTER_NODE, 1, {"partition_interval_ms": 3 * HOUR})
+        scenario = Scenario(plan, edge, center, excused)
+        try:
+            simulation.run(scenario.run(), LIMIT_MS)
+        except Exception as error:
+            return scenario.outcome(error, simulation.digest())
+        return scenario.outcome(None, simulation.digest())

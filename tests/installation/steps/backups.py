@@ -1,0 +1,106 @@
+"""Steps that take backups, and restore them as the recovery guide says."""
+
+from __future__ import annotations
+
+import asyncio
+from copy import deepcopy
+from random import Random
+
+from tests.installation.checks import Reader, names_in, refresh_views
+from tests.installation.installation import Backup, Installation
+from tests.installation.known_faults import KnownFault
+from tests.installation.model import check_rows
+from tests.installation.sessions import password_of
+from tests.installation.steps.registry import Subject, step
+
+DEFINITIONS = Subject.TABLE | Subject.COLUMNS | Subject.TTL | Subject.CUSTOMER | Subject.ACCOUNTS | Subject.ATTRIBUTES
+INSERTED_SHARE = 0.3  # of the restores; the others install files
+
+
+async def _take_backup(installation: Installation) -> Backup:
+    with installation.table.watch() as states:
+        await installation.edge.job("backup")
+    installation.backup = Backup(states, deepcopy(installation.defined))
+    return installation.backup
+
+
+async def _restore(installation: Installation, rng: Random, repeated: str, **selection: str) -> None:
+    edge = installation.edge
+    listing = await edge.nodetool("backups", edge.cluster.members[0], repository=edge.cluster.repository)
+    snapshot = listing["snapshots"][-1]["id"]
+    insert_rows = rng.random() < INSERTED_SHARE
+    await edge.job("restore", repeated=repeated, snapshot=snapshot, insert_rows=insert_rows, **selection)
+
+
+def _go_back_to(installation: Installation, backup: Backup) -> None:
+    installation.restores += 1
+    installation.table.replace(backup.states)
+    installation.defined = deepcopy(backup.definitions)
+    installation.at_center.has_view_break = True
+
+
+async def _finish_recovery(installation: Installation) -> None:
+    await installation.edge.nodetool("erase-expired")  # a restored TTL has a new grace period
+    await installation.edge.execute("FLUSH LINK up")
+    installation.at_center.horizon = installation.now_ms()
+
+
+@step(2, changes=Subject.BACKUP, needs=DEFINITIONS)
+async def back_up(installation: Installation, rng: Random) -> None:
+    await _take_backup(installation)
+    await installation.edge.job("prune", keep_last=rng.choice((1, 3)))
+    await installation.edge.job("verify")
+
+
+@step(2, changes=Subject.BACKUP, needs=DEFINITIONS)
+async def restore_copy(installation: Installation, rng: Random) -> None:
+    backup = installation.backup or await _take_backup(installation)
+    await _restore(installation, rng, "exists", database="cold", new_database="rescued")
+    reader = Reader("the restored copy", installation.edge, rng)
+    rows = await reader.rows(names_in("rescued", backup.definitions))
+    check_rows("the restored copy", rows, backup.states)
+    await refresh_views(installation.edge, "rescued")
+    await reader.check_database("rescued", backup.definitions, rows)
+    await installation.edge.execute("DROP DATABASE IF EXISTS rescued")
+
+
+@step(changes=Subject.BACKUP | Subject.TABLE, needs=DEFINITIONS)
+async def drop_and_restore_table(installation: Installation, rng: Random) -> None:
+    backup = await _take_backup(installation)
+    with installation.refusing(KnownFault.DROPPED_TABLE):
+        await installation.edge.execute("DROP TABLE IF EXISTS {table}")
+        _go_back_to(installation, backup)
+        await asyncio.sleep(rng.uniform(0, 2))
+        table = installation.defined.names["table"].removeprefix("cold.")
+        await _restore(installation, rng, "exists", database="cold", table=table)
+    await installation.define_views()
+
+    # A grant on the database no longer follows a tag that was renamed in the dropped table.
+    defined = installation.defined
+    if defined.names["site"] not in defined.granted_tags:
+        defined.granted_tags.append(defined.names["site"])
+        for site in sorted(defined.customer_sites):
+            await installation.edge.execute(f"GRANT ALL ON DATABASE cold WHERE {{site}} = '{site}' TO USER acme")
+    await _finish_recovery(installation)
+
+
+@step(1.5, changes=Subject.BACKUP | Subject.TABLE | Subject.CLUSTER, needs=DEFINITIONS)
+async def restore_cluster(installation: Installation, rng: Random) -> None:
+    """Lose all nodes, and restore the last backup into new ones, to which the devices connect by themselves."""
+    edge = installation.edge
+    backup = installation.backup or await _take_backup(installation)
+    installation.note("all nodes are lost")
+    for node in edge.cluster.members:
+        edge.cluster.kill(node)
+    edge.cluster.wipe()
+    installation.damaged_node = 0
+    _go_back_to(installation, backup)
+
+    for node in edge.cluster.members:
+        edge.cluster.start(node)
+    await edge.until_serving()
+    await _restore(installation, rng, "has databases")
+    await edge.until_reported("paused")
+    await edge.execute(f"ALTER LINK up PASSWORD '{password_of('gateway')}'")
+    await edge.execute("ALTER LINK up RESUME")
+    await _finish_recovery(installation)

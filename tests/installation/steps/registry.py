@@ -1,0 +1,77 @@
+"""Declares steps, and decides which of them can overlap."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from enum import Flag, auto
+from random import Random
+
+from tests.installation.installation import Installation
+
+Action = Callable[[Installation, Random], Awaitable[None]]
+
+
+class Subject(Flag):
+    """Something that a step `changes`, or that it `needs` to stay unchanged. `REASONS` has the meanings."""
+
+    NONE = 0
+    TABLE = auto()
+    CLUSTER = auto()
+    COLUMNS = auto()
+    TTL = auto()
+    OVERWRITES = auto()
+    CUSTOMER = auto()
+    ACCOUNTS = auto()
+    ATTRIBUTES = auto()
+    LINK = auto()
+    BACKUP = auto()
+    MEMBERS = auto()
+    AVAILABILITY = auto()
+    MODE = auto()
+
+
+REASONS = {
+    Subject.TABLE: "the model cannot tell whether a statement has reached the lost table or the restored one",
+    Subject.CLUSTER: "the nodes that one step acts on are discarded by the other",
+    Subject.COLUMNS: "the model must know the names and types that a backup, a grant or a rule has",
+    Subject.TTL: "it is undefined whether a statement or a backup includes rows that are just expiring",
+    Subject.OVERWRITES: "a correction can undo a concurrent overwrite, as the manual says",
+    Subject.CUSTOMER: "the model must know the customer's sites during a statement or a backup",
+    Subject.ACCOUNTS: "the model must know the accounts that a backup has, and each is replaced once at a time",
+    Subject.ATTRIBUTES: "the model has one value for each attribute",
+    Subject.LINK: "one step would undo the state of the link that the other waits for",
+    Subject.BACKUP: "the model has one backup, and one database for its copy",
+    Subject.MEMBERS: "a cluster makes one change of members at a time",
+    Subject.AVAILABILITY: "one step would start a node that the other keeps down",
+    Subject.MODE: "one step would end the read-only mode of the other",
+}
+
+
+@dataclass(frozen=True)
+class Step:
+    action: Action
+    weight: float
+    changes: Subject
+    needs: Subject
+    nodes_min: int
+
+    def conflict(self, other: Step) -> str:
+        """Return why the two steps cannot overlap, or an empty string."""
+        shared = self.changes & (other.changes | other.needs) | other.changes & self.needs
+        return next((REASONS[subject] for subject in shared), "")
+
+
+STEPS: dict[str, Step] = {}
+
+
+def step(
+    weight: float = 1, *, changes: Subject = Subject.NONE, needs: Subject = Subject.NONE, nodes_min: int = 1
+) -> Callable[[Action], Action]:
+    """Declare a step, which has the name of its function."""
+
+    def declare(action: Action) -> Action:
+        STEPS[action.__name__] = Step(action, weight, changes, needs, nodes_min)
+        return action
+
+    return declare

@@ -1,0 +1,53 @@
+"""Steps that must change no row: flushes, merges, read-only mode and listings."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+
+from tests.installation.installation import Installation
+from tests.installation.steps.registry import Subject, step
+
+LISTINGS = (
+    "SHOW DATABASES",
+    "SHOW TABLES FROM cold",
+    "DESCRIBE {table}",
+    "SHOW CREATE TABLE {table}",
+    "SHOW DEVICES FROM {table}",
+    "COUNT DEVICES FROM {table}",
+    "SHOW MATERIALIZED VIEWS FROM cold",
+    "SHOW MQTT RULES",
+    "SHOW MQTT REJECTIONS",
+    "SHOW LINKS",
+    "LIST PRIVILEGES OF USER acme",
+)
+REPORTS = ("status", "host", "snapshots", "placement", "clients", "load", "hottest")
+
+
+@step(3)
+async def flush(installation: Installation, _: Random) -> None:
+    await installation.edge.execute("FLUSH")
+
+
+@step(2)
+async def merge(installation: Installation, rng: Random) -> None:
+    await installation.edge.execute("FLUSH")
+    await installation.edge.execute(rng.choice(("MERGE", "FULL MERGE")), tables=False)
+
+
+@step(changes=Subject.MODE, needs=Subject.CLUSTER)
+async def read_only(installation: Installation, rng: Random) -> None:
+    await installation.edge.execute("SET SYSTEM TO READONLY", tables=False)
+    await installation.edge.until_reported("read-only")
+    await asyncio.sleep(rng.uniform(0, 3))
+    await installation.edge.execute("SET SYSTEM TO WRITABLE", tables=False)
+
+
+@step()
+async def inspect(installation: Installation, _: Random) -> None:
+    """Check that listings and reports respond. The model does not know their contents."""
+    for statement in LISTINGS:
+        await installation.edge.select(statement)
+    await installation.center.select("SHOW SITES")
+    for command in REPORTS:
+        await installation.edge.nodetool(command)

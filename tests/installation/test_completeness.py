@@ -1,0 +1,62 @@
+"""Each kind of statement and each nodetool command is sent by the scenario, or `kinds.toml` says why not."""
+
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import get_args
+
+import pytest
+
+from iotdb_cluster.common import nodetool
+from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.sql import ParseContext, parse
+from iotdb_cluster.sql.ast.statements import Statement
+from iotdb_cluster.tables.changes import AnyChange
+from iotdb_cluster.tables.parsing.parser import parse_statement
+from iotdb_cluster.tables.statements import Define, TableStatement, TreeStatement
+from tests.installation.plan import Plan, PlannedStep
+from tests.installation.simulated import simulate
+from tests.installation.steps import STEPS
+
+KINDS = tomllib.loads(Path(__file__).with_name("kinds.toml").read_text())
+
+
+def _leaves(base: type) -> Iterator[type]:
+    for subclass in base.__subclasses__():
+        if subclass.__module__.startswith("iotdb_cluster."):
+            yield from list(_leaves(subclass)) or [subclass]
+
+
+def existing_kinds() -> dict[str, set[str]]:
+    tables = {*_leaves(TableStatement), *get_args(AnyChange)} - {Define, TreeStatement}
+    return {
+        "tables": {kind.__name__ for kind in tables},
+        "tree": {kind.__name__ for kind in _leaves(Statement)},
+        "nodetool": {kind.__struct_config__.tag for kind in _leaves(nodetool.Request)},
+    }
+
+
+def _kind_of(text: str, is_for_tables: bool) -> tuple[str, str]:
+    if not is_for_tables:
+        return "tree", type(parse(text, ParseContext())).__name__
+    statement = parse_statement(text, ParseContext(), "cold")
+    if isinstance(statement, TreeStatement):
+        return "tree", type(parse(statement.text, ParseContext(), CURRENT_DIALECT)).__name__
+    return "tables", type(statement.change if isinstance(statement, Define) else statement).__name__
+
+
+@pytest.mark.parametrize("group", ["tables", "tree", "nodetool"])
+def test_each_kind_is_sent_or_excluded_with_a_reason(group: str) -> None:
+    listed = " ".join([KINDS[group]["sent"], *KINDS[group]["excluded"].values()]).split()
+    assert sorted(listed) == sorted(existing_kinds()[group])
+
+
+@pytest.mark.slow
+def test_the_steps_send_exactly_the_listed_kinds() -> None:
+    names = [name for name, step in STEPS.items() if step.nodes_min == 1]
+    names.insert(names.index("resize"), "resize")  # the second one removes a node
+    outcome = simulate(Plan(1, 1, tuple((PlannedStep(name, 1),) for name in names), devices=()))
+    assert not outcome.failure, outcome.report
+    sent = {_kind_of(*statement) for statement in outcome.statements}
+    sent |= {("nodetool", command) for command in outcome.commands}
+    assert sent == {(group, kind) for group, kinds in KINDS.items() for kind in kinds["sent"].split()}
