@@ -69,13 +69,19 @@ def _parse_options() -> argparse.Namespace:
     return parser.parse_args()
 
 
+def _terminate(number: int, _frame: object) -> None:
+    """Exit by an exception, which stops the nodes. A second signal must not interrupt that."""
+    signal.signal(number, signal.SIG_IGN)
+    sys.exit(128 + number)
+
+
 def main() -> int:
     options = _parse_options()
     if options.print_file is not None:
         print(generate_file(options.seed, options.print_file).text, end="")
         return 0
 
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
+    signal.signal(signal.SIGTERM, _terminate)
     names = [*RELEASES, WORKING_TREE]
     names = names[: names.index(options.candidate or WORKING_TREE) + 1]
     *releases, candidate = (Version(name, options.cache.resolve()) for name in names)

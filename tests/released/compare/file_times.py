@@ -89,7 +89,8 @@ def are_ambiguous(days: Sequence[date], date_format: str) -> bool:
             rival = [datetime.strptime(text, rival_format).date() for text in texts]
         except ValueError:
             continue
-        is_log = 1 < len(set(rival)) == (max(rival) - min(rival)).days + 1 < len(rival)
+        logged_days = len(set(rival))
+        is_log = 1 < logged_days < len(rival) and (max(rival) - min(rival)).days < 1.5 * logged_days  # with an outage
         if date_format.startswith(("%d.", "%-d.")) and (not is_log or all(day.day == 1 for day in days)):
             continue
         if rival != list(days) and sorted(rival) in (rival, rival[::-1]) and max(rival).year <= LAST_YEAR + 1:
