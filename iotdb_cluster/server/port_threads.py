@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 import threading
+import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any, TypeVar
@@ -19,6 +20,7 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 STOP_S_MAX = 2  # time for responses in progress to finish when the node stops
+STUCK_S = 60  # how long the node's loop may leave a probe unanswered
 
 
 class _Job:
@@ -45,6 +47,18 @@ class NodeLoop:
         self._submitted: list[_Job] = []  # used by the port's thread
         self._running: dict[asyncio.Task[Any], _Job] = {}  # used by the node's thread, as is the next
         self._finished: list[_Job] = []
+        self._probed_s: float | None = None  # when the unanswered probe was sent
+
+    def is_stuck(self) -> bool:
+        """Return whether the node's loop has not run since a call of this method `STUCK_S` ago. Never waits."""
+        if (probed_s := self._probed_s) is not None:
+            return time.monotonic() - probed_s > STUCK_S
+        self._probed_s = time.monotonic()
+        self.notify(self._answer_probe)
+        return False
+
+    def _answer_probe(self) -> None:
+        self._probed_s = None
 
     async def run(self, work: Coroutine[Any, Any, T], *, interruptible: bool = True) -> T:
         """Run a coroutine on the node's loop and return its result. Raises RuntimeError if the node has stopped.

@@ -121,7 +121,7 @@ class _Site:
         router = self.application.router
         readiness = ReadinessProbe(lambda: node_loop.run(node.unready_reason()), node.patience_ms)
         router.add_get("/ready", readiness.respond)
-        router.add_get("/live", _serve_liveness)
+        router.add_get("/live", self._serve_liveness)
         add_influx_api(router, self)
         if is_influx:
             add_influx_probes(router, self)
@@ -139,8 +139,13 @@ class _Site:
 
     # --- monitoring ---------------------------------------------------------------------------------------------------
 
+    async def _serve_liveness(self, _: web.Request) -> web.Response:
+        """Succeed even while the node starts or waits for a quorum, because a restart would only delay it."""
+        is_live = not (self._node.serving and self._node_loop.is_stuck())
+        return web.json_response({"live": is_live}, status=200 if is_live else 503)
+
     async def _serve_health(self, _: web.Request) -> web.Response:
-        is_serving = self._node.serving
+        is_serving = self._node.serving and not self._node_loop.is_stuck()
         body = json.dumps({"serving": is_serving, "version": iotdb_cluster.__version__}).encode()
         return web.Response(status=200 if is_serving else 503, body=body, headers={"Content-Type": _JSON})
 
@@ -373,11 +378,6 @@ def _has_dns_host(request: web.Request) -> bool:
     """
     _, dot, top = request.host.partition(":")[0].rpartition(".")
     return bool(dot) and not (top.isdigit() or top == "localhost")
-
-
-async def _serve_liveness(_: web.Request) -> web.Response:
-    """Succeed even while the node starts or waits for a quorum, because a restart would only delay it."""
-    return web.json_response({"live": True})
 
 
 def _json_response(body: bytes, status: int = 200) -> web.Response:

@@ -6,7 +6,9 @@ import asyncio
 import json
 import socket
 import ssl
+import threading
 import time
+import urllib.error
 import urllib.request
 from collections import deque
 from collections.abc import Callable
@@ -29,6 +31,7 @@ from iotdb_cluster.server.http.listener import start_web
 from iotdb_cluster.server.open_files import DescriptorBudget
 from tests.support import processes
 from tests.support.certificates import make_authority, make_certificate
+from tests.support.write_interfaces import until
 
 
 class Node:
@@ -122,6 +125,34 @@ def test_health_responds_and_metrics_report_down_while_node_loop_is_blocked(monk
     assert serving
     assert took_s < 2
     assert down
+
+
+def test_a_stuck_node_fails_its_probes_until_it_runs_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    port = 18_080 + processes.free_offset()
+    blocked = threading.Event()
+    released = threading.Event()
+
+    def status(path: str) -> int:
+        try:
+            get(port, path)
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code
+        return 200
+
+    def client() -> None:
+        blocked.wait(60)
+        assert [status("/live"), status("/health")] == [200, 200]
+        monkeypatch.setattr("iotdb_cluster.server.port_threads.STUCK_S", 0)
+        assert [status("/live"), status("/health")] == [503, 503]
+        released.set()
+        assert until(lambda: status("/live") == 200)
+
+    def block() -> None:
+        blocked.set()
+        assert released.wait(60)
+
+    serve(port, Node(), client, block)
 
 
 def test_a_node_that_does_not_serve_yet_is_live() -> None:
