@@ -9,8 +9,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not serving clients"
           description: >-
-            The cluster stays available while each group has a majority. Restart the node; if its machine is lost,
-            replace it: docs/operations.md, "A node is dead".
+            Restart the node; if its machine is lost, replace it: docs/operations.md, "A node is dead".
+
+      - alert: IotdbClusterDown
+        expr: count by (job) (up{job=~"iotdb.*"}) unless on (job) iotdb_up == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} is serving clients"
+          description: >-
+            Start the nodes, and check their logs. A restarted node serves only once a majority is running.
+
+      - alert: IotdbGroupWithoutQuorum
+        # Unlike the next alert, this also fires if no replica of the group is left to report on it.
+        expr: min by (job) (iotdb_groups_without_quorum) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} Raft groups of {{ $labels.job }} have no quorum: part of the data is unavailable"
+          description: >-
+            `iotdb doctor` names the nodes that do not respond: restart them. If they are permanently lost, see
+            docs/operations.md, "A majority is dead".
 
       - alert: IotdbGroupWithoutLeader
         expr: max by (job, group) (iotdb_raft_has_leader) == 0
@@ -100,6 +119,26 @@ groups:
           description: >-
             The dashboard shows the status codes, and docs/status-codes.md explains them. 413: memory or disk is full;
             500: an internal error, see the log; 70x: other nodes are not responding.
+
+      - alert: IotdbWritesSuspended
+        expr: max by (job, cause) (iotdb_writes_suspended) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} refuses all writes ({{ $labels.cause }})"
+          description: >-
+            SET SYSTEM TO RUNNING ends read-only mode. If a restore was interrupted, run it again.
+
+      - alert: IotdbMqttWritesFail
+        expr: >-
+          sum by (instance) (rate(iotdb_mqtt_messages_total{outcome=~"retryable|unknown"}[5m]))
+          > 0.01 * sum by (instance) (rate(iotdb_mqtt_messages_total[5m]))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot store more than 1% of its MQTT messages"
+          description: >-
+            Devices must send them again, and those with QoS 0 are lost. The node's log has the cause.
 
       - alert: IotdbRollupFallsBehind
         expr: max by (job, view) (iotdb_rollup_lag_seconds) > 300
@@ -289,6 +328,15 @@ groups:
           summary: "The cluster has never been backed up"
           description: >-
             docs/backup.md explains how to schedule backups. Remove this rule if the cluster needs none.
+
+      - alert: IotdbBackupDamaged
+        expr: iotdb_backup_damaged_repositories > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damage in a backup repository"
+          description: >-
+            `iotdb doctor` names it. Take a backup, and run `iotdb nodetool verify` again on the same node.
 
       - alert: IotdbClockWrong
         expr: abs(iotdb_clock_offset_seconds) > 1

@@ -13,3 +13,8 @@ scrape_configs:
         replacement: $1/$2
 
 rule_files: [alerts.yml]
+
+alerting:
+  alertmanagers:
+    - static_configs:
+        - targets: ["127.0.0.1:9093"]

@@ -70,7 +70,9 @@ class BackupCommands:
         self._restore_services = RestoreServices(StoredChecksums(node), delivery)
         self._contents = ContentDigests(node)
         self._jobs = JobRunner(node)
-        self._damaged = deque[str](maxlen=DAMAGED_REPOSITORIES_MAX)  # repositories whose last verification failed
+        self.damaged_repositories = deque[str](
+            maxlen=DAMAGED_REPOSITORIES_MAX
+        )  # repositories whose last verification failed
         node.exit_stack.push_async_callback(self._jobs.close)
         remove_scratch(node.world.files, scratch_directory(node))  # left behind by a crash
         self.commands = [
@@ -93,7 +95,7 @@ class BackupCommands:
         for restore in state.partial_restores.pending:
             remedy = "to resume it, run it again; to free its space, run it with --abort"
             yield Finding(True, f"the restore of {restore.subject.name} is running or was interrupted", remedy)
-        for location in self._damaged:
+        for location in self.damaged_repositories:
             remedy = "take a backup, and run `iotdb nodetool verify` again"
             yield Finding(True, f"the backup repository {location} is damaged", remedy)
 
@@ -187,10 +189,10 @@ class BackupCommands:
         repository = await self._open(request, job)
         async with locked(repository, self._holder, job, read_only=True):
             report = await RepositoryVerification(repository, job).run(request.snapshot)
-        if not report.ok and repository.location not in self._damaged:
-            self._damaged.append(repository.location)
-        elif report.ok and not request.snapshot and repository.location in self._damaged:
-            self._damaged.remove(repository.location)
+        if not report.ok and repository.location not in self.damaged_repositories:
+            self.damaged_repositories.append(repository.location)
+        elif report.ok and not request.snapshot and repository.location in self.damaged_repositories:
+            self.damaged_repositories.remove(repository.location)
         return report
 
     async def _prune(self, request: nodetool.Prune, job: Job) -> nodetool.PruneResult:

@@ -75,8 +75,10 @@ class Operations:
         clients = ClientListing(node, coordinator)
         future_devices = FutureDevices(node)
         self.loops = [future_devices.run]
-        self.metrics = MetricsCollector(node, maintenance, coordinator, peers, version, future_devices)
         self.readiness = Readiness(node, maintenance.links)
+        self.metrics = MetricsCollector(
+            node, maintenance, coordinator, peers, version, future_devices, self.readiness, backup_commands
+        )
         load = LoadReporter(node, coordinator, usage)
         checkup = Checkup(
             node,

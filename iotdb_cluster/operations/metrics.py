@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
+from iotdb_cluster.backup.commands import BackupCommands
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.replicas import DataMachine, NodeContext
 from iotdb_cluster.cluster.transport import NodePeers
@@ -23,6 +24,7 @@ from iotdb_cluster.coordinator.links.reports import LinkReport, SiteStatus, link
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.operations.future_devices import FutureDevices
 from iotdb_cluster.operations.pending_expiry import PendingExpiry
+from iotdb_cluster.operations.readiness import Readiness
 from iotdb_cluster.tables.line_protocol.counters import ADJUSTMENTS, REMEDIES
 
 Sample: TypeAlias = tuple[Sequence[str], "float | Durations"]
@@ -58,6 +60,8 @@ class MetricsCollector:
         peers: NodePeers,
         version: str,
         future_devices: FutureDevices,
+        readiness: Readiness,
+        backups: BackupCommands,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._node = node
@@ -66,6 +70,8 @@ class MetricsCollector:
         self._peers = peers
         self._version = version
         self._future_devices = future_devices
+        self._readiness = readiness
+        self._backups = backups
         self._collectors: tuple[Callable[[], Iterable[Metric]], ...] = (
             self._node_metrics,
             self._certificate_metrics,
@@ -119,6 +125,8 @@ class MetricsCollector:
         # A backup that a wrong clock has dated in the future must not count as fresh until then.
         age_s = float("inf") if backup is None else abs(node.world.clock.wall_ms() - backup.taken_ms) / 1000
         yield _scalar("backup_age_seconds", "Age of the cluster's last successful backup; +Inf if there is none", age_s)
+        text = "Backup repositories in which the last verification on this node found damage"
+        yield _scalar("backup_damaged_repositories", text, len(self._backups.damaged_repositories))
         text = "Event loop lag; above 10 ms, something is blocking the loop"
         yield _scalar("event_loop_delay_seconds", text, node.driver.delays)
         yield _scalar("event_loop_tasks", "Pending event loop tasks", len(asyncio.all_tasks(self._loop)))
@@ -387,6 +395,12 @@ class MetricsCollector:
         yield per_cache("bytes", "Estimated size; 0 if the cache limits only its entries", lambda totals: totals.bytes)
 
     def _health_metrics(self) -> Iterator[Metric]:
+        text = "Raft groups of the cluster of which no majority responds to this node"
+        yield _scalar("groups_without_quorum", text, len(self._readiness.groups_without_quorum()))
+        state = self._node.meta.state
+        causes = [(("read_only",), float(state.read_only)), (("restore",), float(state.excludes_writers))]
+        yield Metric("writes_suspended", "1 while the cluster refuses all writes for this cause", causes, ("cause",))
+
         links = self._maintenance.links
         round_trips = [
             ((str(peer),), links.round_trip_ms(peer) / 1000) for peer in links.peers() if links.is_open(peer)

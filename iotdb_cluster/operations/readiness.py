@@ -44,6 +44,11 @@ class Readiness:
             return "the node cannot reach a quorum of the meta group"
         return f"the node cannot reach a quorum of these data groups: {', '.join(map(str, unconfirmed))}"
 
+    def groups_without_quorum(self) -> list[int]:
+        """Return the groups that requests depend on, and of which no majority responds to this node's pings."""
+        groups = META_GROUP, *self._node.meta.state.table.counts()
+        return [group for group in groups if not self._majority_responds(group)]
+
     async def _unconfirmed_groups(self) -> list[int]:
         """Return the groups that did not confirm a leader in time. Without the meta group, that is all of them."""
         node = self._node
