@@ -70,9 +70,7 @@ class BackupCommands:
         self._restore_services = RestoreServices(StoredChecksums(node), delivery)
         self._contents = ContentDigests(node)
         self._jobs = JobRunner(node)
-        self.damaged_repositories = deque[str](
-            maxlen=DAMAGED_REPOSITORIES_MAX
-        )  # repositories whose last verification failed
+        self.damaged_repositories = deque[str](maxlen=DAMAGED_REPOSITORIES_MAX)  # their last verification failed
         node.exit_stack.push_async_callback(self._jobs.close)
         remove_scratch(node.world.files, scratch_directory(node))  # left behind by a crash
         self.commands = [

@@ -75,7 +75,7 @@ def test_refused_writes_and_a_damaged_backup_raise_alerts(target: Target, tmp_pa
 
         target.run("SET SYSTEM TO READONLY")
         expect(pipeline, "IotdbWritesSuspended", "warning")
-        assert "read-only mode" in run_iotdb("doctor", "-p", cluster.member(1).nodetool_port).stdout
+        assert "is read-only" in run_iotdb("doctor", "-p", cluster.member(1).nodetool_port).stdout
         assert until(lambda: device.send() is Reply.SEND_AGAIN and is_firing(pipeline, "IotdbMqttWritesFail"))
         target.run("SET SYSTEM TO RUNNING")
         assert device.send() is Reply.STORED

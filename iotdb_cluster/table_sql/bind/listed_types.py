@@ -99,6 +99,10 @@ def translate_over_views(workspace: Workspace, node: exp.Expr, translate: Callab
     return as_operand(workspace, node, value)
 
 
+def _is_string_array(value: SqlValue) -> bool:
+    return isinstance(value.type, ArrayType) and value.type.element in STRING_TYPES
+
+
 def as_operand(workspace: Workspace, node: exp.Expr, value: SqlValue, position: int = 0) -> SqlValue:
     """Return the value of a node, or a subquery's column at a `position`, in the type that its operation needs."""
     if not workspace.unlisted_types or (operation := _operation_of(workspace, node)) is None:
@@ -113,7 +117,7 @@ def as_operand(workspace: Workspace, node: exp.Expr, value: SqlValue, position: 
             compared.times.add(position)
         elif value.type in STRING_TYPES and is_retried and position in compared.times:
             return _comparable_text(workspace, value, is_bound=isinstance(operation, _ORDER_TESTS))
-        elif value.type in map(ArrayType, STRING_TYPES) and is_retried and position in compared.times:
+        elif _is_string_array(value) and is_retried and position in compared.times:
             return map_elements(value, lambda element: _comparable_text(workspace, element, is_bound=False))
         elif value.type in STRING_TYPES and not value.is_constant:
             compared.strings.add(position)
