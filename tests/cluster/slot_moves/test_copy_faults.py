@@ -16,6 +16,7 @@ from iotdb_cluster.data.copies import CopiedFile
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.nodes import META_PORT, node_name
 from iotdb_cluster.storage import Store
+from iotdb_cluster.storage.maintenance.scheduler import CompactionScheduler
 from tests.backup.scenario import Fleet
 from tests.support.silent_loss import doctor, shard_of
 from tests.support.simulated_sessions import SqlSession
@@ -205,7 +206,8 @@ def test_damaged_source_is_repaired_and_the_copy_ends(
             damage(*damaged[0])
         return READ(file, files, offset, length)
 
-    with kind() as copy, patch.object(CopiedFile, "read", damage_first_file):
+    no_compaction = patch.object(CompactionScheduler, "pick", lambda *_: None)  # it would find the damage too
+    with no_compaction, kind() as copy, patch.object(CopiedFile, "read", damage_first_file):
         copy.begin()
         copy.finish()
         ((_, path),) = damaged
