@@ -173,6 +173,7 @@ def truncate(disk: SimulatedDisk, path: str) -> None:
 
 def remove(disk: SimulatedDisk, path: str) -> None:
     disk.remove(path)
+    disk.damaged_paths.add(path)
 
 
 def bad_sector(disk: SimulatedDisk, path: str) -> None:
