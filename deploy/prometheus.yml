@@ -1,5 +1,8 @@
 # Prometheus for a cluster: prometheus --config.file=deploy/prometheus.yml
 # `web_address` opens the web port of a node to other machines. Add a job iotdb-NAME for each other cluster.
+global:
+  evaluation_interval: 15s
+
 scrape_configs:
   - job_name: iotdb
     scrape_interval: 15s
