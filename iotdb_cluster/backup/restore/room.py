@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.backup.archive import ArchivedShard
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport.copy_messages import COPY_ROOM
+from iotdb_cluster.cluster.transport import COPY_ROOM
 from iotdb_cluster.common.errors import NoRoom
 from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.common.wording import format_size

@@ -21,8 +21,7 @@ from iotdb_cluster.cluster.membership.controller import MembershipController, de
 from iotdb_cluster.cluster.membership.join import warn_of_loss
 from iotdb_cluster.cluster.membership.remaining_work import RemainingWork, slots_left
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
-from iotdb_cluster.cluster.transport.copy_messages import STALLED_COPIES
+from iotdb_cluster.cluster.transport import STALLED_COPIES, Deadline, NodePeers, messages
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.addresses import format_host_ports, normalize_host, parse_host_ports
 from iotdb_cluster.common.errors import CallerError, Status

@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.cluster.transport.copy_messages import COPY_ROOM, STALLED_COPIES
+from iotdb_cluster.cluster.transport import COPY_ROOM, STALLED_COPIES, Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 
 SWEEP_MS = 1_000

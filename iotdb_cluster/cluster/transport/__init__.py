@@ -15,6 +15,7 @@ from iotdb_cluster.cluster.transport.comparison_messages import (
     PointCounts,
     ReplicaCensus,
 )
+from iotdb_cluster.cluster.transport.copy_messages import COPY_ROOM, STALLED_COPIES
 from iotdb_cluster.cluster.transport.failures import failure_of
 from iotdb_cluster.cluster.transport.introductions import ANY_MEMBER, INCARNATIONS_MAX, Introduction, wrong_peer_error
 from iotdb_cluster.cluster.transport.leaders import Leaders
@@ -87,6 +88,7 @@ __all__ = [
     "AWAIT_BUFFER",
     "AWAIT_REFRESH",
     "CONFIRM_SHARDS",
+    "COPY_ROOM",
     "COUNT_CURRENT_POINTS",
     "COUNT_POINTS",
     "GROUP_PREFIX",
@@ -103,6 +105,7 @@ __all__ = [
     "SNAPSHOT_MATCH",
     "SNAPSHOT_PARTIAL_OFFER",
     "STAGE_SHARD",
+    "STALLED_COPIES",
     "TRACE_BATCHES",
     "TRACE_RESULTS",
     "AwaitBuffer",

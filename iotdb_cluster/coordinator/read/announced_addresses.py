@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from iotdb_cluster.cluster.config.settings import Settings
+from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.addresses import HostPort, format_host_ports, is_ip_address, is_loopback
 from iotdb_cluster.meta.records import NodeAddress

@@ -1,10 +1,12 @@
-"""The messages of comparisons and salvages keep the encodings with which they were released."""
+"""The messages of comparisons, salvages and copies keep the encodings with which they were released."""
 
 import pytest
 
 from iotdb_cluster.cluster.transport import (
+    COPY_ROOM,
     COUNT_CURRENT_POINTS,
     COUNT_POINTS,
+    STALLED_COPIES,
     CountPoints,
     PointCounts,
     ShardRemains,
@@ -27,3 +29,7 @@ def test_encoding_of_remains(added: dict[str, bool]) -> None:
     positions = {"opened": [1, 2], "listed": [1, 3], "required": [1, 4], "flushed": [1, 5]}
     content = {"files": [], "holes": [], "tombstones": [], "keeps_outdated": False}
     assert unpack(encode_body(remains))[0] == {"generation": 0, **positions, **content, **added}
+
+
+def test_names_of_copy_reports() -> None:
+    assert (COPY_ROOM.name, STALLED_COPIES.name) == ("copy room", "stalled copies")

@@ -1,6 +1,6 @@
 // The time zone in which this tab shows times, and in which the node reads its statements.
 //
-// A "wall time" is a local date and time, as the ms that it would be in UTC. The browser's own zone is only the default.
+// A "wall time" is a local date and time, as the ms that it would be in UTC. The browser's zone is only the default.
 
 const STORED_ZONE = "iotdb.zone";
 const DAY_MS = 86_400_000;
