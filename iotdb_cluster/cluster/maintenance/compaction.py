@@ -64,6 +64,7 @@ class Compaction:
         self._requested = asyncio.Event()
         self._request = MergeRequest.NONE
         self._requested_at_ms = 0
+        self._is_applying_request = False
         self._running: _RunningJob | None = None
         self._priority = QueryPriority(node.query_budget, node.world.clock)
         self.runs = Durations()
@@ -189,12 +190,14 @@ class Compaction:
         request, self._request = self._request, MergeRequest.NONE
         if not request:
             return
+        self._is_applying_request = True
         if request is MergeRequest.FULL:
             await self._checkpoints.catch_up()
         for group_id, machine in list(self._node.machines.items()):
             if request is MergeRequest.FULL:
                 await self._checkpoints.checkpoint(group_id)
             machine.data.store.compaction.request_merge(request)
+        self._is_applying_request = False
 
     async def _run_job(self, store: Store, job: AnyCompactionJob) -> None:
         """Run a compaction job step by step, within the rate limit."""
@@ -277,6 +280,8 @@ class Compaction:
     def tasks(self) -> list[MergeInfo]:
         """Return this node's running merge and the requested merges that are waiting."""
         merges: list[MergeInfo] = []
+        if self._request or self._is_applying_request:  # not all shards know of it yet
+            merges.append(MergeInfo("root", "root-all-waiting", self._requested_at_ms, "0%"))
         running = self._running
         if running is not None:
             job = running.job

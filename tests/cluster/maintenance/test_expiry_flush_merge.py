@@ -254,3 +254,19 @@ def test_merge_compacts_overlapping_files_and_full_merge_leaves_one_file_per_sha
         trial.verify()
         trial.execute("CLEAR CACHE")
         trial.verify()
+
+
+def test_show_merge_is_not_empty_while_a_full_merge_flushes(monkeypatch: pytest.MonkeyPatch) -> None:
+    checkpoint = checkpoints.Checkpointer.checkpoint
+
+    async def slow_checkpoint(*arguments: Any, **options: Any) -> Any:
+        await asyncio.sleep(0.5)
+        return await checkpoint(*arguments, **options)
+
+    with MaintenanceTrial(4) as trial:
+        trial.insert("root.m.d", [1, 5, 9])
+        monkeypatch.setattr(checkpoints.Checkpointer, "checkpoint", slow_checkpoint)
+        trial.execute("FULL MERGE")
+        assert trial.query("SHOW MERGE") != []
+        trial.simulation.run_until(10_000)
+        assert (trial.query("SHOW MERGE"), trial.files()) == ([], 3)
