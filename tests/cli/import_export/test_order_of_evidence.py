@@ -141,6 +141,34 @@ def test_a_date_gets_its_own_clock(load, clocks):
     assert (loaded.points["root.f.v"], loaded.warnings) == ({ms("2025-03-01T23:30"): 2.5}, [])
 
 
+@pytest.mark.parametrize("clocks", ["UTC time,Local time", "Time (UTC),Time (local)"])
+def test_a_local_zone_selects_the_local_one_of_two_timestamps(load, clocks):
+    loaded = load(f"{clocks},v\n2025-03-01 23:30:00,2025-03-02 00:30:00,2.5\n", **BERLIN)
+    assert (loaded.points["root.f.v"], loaded.warnings) == ({ms("2025-03-01T23:30"): 2.5}, [])
+
+
+@pytest.mark.parametrize("offset", ["Z", "+00:00"])
+def test_a_timestamp_with_an_offset_is_preferred_to_a_local_one(load, offset):
+    loaded = load(f"UTC time,Local time,v\n2025-10-26 01:30:00{offset},2025-10-26 02:30:00,2.5\n", **BERLIN)
+    assert loaded.points["root.f.v"] == {ms("2025-10-26T01:30"): 2.5}
+
+
+def test_a_choice_between_clocks_with_unknown_names_has_a_warning(load):
+    loaded = load("Date,Run time,Clock time,v\n2025-03-01,00:10:00,08:00:00,1\n")
+    assert loaded.warnings[0].endswith("--time 'Date,Clock time'")
+
+
+def test_a_header_with_the_day_after_the_year_has_a_warning(load):
+    content, points = profile("time (yyyy-dd-mm)", "%Y-%d-%m", MONTHLY)
+    loaded = load(content, time_format=shlex.split(load(content).warnings[0])[-1])
+    assert (loaded.points, loaded.warnings) == (points, [])
+
+
+@pytest.mark.parametrize("header", ["Time (min)", "Time [h]"])
+def test_a_time_unit_that_import_lacks_has_a_warning(load, header):
+    assert "convert them to seconds" in load(f"{header},v\n10,1\n").warnings[0]
+
+
 def test_numbers_under_a_qualified_name_are_a_clock_only_if_the_date_is_not_enough(load):
     daily = load("Date,Log time,v\n2025-03-01,130,1\n2025-03-02,145,2\n")
     assert daily.points["root.f.Log_time"] == {ms("2025-03-01"): 130, ms("2025-03-02"): 145}

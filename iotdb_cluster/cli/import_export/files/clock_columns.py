@@ -1,4 +1,4 @@
-"""Decides which column has the time of day that belongs to a date."""
+"""Decides which of a file's clocks gives the time of its rows."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from iotdb_cluster.cli.import_export.files.zones import ZONE_ABBREVIATIONS
 
 _CLOCK_NUMBER_MAX = 240_000  # hhmmss
 _UNIVERSAL = re.compile(r"(?i)(?:utc|gmt|gps)(?!\s?[+-])")
+_ENDS_WITHOUT_ZONE = re.compile(r"(?i)[ T][\d:.,]+(?: ?[ap]m)?$")
 _ZONE_SOURCES = ("utc", "gmt", "local", "lcl")  # unlike `Log time`, `UTC time` cannot be a duration
 
 
@@ -59,18 +60,30 @@ def with_clock(layout: FileLayout, shapes: Sequence[CellShape], date: tuple[int,
         rivals = [(*date, index) for index in doubtful if is_packed_clock(layout, index)]
         return _choice(layout, date, rivals)
 
-    # Whoever gives a local zone means a local clock.
-    has_local_zone = options.zone_given and options.zone.utcoffset(None) != timedelta()
     local = [index for index in named if not any(map(_UNIVERSAL.search, layout.headers_of((*date, index))))]
-    decision = decide(clocks, option=local if has_local_zone else (), stated=own, usual=named)
+    decision = decide(clocks, option=local if _wants_local_clock(options) else (), stated=own, usual=named)
     rivals = [(*date, index) for index in clocks if index != decision.reading]
     if decision.reading in doubtful:
         rivals.append(date)
-    elif not named or decision.basis is Basis.OPTION:
+    elif decision.basis is Basis.OPTION:
         rivals = []
     elif decision.basis is Basis.STATEMENT:  # but a clock in UTC would not depend on this machine's zone
         rivals = [rival for rival in rivals if not options.zone_given and _UNIVERSAL.search(names[rival[-1]])]
     return _choice(layout, (*date, decision.reading), rivals)
+
+
+def choose_timestamp(layout: FileLayout, ranked: Sequence[int], options: Options) -> int:
+    """Return the first of these columns of complete times, or the local one if --zone would misread the first."""
+    first = ranked[0]
+    is_universal = any(map(_UNIVERSAL.search, layout.headers_of((first,))))
+    needs_zone = any(map(_ENDS_WITHOUT_ZONE.search, sample_cells(layout, first)))
+    local = [index for index in ranked if "local" in layout.names[index].lower()]
+    return decide(ranked, option=local if is_universal and needs_zone and _wants_local_clock(options) else ()).reading
+
+
+def _wants_local_clock(options: Options) -> bool:
+    """Return whether --zone names a zone other than UTC, which only makes sense for a local clock."""
+    return options.zone_given and options.zone.utcoffset(None) != timedelta()
 
 
 def _choice(layout: FileLayout, indexes: tuple[int, ...], rivals: Sequence[tuple[int, ...]]) -> TimeChoice:

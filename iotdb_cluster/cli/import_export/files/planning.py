@@ -47,7 +47,7 @@ from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
 from iotdb_cluster.cli.import_export.files.redundant_columns import redundancy_candidates
 from iotdb_cluster.cli.import_export.files.signal_times import check_signal_times
 from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, InputSource
-from iotdb_cluster.cli.import_export.files.stated_orders import DateComparison
+from iotdb_cluster.cli.import_export.files.stated_orders import DateComparison, unusual_order_warning
 from iotdb_cluster.cli.import_export.files.survey import FileSurvey
 from iotdb_cluster.cli.import_export.files.table_plan import (
     ColumnNames,
@@ -327,6 +327,8 @@ class _Planner:
         formats.check_units([index for index in numeric if index not in self.types])
 
         warnings = [time_reader.order_choice.warning] if time_reader.order_choice else []
+        if not self.options.time_format:
+            warnings.append(unusual_order_warning(self.layout, self.time.indexes))
         warnings.append(time_unit_warning(survey, time_reader.rule, self.options))
         if self.time.zone is None and (time_reader.is_local or survey.time_evidence.without_zone):
             warnings.append(self._zone.warning)

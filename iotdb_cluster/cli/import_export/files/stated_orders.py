@@ -37,6 +37,17 @@ _FORMATS = {
 }
 # One pattern, so that matches cannot overlap: the end of tt.mm.jjjj would also pass for month, day and year.
 _ANY_FORMAT = re.compile("|".join(f"(?P<{order.name}>{pattern})" for order, pattern in _FORMATS.items()))
+_YEAR_DAY_MONTH = re.compile("[-./]".join(f"(?:{long})" for long, _ in (_YEAR, _DAY, _MONTH)), re.IGNORECASE)
+
+
+def unusual_order_warning(layout: FileLayout, time: Sequence[int]) -> str:
+    """Return a warning if a header such as `yyyy-dd-mm` states an order that only a pattern can select, or ""."""
+    if stated := _YEAR_DAY_MONTH.search(" | ".join(layout.headers_of(time))):
+        return (
+            f"the dates are not read as {stated[0]}; if the header is right, "
+            "give a pattern such as --time-format '%Y-%d-%m %H:%M'"
+        )
+    return ""
 
 
 def orders_in_headers(layout: FileLayout, time: Sequence[int]) -> list[DateOrder]:

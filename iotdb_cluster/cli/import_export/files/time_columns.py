@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from iotdb_cluster.cli.import_export.files.clock_columns import TimeChoice, with_clock
+from iotdb_cluster.cli.import_export.files.clock_columns import TimeChoice, choose_timestamp, with_clock
 from iotdb_cluster.cli.import_export.files.column_roles import (
     CellShape,
     has_full_times,
@@ -54,7 +54,7 @@ def find_time_columns(layout: FileLayout, shapes: Sequence[CellShape], options: 
     )
     date = named_date.indexes
     if complete and (is_time_header(names[complete[0]]) or len(date) < 2):
-        return TimeChoice((complete[0],))
+        return TimeChoice((choose_timestamp(layout, complete, options),))
     if len(date) > 1 or (date and is_time_header(names[date[0]])):
         return named_date
 

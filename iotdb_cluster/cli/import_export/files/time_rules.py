@@ -47,6 +47,7 @@ from iotdb_cluster.cli.import_export.files.values import trim_cells
 from iotdb_cluster.common.precision import PER_SECOND
 
 _UNIX_TIME_MIN = 1e8  # 1973 in seconds
+_LONG_UNIT = re.compile(r"(?i)(?:^|[ _(\[])(?:mins?|minutes?|h|hrs?|hours?|d|days?)[)\]]?$")  # none is a --time-format
 _PER_SECOND = (1, *PER_SECOND.values())
 
 
@@ -244,10 +245,17 @@ def _unit_by_magnitude(evidence: TimeEvidence) -> str:
 
 def time_unit_warning(survey: FileSurvey, rule: TimeRule, options: Options) -> str:
     """Return a warning if the header of numeric times and their magnitude suggest different units, or ""."""
-    stated = stated_time_units(survey.table.layout.headers_of(survey.time.indexes))
-    if options.time_format or rule.compact or not (stated and survey.time_evidence.numbers):
+    if options.time_format or rule.compact or not survey.time_evidence.numbers:
         return ""
+    headers = survey.table.layout.headers_of(survey.time.indexes)
     unit = rule.number_unit or rule.precision
+    if any(_LONG_UNIT.search(header.strip()) for header in headers):
+        return (
+            f"the times are read as {unit}, not in the unit of their header; "
+            "if that is wrong, convert them to seconds and use --time-format s"
+        )
+    if not (stated := stated_time_units(headers)):
+        return ""
     others = {*stated, _unit_by_magnitude(survey.time_evidence) or rule.precision} - {unit}
     if not others:
         return ""
