@@ -21,6 +21,7 @@ _READABLE_SHARE = 0.9  # of the times that the best order reads; a few corrupt r
 _CLOSER_FACTOR = 10  # by which a reading must shorten the period to count as a pattern
 _SORTED_DATES_MIN = 6  # fewer may be in order by chance
 _YEAR_MONTHS = 12
+_DECADE_DAYS = 10 * _YEAR_DAYS
 _SCATTERED_DAYS = 20 * _YEAR_DAYS
 
 
@@ -154,18 +155,22 @@ def _possible(readings: Sequence[_Reading]) -> list[_Reading]:
 def _usual(readings: Sequence[_Reading], dates: Collection[str]) -> list[_Reading]:
     """Return the conventional readings: a short year is last, and with dots the day is first.
 
-    Measurements are rarely spread over years to come, so a year in front that avoids this is no less usual.
+    Days that are taken for years spread the dates widely. A year in front that avoids this is no less usual.
     """
     orders = (DateOrder.DAY,) if all("." in date for date in dates) else (DateOrder.DAY, DateOrder.MONTH)
     usual = [reading for reading in readings if reading.order in orders]
     usual = usual or [reading for reading in readings if reading.order is DateOrder.MONTH]
     year_first = [reading for reading in readings if reading.order is DateOrder.YEAR]
-    is_spread_ahead = all(
-        reading.reaches_far_ahead and not reading.follows_calendar and reading.span > other.span
-        for reading in usual
-        for other in year_first
-    )
-    return [*usual, *year_first] if is_spread_ahead else usual
+    is_spread = all(_spreads_dates(reading, other) for reading in usual for other in year_first)
+    return [*usual, *year_first] if is_spread else usual
+
+
+def _spreads_dates(reading: _Reading, year_first: _Reading) -> bool:
+    """Return whether a reading spreads the dates over years to come, or out of order over more than a decade."""
+    if reading.follows_calendar or reading.span <= year_first.span:
+        return False
+    is_shuffled = year_first.is_sorted and not reading.is_sorted
+    return reading.reaches_far_ahead or (is_shuffled and reading.span > _DECADE_DAYS)
 
 
 def _continuous(readings: Sequence[_Reading]) -> list[_Reading]:

@@ -40,7 +40,8 @@ _LONGITUDE = _Axis(
     "long|lng|länge|e w",
 )
 _POSITION_WORDS = re.compile(r"\bgps|\b(?:gnss|geo(?:gr\w*)?|wgs|pos|position|[ck]oord(?:s|inate[ns]?|enadas?)?)\b")
-_DEGREE_WORDS = re.compile(r"\b(?:deg|degrees?|grad|dd|decimal)\b")
+# These say how a value is written or derived, and not what was measured.
+_FORM_WORDS = re.compile(r"\b(?:deg|degrees?|grad|dd|decimal|raw|val|value|avg|mean|filtered|smoothed|corrected)\b")
 _QUANTITY_NAME = re.compile(
     r"power|watt|leistung|puissance|poten[czt]|vermogen|load|consum|wave|conduct|siemens|duration|force"
     r"|wind|direction|richtung|heading|bearing|course|azimut|\b(?:p|pv|pwr|sec|dir)\b"
@@ -60,7 +61,7 @@ class _Name:
     def __init__(self, header: str, axis: _Axis) -> None:
         words = _words(header)
         core, position_words = _POSITION_WORDS.subn("", words)
-        core = " ".join(_DEGREE_WORDS.sub("", core).split())
+        core = " ".join(_FORM_WORDS.sub("", core).split())
         short_names = rf"\b(?:{axis.abbreviation}|{axis.homonyms})\b"
         rest, axis_words = re.subn(rf"\w*(?:{axis.full_names})\w*|{short_names}", "", core)
 
@@ -125,6 +126,8 @@ def choose_suffix(column: CompassColumn, columns: Collection[CompassColumn]) -> 
     """Decide whether the suffixes of one of a file's `columns` are hemispheres."""
     name = column.name
     partners = [other for other in columns if other.axis != column.axis and other.fits_axis]
+    if column.cells.suffixes == {"s"}:  # seconds, unless the partner's letters are in lower case too
+        partners = [other for other in partners if all(map(str.islower, other.cells.suffixes))]
     namesakes = [other for other in partners if other.name.subject == name.subject]
     has_named_partner = any(other.name.mentions_axis for other in namesakes)
     is_named_pair = column.fits_axis and name.mentions_axis and has_named_partner and not name.is_quantity
