@@ -51,7 +51,7 @@ def test_a_reader_that_resumes_learns_how_many_records_it_missed(blocks: bool, m
         text = reading.result()
     numbers = [int(line) for line in text.splitlines() if line.isdigit()]
     assert numbers == sorted(set(numbers))
-    assert sum(map(int, re.findall(r"(\d+) records are only", text))) == RECORDS + 1 - len(numbers) > 0
+    assert sum(map(int, re.findall(r"\n(\d+) records are only", text))) == RECORDS + 1 - len(numbers) > 0
 
 
 @pytest.mark.parametrize("is_created", [False, True])
