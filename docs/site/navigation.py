@@ -1,5 +1,6 @@
-"""MkDocs hooks. The navigation comes from the README's table of pages."""
+"""MkDocs hooks. The navigation comes from the index of the manual."""
 
+import posixpath
 import re
 from pathlib import Path
 from typing import Any
@@ -7,10 +8,12 @@ from typing import Any
 
 def on_config(config: Any) -> None:
     root = Path(config.docs_dir)
-    table = (root / "README.md").read_text(encoding="utf-8").partition("\n## Documentation\n")[2]
+    sections = (root / "docs/README.md").read_text(encoding="utf-8").split("\n## ")[1:]
     config.nav = [{"Overview": "README.md"}, {"Index": "docs/README.md"}]
-    for topic, links in re.findall(r"^\| (.+?) \| (\[.+) \|$", table, re.MULTILINE):
-        config.nav.append({topic: re.findall(r"\]\((?!docs/design/)([^)#]+)\)", links)})
+    for section in sections:
+        topic, _, links = section.partition("\n")
+        pages = re.findall(r"\]\((?!design/)([^)#]+)\)", links)
+        config.nav.append({topic: [posixpath.normpath(f"docs/{page}") for page in pages]})
     config.nav.append({"Design": sorted(str(page.relative_to(root)) for page in root.glob("docs/design/*.md"))})
 
 

@@ -62,16 +62,11 @@ def test_relative_documentation_links_resolve() -> None:
     assert not missing, "\n".join(missing)
 
 
-def test_readme_links_every_page_of_the_manual() -> None:
-    linked = set(LINK.findall((ROOT / "README.md").read_text()))
-    assert {name_of(page) for page in (ROOT / "docs").glob("*.md")} <= linked
-
-
-def test_index_has_the_pages_of_the_readme_under_their_titles() -> None:
-    table = (ROOT / "README.md").read_text().partition("\n| Topic | Pages |\n")[2].partition("\n\n")[0]
-    pages = [ROOT / target for target in LINK.findall(table)]
-    expected = [(HEADING.findall(page.read_text())[0], os.path.relpath(page, ROOT / "docs")) for page in pages]
-    assert re.findall(r"\[(.+?)\]\((.+?)\)", (ROOT / "docs" / "README.md").read_text()) == expected
+def test_index_has_every_page_under_its_title() -> None:
+    docs = ROOT / "docs"
+    links = re.findall(r"\[(.+?)\]\((.+?)\)", (docs / "README.md").read_text())
+    assert {page.name for page in docs.glob("*.md")} - {target for _, target in links} == {"README.md"}
+    assert links == [(HEADING.findall((docs / target).read_text())[0], target) for _, target in links]
 
 
 def anchors_of(text: str) -> set[str]:
