@@ -29,14 +29,26 @@ def statements(node: ast.AST) -> Iterator[ast.AST]:
             yield from statements(child)
 
 
+def function_lengths(source: str) -> Iterator[tuple[ast.FunctionDef | ast.AsyncFunctionDef, int]]:
+    """Yield each function with its number of lines, without those that are blank or begin with `#`."""
+    is_counted = [line.lstrip()[:1] not in ("", "#") for line in source.split("\n")]
+    for node in statements(ast.parse(source)):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            yield node, sum(is_counted[node.lineno - 1 : node.end_lineno])
+
+
+def test_blank_lines_and_comments_do_not_lengthen_a_function() -> None:
+    source = "def one():\n    value = 1  # counted\n\n    # not counted\n    return value\nother = 2\n"
+    assert [(node.name, lines) for node, lines in function_lengths(source)] == [("one", 3)]
+
+
 @pytest.mark.slow
 def test_no_function_exceeds_line_limit() -> None:
     offenders = [
         f"{path.relative_to(ROOT)}:{node.lineno} {node.name} has {lines} lines"
         for path in PYTHON
-        for node in statements(ast.parse(path.read_text()))
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-        and (lines := (node.end_lineno or node.lineno) - node.lineno + 1) > FUNCTION_LINES_MAX
+        for node, lines in function_lengths(path.read_text())
+        if lines > FUNCTION_LINES_MAX
     ]
     assert not offenders, "\n".join(offenders)
 
