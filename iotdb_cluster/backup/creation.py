@@ -54,6 +54,7 @@ class BackupCreation:
 
     async def add_snapshot(self, repository: Repository, holder: int) -> BackupResult:
         """Back up to a repository, and return the job's result. `holder` identifies this node in its lock."""
+        # If a volume is not mounted, the backup succeeds in a new repository on the wrong disk.
         warnings = []
         earlier_locations = {old.location for old in self._node.meta.state.backups.completed}
         if repository.is_new and repository.location in earlier_locations:
@@ -62,16 +63,21 @@ class BackupCreation:
                 "check that the volume is mounted, and that this is the same node"
             )
             logger.warning("%s", warnings[-1])
+
+        # The lock keeps a prune from deleting objects that the snapshot will refer to. The snapshot is recorded only
+        # once it is complete, because later backups trust a recorded one and reuse its shards.
         async with locked(repository, holder, self._job) as lock:
             writer = await SnapshotWriter.prepare(self._node, repository, lock, self._job)
             backup, groups = await self._write_capture(writer)
         await self._record(backup)
+
         if writer.archived_count:
             warnings.append(
                 f"{writer.archived_count} objects of the repository are in an archive storage class, so `restore` and "
                 "`verify` fail until they are retrieved: remove the lifecycle rule that moves them"
             )
             logger.warning("%s", warnings[-1])
+
         return BackupResult(
             repository=backup.location,
             created=repository.is_new,

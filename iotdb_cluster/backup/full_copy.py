@@ -113,10 +113,11 @@ class FullCopyWriter:
         return crc32c(data, crc)
 
     def _commit(self, capture: Capture) -> int:
-        """Write the meta state and the list of files. Return the size of the former."""
+        """Complete the backup by writing the meta state and the list of files. Return the meta state's size."""
         meta = capture.meta.dump(for_backup=True)
         for name in (META_FILE, META_FILE + SPARE_SUFFIX):
             replace_file(self._files, f"{self._directory}/{name}", meta)
+
         groups = [
             {
                 "group": copy.group,
@@ -136,6 +137,9 @@ class FullCopyWriter:
             "groups": groups,
             "taken_ms": capture.taken_ms,
         }
+
+        # The list marks the backup as complete, so it is written when all other files, including its
+        # spare, are durable.
         text = json.dumps(description, indent=1, sort_keys=True).encode()
         replace_file(self._files, f"{self._directory}/{BACKUP_FILE}{SPARE_SUFFIX}", with_checksum(text))
         replace_file(self._files, f"{self._directory}/{BACKUP_FILE}", text)

@@ -125,6 +125,7 @@ def encode_blocks(blocks: Sequence[Block], parts: list[Any]) -> None:
 
     Raises InvariantViolation if a block is empty or has columns of different lengths.
     """
+    # The shapes precede the blocks in the entry, but are known only after all blocks have been visited.
     shape_indexes: dict[int, int] = {}
     shapes: list[bytes] = []
     body: list[Any] = []
@@ -134,12 +135,14 @@ def encode_blocks(blocks: Sequence[Block], parts: list[Any]) -> None:
         if shape_index is None:
             shape_index = shape_indexes[id(shape)] = len(shapes)
             shapes.append(_encode_shape(shape))
+
         if len(block.devices.names) == 1:
             device = block.devices.joined
             flags, length = 0, len(device)
         else:
             device = _encode_devices(block.devices, len(block))
             flags, length = _DEVICES if block.devices.index is None else _DEVICES | _INDEXED, 0
+
         if isinstance(block, RowBlock):
             rows = len(block)
             check(rows, "an insert has a block without rows")
@@ -151,6 +154,7 @@ def encode_blocks(blocks: Sequence[Block], parts: list[Any]) -> None:
             flags |= _TIMES_LITTLE if _is_little(block.times.dtype) else 0
             body += _BLOCK.pack(flags, length, shape_index, len(block.times)), device
             _encode_tablet(block, body)
+
     check(len(shapes) < 65_536, "an insert has %d shapes", len(shapes))
     parts.append(_COUNTS.pack(len(shapes), len(blocks)))
     for encoded_shape in shapes:
@@ -169,25 +173,31 @@ def _encode_devices(devices: Devices, rows: int) -> bytes:
 def _encode_tablet(block: Tablet, body: list[Any]) -> None:
     rows = len(block.times)
     check(rows, "an insert has a block without rows")
+
     flags = bytearray(len(block.columns))
     values: list[Any] = []
     sparse_rows = []
     for index, column in enumerate(block.columns):
+        # Only the tablet's row count is stored, so a column of another length would shift all that follows it.
         check(len(column) == rows, "a column of %d cells in a tablet of %d rows", len(column), rows)
         if isinstance(column, SparseColumn):
             flags[index] = _SPARSE
             sparse_rows.append(column.rows)
+
         cells = column.cells if isinstance(column, SparseColumn) else column.values
         if isinstance(cells, TextColumn):
             values.append(cells.lengths.astype(_LENGTH_WIRE))
+            # A slice of a column shares its buffer with strings that are not part of this tablet.
             values.append(memoryview(cells.data)[int(cells.offsets[0]) : int(cells.offsets[-1])])
         else:
+            # Recording the byte order saves the copy that converting it would need.
             if _is_little(cells.dtype):
                 flags[index] |= _LITTLE
             values.append(np.ascontiguousarray(cells))
         if not flags[index] & _SPARSE and column.valid is not None:
             flags[index] |= _BITMAP
             values.append(np.packbits(column.valid))
+
     body.append(flags)
     body.append(np.ascontiguousarray(block.times))
     if sparse_rows:
@@ -246,16 +256,19 @@ def decode_blocks(payload: bytes, offset: int, strict: bool) -> list[Block]:
         for _ in range(shape_count):
             (length,) = _SHAPE.unpack_from(payload, offset)
             offset += 4
+            # A slice beyond the end would be shortened without an error.
             if offset + length > len(payload):
                 raise CorruptData("an insert is truncated within the names of its columns")
             decoded_shapes.append(_decode_shape(payload[offset : offset + length]))
             offset += length
+
         blocks: list[Block] = []
         view = memoryview(payload)
         for _ in range(block_count):
             flags, device_length, shape_index, rows = _BLOCK.unpack_from(payload, offset)
             offset += _BLOCK.size
             decoded_shape = decoded_shapes[shape_index]
+            # An unknown flag may change the layout, so ignoring it could turn other bytes into values.
             if not rows or flags not in _BLOCK_FLAGS or (flags & _DEVICES and device_length):
                 raise CorruptData(f"an insert has a block of {rows} rows with flags {flags}")
             if flags & _DEVICES:
@@ -263,6 +276,7 @@ def decode_blocks(payload: bytes, offset: int, strict: bool) -> list[Block]:
             else:
                 device = Devices([payload[offset : offset + device_length].decode()])
                 offset += device_length
+
             if flags & _PACKED:
                 block, offset = _decode_rows(view, offset, device, decoded_shape.shape, rows, flags)
                 if strict:
@@ -275,6 +289,8 @@ def decode_blocks(payload: bytes, offset: int, strict: bool) -> list[Block]:
                 blocks.append(tablet)
     except (struct.error, IndexError, UnicodeDecodeError) as error:
         raise CorruptData(f"an insert cannot be read: {error}") from None
+
+    # Remaining bytes mean that a count is wrong, so accepting the entry could drop rows unnoticed.
     if offset != len(payload):
         raise CorruptData(f"an insert has {len(payload) - offset} bytes after its last block")
     return blocks
@@ -317,6 +333,7 @@ def _decode_rows(
 def _decode_tablet(
     payload: bytes, offset: int, device: Devices, decoded_shape: _DecodedShape, rows: int, block_flags: int
 ) -> tuple[Tablet, int]:
+    # Each size is checked first: NumPy would raise ValueError, but callers refuse an entry only for CorruptData.
     count = len(decoded_shape.columns)
     flags = payload[offset : offset + count]
     offset += count
@@ -326,6 +343,7 @@ def _decode_tablet(
     times = np.frombuffer(payload, _TIME_LITTLE if block_flags & _TIMES_LITTLE else _TIME_WIRE, rows, offset)
     offset += 8 * rows
     sparse_rows, offset = _decode_sparse_rows(payload, offset, flags, rows)
+
     columns: list[Column] = []
     for (kind, wire, little, width), flag in zip(decoded_shape.columns, flags, strict=True):
         present = next(sparse_rows) if flag & _SPARSE else None
@@ -340,6 +358,8 @@ def _decode_tablet(
             values = np.frombuffer(payload, little if flag & _LITTLE else wire, count, offset)
             offset += size
         column = Column(kind, values) if present is None else SparseColumn(kind, rows, present, values)
+
+        # The limit on the flags above ensures that a sparse column has no bitmap.
         if flag & _BITMAP:
             size = (rows + 7) // 8
             if offset + size > end:
@@ -349,6 +369,7 @@ def _decode_tablet(
             column.valid = valid
             offset += size
         columns.append(column)
+
     return Tablet(device, decoded_shape.shape, times, columns), offset
 
 
@@ -382,6 +403,7 @@ def _decode_text(payload: bytes, offset: int, rows: int) -> tuple[TextColumn, in
 
 def _check_rows(decoded_shape: _DecodedShape, block: RowBlock) -> None:
     """Validate packed rows. Raises CorruptData if a cell has the wrong type or an invalid value."""
+    # Rows are later read by the shape's types alone, so a cell of another type would become a wrong value.
     view, width = memoryview(block.packed), decoded_shape.shape.row_bytes
     if len(view) <= _ROWS_CHECKED_SINGLY_MAX * width and not block.nullable:
         valid = all(
@@ -396,11 +418,15 @@ def _check_rows(decoded_shape: _DecodedShape, block: RowBlock) -> None:
     device = block.device if len(block.devices.names) == 1 else "a block of several devices"
     if not valid:
         raise CorruptData(f"a packed row of {device} does not match the types of its columns")
+
+    # NumPy views these bytes as booleans without converting them, which is reliable only for 0 and 1.
     if (
         len(decoded_shape.boolean_offsets)
         and np.frombuffer(view, np.uint8).reshape(-1, width).take(decoded_shape.boolean_offsets, axis=1).max() > 1
     ):
         raise CorruptData(f"a value of {device} is neither true nor false")
+
+    # The rows have only the lengths of their strings, so one wrong length would shift all later strings.
     if decoded_shape.shape.has_text:
         strings = block.all_strings()
         if strings.offsets[-1] != len(block.strings):

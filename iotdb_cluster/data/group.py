@@ -513,6 +513,9 @@ class DataGroup:
     def _apply(self, index: int, payload: bytes) -> EntryResult:
         kind, header = decode_header(payload)
         request = header.request
+
+        # A retried request can be in the log twice, and repeating its change could undo the writes in between. A
+        # duplicate insert has nothing to return, but other kinds go on, because their caller may need an outcome.
         is_duplicate = False
         if request.node:
             admission = self._state.requests.admit(request)
@@ -524,6 +527,8 @@ class DataGroup:
                 is_duplicate = True
         elif kind in NEED_REQUEST:
             return EntryResult(error=invalid_entry(f"an entry of kind {kind.name} has no request id"))
+
+        # A refusal is a result and not a fault: the entry is committed, and every replica refuses it alike.
         outcome: object = None
         try:
             if kind in INSERTS:
@@ -535,6 +540,8 @@ class DataGroup:
                 outcome = HANDLERS[kind].apply(self._context(kind, index, header, is_duplicate), body)
         except CallerError as error:
             return EntryResult(error=error)
+
+        # A refused request is not recorded, or its retry would be acknowledged without ever having been applied.
         if request.node and not is_duplicate:
             self._state.requests.record(request)
         return DONE if outcome is None else EntryResult(msgspec.to_builtins(outcome, str_keys=True))

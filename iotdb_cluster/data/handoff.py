@@ -284,15 +284,23 @@ class Handoff:
         self, state: DataGroupState, index: int, move: int, imported: MoveImport, decoded: _DecodedExport
     ) -> None:
         """Merge a move's decoded export into the state, and adopt its staged shards."""
+        # Either group may have applied a drop that the other has not. Drops are merged first, so that nothing below
+        # brings back a dropped database.
         for database_id, meta_index in sorted(decoded.dropped.items()):
             self.drop_database(state, index, database_id, meta_index)
+
+        # A request that the source has applied may be retried here, and must not take effect again.
         state.requests.merge(decoded.requests)
         for database_id in sorted(decoded.cleanups.keys() - state.dropped.keys()):
             state.note_cleanup(database_id, decoded.cleanups[database_id])
+
+        # The trackers must tell the arriving databases from those that were here, so they are merged before the schemas
+        # and shards are added.
         for view in decoded.trackers.by_view.keys() & state.dropped.keys():
             decoded.trackers.drop(view)
         arriving = {*decoded.databases, *(database_id for database_id, _ in decoded.shards)}
         state.trackers.adopt(decoded.trackers, arriving, set(state.stored_databases()))
+
         for database_id, database in sorted(decoded.databases.items()):
             if database_id not in state.dropped:
                 check(
@@ -303,6 +311,9 @@ class Handoff:
                 )
                 database.changed = index
                 state.databases[database_id] = database
+
+        # All replicas must reach the same state, whatever files they have. A shard that is not staged here is therefore
+        # adopted as corrupt, and repaired from another replica.
         staged, reason = self._staged_shards(move, imported)
         for key, shard in sorted(decoded.shards.items()):
             if key[0] not in state.dropped:

@@ -117,6 +117,7 @@ class Repository:
         self.is_salvage = is_salvage
         self.is_new = False
         self.store = open_store(world, location, retries)
+
         try:
             marker = self._get_record("", FORMAT_FILE)
         except NotADirectoryError:
@@ -124,6 +125,9 @@ class Repository:
             raise CallerError(Status.ILLEGAL_PARAMETER, text) from None
         if marker == FORMAT:
             return
+
+        # Snapshots distinguish a repository that has lost its marker from a wrong location. A marker with other content
+        # is never overwritten, because it may be that of a newer format.
         has_snapshots = any(self.store.names(SNAPSHOTS))
         if marker is None and create:
             self.is_new = not has_snapshots

@@ -36,14 +36,19 @@ class RepositoryVerification:
         corrupt = [name for name in corrupt if snapshot_id in ("", name)]
         if snapshot_id and not snapshots and not corrupt:
             raise repository.unknown_snapshot(snapshot_id)
+
         affected = [snapshot for snapshot in snapshots if not await self._is_intact(snapshot)]
         for snapshot in affected:
             await blocking(repository.world, self._add_missing, snapshot)
+
+        # Backups reuse objects without reading them, so an unmarked corrupt one would damage later snapshots too. A
+        # failure to write is only logged, because a read-only repository must still get its report.
         await blocking(repository.world, repository.mark_corrupt_if_writable, self._problems)
         try:
             await blocking(repository.world, self._tidy, snapshots)
         except OSError as error:
             logger.warning("cannot update the markers and spares of %s: %s", repository.location, error)
+
         problems = [*(f"snapshot {name} is missing or corrupt" for name in corrupt), *self._problems.values()]
         return VerifyResult(
             ok=not problems,

@@ -86,6 +86,7 @@ def encode_batch(
     locations: list[RecordLocation] = []
     offset = BATCH_HEADER_BYTES + HEADER_BYTES * len(records)
     for record in records:
+        # Appends of one small entry are frequent, so they have a faster encoder that produces the same bytes.
         if (
             type(record) is AppendRecord
             and len(record.entries.terms) == 1
@@ -97,6 +98,7 @@ def encode_batch(
             locations.append(RecordLocation(_APPEND, record.replica, offset, length, crc))
             offset += length
             continue
+
         version, pieces = content_pieces(record)
         length = sum(map(len, pieces))
         header, crc = pack_header(record, version, length, pieces)
@@ -104,6 +106,9 @@ def encode_batch(
         contents.extend(pieces)
         locations.append(RecordLocation(RecordKind(header[0]), record.replica, offset, length, crc))
         offset += length
+
+    # The header has its own checksum, so that recovery can tell that a torn batch was started. The padding keeps the
+    # next write, which may be torn, out of this batch's last block.
     table = b"".join(headers)
     header = _HEADER.pack(
         MAGIC, VERSION, log_id, sequence, oldest, offset - BATCH_HEADER_BYTES, len(records), crc32c(table)

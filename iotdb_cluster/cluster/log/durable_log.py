@@ -460,12 +460,14 @@ class DurableLog:
         check(not self._running, "the log writer is already running")
         self._running = True
         self._reads.start()
+
         try:
             self._adjust_spares()
             while True:
                 batch = self._next_batch()
                 if batch is None:
                     if self._closing and self._closed_by_empty:
+                        # The segments alone could not show the next start that their last batches are missing.
                         await self._run_on_worker(Pool.LOG, self._end_file.write, RecordedEnd(self.sequence))
                         break
                     if self._shrink_requested and not self._closing:
@@ -473,16 +475,22 @@ class DurableLog:
                         continue
                     if not (self._closing or self._probe_requested or await self._wait_for_work()):
                         continue
+                    # Recovery discards a corrupt last batch as torn. With an empty batch after it, damage to
+                    # acknowledged records is detected instead.
                     batch = _Batch([], [], 0)
+
+                # Each batch is synced before the next begins, so a crash can tear only the last one.
                 await self._write_batch(batch)
                 self._adjust_spares()
         except Exception as exception:
+            # Any error here is final: after a failed sync, a later successful one would prove nothing.
             if self._closing and disk_is_full(exception):
                 logger.warning("closing %s without its unacknowledged writes: %s", self._directory, exception)
                 self.failed = self.failed or exception
             else:
                 self._fail(exception)
         except BaseException as exception:
+            # After a cancellation, the state of the current batch is unknown, so nothing may follow it.
             self.failed = self.failed or exception
             raise
         finally:

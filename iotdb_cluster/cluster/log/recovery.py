@@ -142,8 +142,10 @@ class LogScan:
 def scan(segments: Sequence[Segment], accepted: Sequence[tuple[int, int]], accept_loss: bool) -> LogScan:
     """Find the log's batches in its segments.
 
-    A hole raises CorruptData with the file and offset, unless it is in `accepted` or `accept_loss` is set.
+    Raises CorruptData, with the file and offset, if a synced batch is missing. `accepted` has the ranges of sequence
+    numbers whose loss the operator has accepted earlier, and `accept_loss` accepts any further ones.
     """
+    # Segments are recycled, so only the sequence numbers of the batches give their order.
     batches: list[ScannedBatch] = []
     for segment in segments:
         batches.extend(scan_segment(segment))
@@ -154,6 +156,9 @@ def scan(segments: Sequence[Segment], accepted: Sequence[tuple[int, int]], accep
             other = intact.setdefault(batch.header.sequence, batch)
             if other is not batch:
                 duplicates.append(batch)
+
+    # The newest intact batch names the oldest one that is needed. All batches in between were synced, so a hole among
+    # them is a loss. Older ones are leftovers in released segments.
     result = LogScan(lost=list(accepted))
     newest = max(intact.values(), key=lambda batch: batch.header.sequence, default=None)
     last = 0
@@ -169,6 +174,9 @@ def scan(segments: Sequence[Segment], accepted: Sequence[tuple[int, int]], accep
                 if not accept_loss:
                     raise CorruptData(_describe_missing(first, batches, intact, newest))
                 result.lost.append((first, until))
+
+    # A batch is started only after its predecessor is synced. A crash thus explains a torn batch directly after the
+    # last intact one, but none beyond it.
     result.torn = [batch for batch in batches if batch.records is None and batch.header.sequence > last]
     ahead = [batch for batch in result.torn if batch.header.sequence > last + 1]
     if ahead and not accept_loss:

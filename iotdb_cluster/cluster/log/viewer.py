@@ -36,11 +36,14 @@ def log_facts(files: FileSystem, path: str, entries: Callable[[bytes], str] | No
     directory = path if number is None else posixpath.dirname(path) or "."
     if number is None and not segment_numbers(files, path):
         raise FileNotFoundError(f"{path} is neither a log segment nor a directory with log segments")
+
     segments: list[Segment] = []
     all_batches: list[ScannedBatch] = []
     try:
         for listed in segment_numbers(files, directory) if number is None else [number]:
             yield from _segment_facts(files, directory, listed, segments, all_batches)
+
+        # Only a whole log can be checked for holes: the batches that one segment lacks may be in another.
         oldest, end = 0, None
         if number is None:
             try:
@@ -52,12 +55,15 @@ def log_facts(files: FileSystem, path: str, entries: Callable[[bytes], str] | No
                 yield {"what": "corrupt", "text": str(exception)}
         else:
             end = max((batch for batch in all_batches if batch.records is not None), key=_sequence, default=None)
+
+        # Torn and released batches are listed too, because they help to explain a log that recovery rejects.
         for batch in sorted(all_batches, key=lambda batch: (batch.header.sequence, batch.segment.number, batch.offset)):
             yield _batch_fact(batch, oldest)
             for record in batch.records or ():
                 yield {"what": "record", "batch": batch.header.sequence, **_record_fact(record)}
                 if isinstance(record, ScannedAppend) and entries is not None:
                     yield from _entry_facts(batch.segment, record, entries)
+
         if end is not None:
             location = {"path": end.segment.path, "offset": end.end}
             yield {

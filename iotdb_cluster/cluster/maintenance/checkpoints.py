@@ -602,10 +602,13 @@ class Checkpointer:
 
         Raises CallerError if this node cannot provide one, CorruptData if files are corrupt, and SystemFault.
         """
+        # The lock keeps another checkpoint from replacing this one before it is read and its files are pinned.
         async with self._status(group_id).lock:
             machine, group = self._node.machines.get(group_id), self._node.driver.groups.get(group_id)
             if machine is None or group is None:
                 raise CallerError(Status.NO_LEADER, f"this node has no replica of group {group_id}")
+
+            # A receiver must know the members at the checkpoint's index, and the log must still have all later entries.
             checkpointed = machine.checkpointed
             applied = machine.data.applied
             is_stale = (
@@ -616,6 +619,8 @@ class Checkpointer:
             is_stale |= checkpointed is not None and member != 0 and not _is_member(checkpointed[1], member)
             if (is_stale or fresh) and not await self._try_flush(group_id, self._checkpoint(machine)):
                 raise CallerError(Status.WRITE_PROCESS_REJECT, DISK_FULL_MESSAGE)
+
+            # A corrupt shard or a repair can hold back a checkpoint without an error. The copy would then lack writes.
             for reason in list(machine.data.store.corrupt.values()):
                 raise CorruptData(reason)
             if fresh and machine.data.published < applied:
@@ -627,6 +632,8 @@ class Checkpointer:
                 raise CallerError(
                     Status.NO_LEADER, f"group {group_id} has no checkpoint after a repair or a snapshot yet, try again"
                 )
+
+            # The members come from memory and the state from disk, so both must be of the same index.
             stored = await self._read_checkpoint(data)
             check(
                 stored[0] == checkpointed[0],

@@ -1,7 +1,20 @@
-"""Keeps expiry from erasing rows that a link has not sent, or else records them as a gap. See docs/design/links.md.
+"""Keeps expiry from erasing rows that a link has not sent, or else records them as a gap. See docs/design/expiry.md.
 
-An entry names the linked tables that it spares, and each replica caps it when it is applied. It thus also spares rows
-that are inserted, or arrive with a slot, while it is in flight.
+An expiry entry erases a database's points before a cutoff time, and lists the database's linked tables. When a replica
+applies the entry, it lowers the cutoff to the start of the oldest time range that these tables have not sent. The
+leader cannot settle this in advance: old rows may be inserted, or arrive with a slot, after it has proposed the entry.
+
+For example, with times in days:
+
+1. The TTL has expired everything before day 100, but a link has not sent days 90 to 95. Only the points before day 90
+   may be erased, and the leader proposes an entry for that.
+2. A late row for day 80 enters the log just ahead of the entry. Every replica then erases only the points before day
+   80, so the link can still send that row.
+3. When the TTL reaches day 115, the link has been down for over `HOLD_DAYS` (30). Unsent rows before day 85 are now
+   overdue. The leader first records day 80 as a *gap* in the meta state, so that a crash cannot hide the loss. It then
+   proposes an entry that *waives* that day, which lets the replicas erase it. Days 90 to 95 are still kept.
+
+If a voter is short of disk space, all expired rows are overdue at once.
 """
 
 from __future__ import annotations
@@ -70,11 +83,11 @@ class UnsentRows:
         return linked
 
     def cap(self, database_id: int, before: int) -> int:
-        """Return the time before which points of a database may be erased, if they have expired before `before`."""
+        """Return the expiry cutoff `before`, lowered as far as needed to keep a database's unsent rows."""
         return self._data.links.capped(database_id, before, self.spared(database_id, before))
 
     def spared(self, database_id: int, before: int) -> tuple[SparedRows, ...]:
-        """Return the rows that an entry must spare: all unsent ones, except those that cannot be kept any longer."""
+        """Return the linked tables to list in an expiry entry, each with the unsent times that may be erased anyway."""
         spared = []
         for link, table in self._linked.get(database_id, ()):
             overdue = self._overdue(link, before)
@@ -83,7 +96,7 @@ class UnsentRows:
         return tuple(spared)
 
     def _overdue(self, link: Link, before: int) -> Intervals:
-        """Return the times that are not kept for a link, of those that have expired before `before`."""
+        """Return the times before the cutoff `before` at which rows may be erased even if a link has not sent them."""
         if self._data.is_receiving:  # a gap would not include the arriving rows
             return ()
         if not self._lacks_space:
@@ -108,7 +121,10 @@ class UnsentRows:
                     yield ExpiryDelay(link.id, table.id, min(delay_ms, INT64_MAX))
 
     def unrecorded_gaps(self, due: DueEntries) -> list[Gap]:
-        """Return the gaps that the meta state must have before these entries, which were just built, are proposed."""
+        """Return the gaps that these expiry entries would leave, and that the meta state does not have yet.
+
+        The entries must have been built from the current links. Do not propose them until the result is empty.
+        """
         return [gap for database, entry in due for gap in self._gaps(database.id, entry)]
 
     def _gaps(self, database_id: int, entry: Expire | ExpirePaths) -> Iterator[Gap]:

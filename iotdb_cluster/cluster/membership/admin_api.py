@@ -374,12 +374,15 @@ class MembershipApi:
         change, view = state.change, cluster_view(state)
         plan = await self._remaining.plan(view)
         counts = state.table.counts()
+
+        # Only the meta leader drives the change, so no other node knows why its steps have failed.
         waiting: list[str] = []
         stalled: list[str] = []
         if leader == self._node.id:
             stalled, of_groups = await asyncio.gather(self._stalled_transfers(), self._group_wait_reasons())
             waiting = [*stalled, *self._controller.wait_reasons(), *of_groups]
         estimate = self._remaining.estimate(view, is_stalled=bool(stalled))
+
         return nodetool.Migration(
             leader=leader,
             nodes=[nodetool.Member(node.id, node.address.text, str(node.state), node.dead) for node in state.nodes],

@@ -100,6 +100,7 @@ async def agree_with_seeds(
 
     Raises `NodeRejected`, or SystemFault after the start timeout.
     """
+    # No group exists yet that could assign ids, so all seeds must derive the same ones from the list.
     node_ids = seed_ids(settings.seeds)
     own_id = node_ids.get(settings.address.name)
     if own_id is None:
@@ -112,6 +113,7 @@ async def agree_with_seeds(
         raise NodeRejected(
             f"{len(node_ids)} seed nodes cannot hold a majority of default_replica_num={settings.replication} replicas"
         )
+
     others = {seed.name: seed for seed in settings.seeds if seed.name != settings.address.name}
     quorum = len(node_ids) // 2 + 1
     is_local = all(seed.host == settings.address.host for seed in settings.seeds)
@@ -119,8 +121,12 @@ async def agree_with_seeds(
     reported_ms = world.clock.monotonic_ms()
     while True:
         responses, failures = await poll_seeds(others, fetch_info)
+        # A node that responds at the address of another seed counts as down, since it cannot speak for that seed.
         failures |= _wrong_responders(settings, responses)
         responses = {name: info for name, info in responses.items() if name not in failures}
+
+        # Every response is checked before the quorum is: one seed may be the only one that remembers this node with
+        # data. Starting empty, the node would have forgotten its votes and the entries that it acknowledged.
         for info in responses.values():
             _check_seed(settings, incarnation, info)
         if len(responses) + 1 >= quorum:
@@ -128,6 +134,7 @@ async def agree_with_seeds(
             if missing:
                 logger.warning("starting without %s: a quorum of the seed nodes is up", ", ".join(missing))
             return _initial_members(settings, node_ids, own_id, incarnation, responses)
+
         now_ms = world.clock.monotonic_ms()
         missing = sorted(set(others) - set(responses))
         reasons = "; ".join(failures[name] for name in missing)
@@ -136,6 +143,7 @@ async def agree_with_seeds(
                 f"no quorum of the seed nodes within {settings.start_timeout_ms // 1000} s: no response from "
                 f"{', '.join(missing)}; check the network and these nodes' logs ({reasons})"
             )
+
         up = f"{len(responses) + 1} of {len(node_ids)} are up"
         awaited = f"a quorum of the seed nodes ({up}); missing: {', '.join(missing)}"
         if not is_local:

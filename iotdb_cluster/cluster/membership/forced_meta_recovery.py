@@ -157,11 +157,15 @@ class ForcedMetaRecovery:
 
     async def _plan(self, *, accept_loss: bool) -> _RecoveryPlan:
         """Probe the members and plan the new generation. Raises CallerError if recovery is unsafe or unnecessary."""
+        # Without a majority, this node cannot learn which of its entries are committed, so all of them count.
         state = await self._machine.state_at_end_of(self._view)
         if not state.bootstrapped:
             raise command_error("this node's meta log has no cluster yet: there is nothing to recover")
         for node in state.nodes:
             self._node.addresses.setdefault(node.id, node.address)
+
+        # Any configuration in the log may be in force, so the voters of all of them are probed. After an unfinished
+        # recovery, so are the nodes that it left out: they may still be running the old generation.
         own_id, view, record = self._node.id, self._view, state.meta_group
         joining = (
             {member.node for member in record.replicas if member.role is ReplicaRole.JOINING}
@@ -180,8 +184,11 @@ class ForcedMetaRecovery:
                 "without them: they may have a majority of their own; stop them, or keep their cluster; "
                 f"{self._remedies(winner)}"
             )
+
         dead = set(probed) - set(ends)
         left_out = tuple(sorted(members & dead))
+        # The only voter of an unfinished recovery is a majority by itself, but accepts no entries until it has promoted
+        # a learner. It may therefore need another recovery if learners are dead.
         awaits_learners = (
             view.elected == own_id and view.conf_state.voters == (own_id,) and bool(view.conf_state.learners)
         )
@@ -191,6 +198,8 @@ class ForcedMetaRecovery:
             raise command_error("a majority of the meta group is alive: no forced recovery is needed")
         if not accept_loss:
             self._check_no_loss(voter_sets, dead, left_out, winner)
+
+        # A failed attempt may have left survivors in a later generation, and they only follow into a still later one.
         return _RecoveryPlan(
             1 + max([view.generation, *(end.generation for end in ends.values())]),
             tuple(sorted(members & set(ends))),
@@ -324,6 +333,9 @@ class ForcedMetaRecovery:
         """
         own_id, generation, winner = self._node.id, request.generation, request.winner
         elected_end = request.term, request.last
+
+        # The log may have grown since it was probed, so it is compared again once the replica has stopped. Entries
+        # beyond the elected log might be committed, and would be lost.
         view = await self._replicas.stop_meta()
         try:
             own_end = view.term(view.last_index()), view.last_index()
@@ -333,6 +345,8 @@ class ForcedMetaRecovery:
                     f"of term {own_end[0]}: generation {generation} cannot begin with a log that ends with entry "
                     f"{elected_end[1]} of term {elected_end[0]}"
                 )
+
+            # The InstallRecord discards all entries, so a checkpoint must have the applied ones first.
             index, term = max(1, self._machine.index), max(1, self._machine.term)
             try:
                 async with deadline.timeout():
@@ -341,6 +355,8 @@ class ForcedMetaRecovery:
                 raise CallerError(
                     Status.TIME_OUT, f"node {own_id} has no checkpoint of the meta group yet: try again"
                 ) from None
+
+            # One submission is atomic, so a crash leaves this replica entirely in one generation or the other.
             members = ConfState((winner,), tuple(request.survivors))
             hard = view.hard_state
             logger.warning("the meta group begins generation %d with the log of node %d", generation, winner)

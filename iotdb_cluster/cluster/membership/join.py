@@ -200,6 +200,7 @@ async def request_join(
     SystemFault if no seed responds in time.
     """
     seeds = [seed for seed in settings.seeds if seed.name != settings.address.name]
+    # The cluster recognizes a repeated request by its incarnation, so a retry cannot admit this node twice.
     request = messages.JoinRequest(
         settings.address,
         identity.incarnation,
@@ -210,6 +211,7 @@ async def request_join(
         settings.accept_loss,
         settings.labels,
     )
+
     began_ms = reported_ms = world.clock.monotonic_ms()
     while True:
         busy, failures = "", []
@@ -221,6 +223,7 @@ async def request_join(
                     raise NodeRejected(f"{seed.name} refused to admit this node: {error.message}") from None
                 failures.append(f"{seed.name}: {error.message}")
                 continue
+            # All seeds ask the same meta group, so the others would report the same change.
             if "busy" in response:
                 busy = f"{seed.name}: {response['busy']}"
                 break
@@ -228,6 +231,7 @@ async def request_join(
             logger.info("%s has admitted this node: it is node %d of %d", seed.name, joined.node, len(joined.addresses))
             warn_of_loss(settings.replaces, response)
             return joined
+
         reason, now_ms = busy or "; ".join(failures), world.clock.monotonic_ms()
         if now_ms - began_ms >= settings.start_timeout_ms:
             seconds = settings.start_timeout_ms // 1000

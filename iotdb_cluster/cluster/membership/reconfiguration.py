@@ -185,23 +185,32 @@ class Reconfiguration:
         if record is not None and record.generation < group.generation:
             return self._next_after_recovery(group, record)
         gone = [member for member in sorted(members) if _may_leave_meta(state, member)]
+
+        # A node starts as a learner, so that it counts towards no quorum before it has the log.
         for node in [node.id for node in state.nodes if node.stays and not node.dead and node.id not in members]:
             return _Change(_simple_change(ConfChangeType.ADD_LEARNER, node))
+
+        # Promotions come before removals, so that a voter's replacement is in place first if it is ready.
         wanted, wait_reason = self._wanted_meta_voters(group), ""
         for member in [member for member in conf.learners if member in wanted and len(voters) <= META_VOTERS_MAX]:
             wait_reason = self._describe_lag(group, {member})
             if not wait_reason:
                 return _Change(_simple_change(ConfChangeType.ADD_NODE, member))
+
+        # A removal waits for a reachable majority of the remaining voters, without which it could not even be undone.
         for member in gone:
             if member == group.replica:
                 staying = tuple(sorted(voters - set(gone)))
                 return _HandOver(staying) if staying else _Wait("no other member of the meta group can lead it")
             problem = self._quorum_problem(group, voters - {member})
             return _Wait(problem) if problem else _Change(_simple_change(ConfChangeType.REMOVE_NODE, member))
+
+        # Surplus voters keep their votes until the learners that replace them have caught up.
         if wait_reason:
             return _Wait(wait_reason)
         if voters - wanted:
             return self._demotion(group, voters, wanted)
+
         recorded = {replica.node: replica.role for replica in record.replicas} if record is not None else {}
         actual = dict.fromkeys(conf.incoming, ReplicaRole.VOTER) | dict.fromkeys(conf.learners, ReplicaRole.LEARNER)
         return None if recorded == actual else _Report(conf.incoming, conf.learners)

@@ -159,7 +159,8 @@ class RaftDriver:
     # --- input --------------------------------------------------------------------------------------------------------
 
     def step(self, group: RaftGroup, message: Message) -> None:
-        """Pass a peer's message to a group, unless no member can have sent it or its snapshot files are missing."""
+        """Pass a peer's message to a group's Raft core, or drop it if the replica cannot handle it now."""
+        # The core discards its log when it accepts a snapshot, so the files that replace the log must be here first.
         snapshot, accepts = message.snapshot, group.accepts_snapshot
         if (
             snapshot is not None
@@ -169,8 +170,11 @@ class RaftDriver:
         ):
             logger.info("group %d: dropped the message of snapshot %d, its files are missing", group.id, snapshot.index)
             return
+
+        # Raft tolerates lost messages, so dropping them is a safe way to bound the queue of a stalled disk.
         if group.closed or (len(self._log.queue) > LOG_QUEUE_MAX and message.type not in UNORDERED):
             return
+
         self.timers.touch(group)
         self.timers.record_activity(group.nodes.get(message.source, 0))
         try:

@@ -68,11 +68,16 @@ class ForcedRecovery:
         survivors are awaited until a newer generation excludes them.
         """
         replica, group_id = view.replica, record.id
+
+        # All survivors must elect the same log, so this one's end is reported only after its queued writes are durable.
         await submit_and_wait(self._node.log)
         self._stopped[replica] = record.generation
         elected = await self._elect_log(record, is_newest)
         if not elected:
             return False
+
+        # Any entry of the elected log may have been acknowledged. The uncommitted entries of another
+        # log may contradict it.
         last, committed = view.last_index(), min(view.hard_state.commit, view.last_index())
         logger.warning(
             "group %d: starting generation %d with the log of replica %d; replica %d here applies %s, its log ends at "
@@ -86,6 +91,8 @@ class ForcedRecovery:
             view.term(last),
         )
         await apply_up_to(last if elected == replica else committed, view, machine)
+
+        # The InstallRecord discards all entries, so a checkpoint must have the applied ones first.
         data = machine.data
         while data.published < data.applied:
             if not await self._checkpoint(group_id) or data.published < data.applied:
@@ -93,6 +100,9 @@ class ForcedRecovery:
                 await asyncio.sleep(RETRY_MS / 1000)
                 if not is_newest():
                     return False
+
+        # With the elected replica as the only voter, none that lacks entries can become the leader. One submission is
+        # atomic, so a crash leaves this replica entirely in one generation or the other.
         others = tuple(sorted(member.id for member in record.replicas if member.id != elected))
         members = ConfState((elected,), others)
         index, term = max(1, data.applied), max(1, data.applied_term)
@@ -122,6 +132,9 @@ class ForcedRecovery:
                     ends[replica.id] = await self._node.send(replica.node, LOG_END, request, REQUEST_TIMEOUT_MS)
                 except CallerError as error:
                     missing = f"node {replica.node} has not reported its last log index: {error.message}"
+
+            # A survivor that is already in the new generation has discarded its old log, so the
+            # election cannot be repeated.
             elected = {end.elected for end in ends.values() if end.generation == record.generation}
             if elected:
                 check(
@@ -132,8 +145,11 @@ class ForcedRecovery:
                     elected,
                 )
                 return elected.pop()
+
+            # A majority of the survivors is not enough: a silent one may have the only copy of an acknowledged entry.
             if not missing:
                 return most_current_replica(ends)
+
             if logged != missing:
                 logger.warning("group %d: generation %d is waiting: %s", record.id, record.generation, missing)
                 logged = missing

@@ -139,11 +139,14 @@ class Leadership:
     def _run_once(self, now: float) -> None:
         self._track_reachability(now)
         self._track_headers(now)
+
+        # The delay lets gossip report whether the disks of the possible successors are full too.
         if not self._lacks_space(self._node):
             self._low_disk_since_ms = None
         elif self._low_disk_since_ms is None:
             self._low_disk_since_ms = now
         disk_is_low = self._low_disk_since_ms is not None and now - self._low_disk_since_ms >= LOW_DISK_MS
+
         offered = False
         for group in list(self._driver.groups.values()):
             if not group.leads:
@@ -154,8 +157,11 @@ class Leadership:
                 tenure = self._tenures[group.id] = _Tenure(group.raw.term, now, tenure.offered_ms if tenure else None)
             if group.raw.transferee:
                 continue
+
+            # The meta group (id 0) has no header, and is handed over here only if this node is sick.
             must_leave = bool(group.id) and (disk_is_low or self._is_leaving(group.id, group.replica))
             target = self._best_successor(group, now, must_leave)
+            # Balancing can wait. A new leader might have to repeat a slot move, and each transfer pauses writes.
             if not target and group.id and not offered and not self._is_moving(group.id):
                 target = self._ready_header(group, tenure, now)
                 if target:

@@ -169,19 +169,25 @@ class SnapshotSender:
         progress: SnapshotProgress | None = None
         copy: GroupCopy | None = None
         try:
+            # The snapshot replaces the member's shards, so a leader that has lost points unnoticed
+            # would spread the loss.
             await self._comparison.confirm_group(group.id, recipient=node)
             snapshot, copy = await self._pin_copy(group.id, message.to)
+
             size = sum(file.size for file in copy.files)
             transfer = _Transfer(group, message, node, snapshot, self._node.world.random.getrandbits(63))
             progress = SnapshotProgress(
                 group.id, node, snapshot.index, 0, 0, size, self._node.world.clock.monotonic_ms()
             )
             self._progress[group.id, node] = progress
+
+            # Matching shards has its own timeouts, so that it cannot use up the time for sending files.
             kept = await self._find_kept(transfer, copy)
             async with asyncio.timeout(self._timeout_s):
                 await self._transfer(transfer, copy, kept, progress)
             logger.info("group %d: node %d has snapshot %d", group.id, node, snapshot.index)
         except TimeoutError:
+            # The member keeps what it has received, so an attempt that made progress does not count as a failure.
             if progress is None or not progress.sent:
                 raise
             logger.info("group %d: the snapshot for node %d timed out; the next attempt resumes it", group.id, node)

@@ -107,9 +107,15 @@ class ShardSalvage:
     async def _rebuild(
         self, group: RaftGroup, data: DataGroup, shard: ShardId, offers: Mapping[int, RemainsOffer], position: Position
     ) -> None:
-        """Write and install the salvaged shard. `position` is where it stood here when the offers were requested."""
+        """Replace a corrupt shard with one that is built from the intact files of this replica and of the offers.
+
+        `position` is the log position of the shard's last change on this replica when the offers were requested.
+        """
         world, store = self._node.world, data.store
         stored = store.stored_shard(shard)
+
+        # Positions of different generations are not comparable. The files of a lagging replica could bring back deleted
+        # points, which the plan can rule out only if it knows how far this replica was flushed.
         sources = {
             other: _decode(offer.remains, position if offer.is_current else NO_POSITION)
             for other, offer in offers.items()
@@ -117,11 +123,16 @@ class ShardSalvage:
             and offer.remains.generation == store.generation(shard)
             and (offer.is_current or stored.required != NO_POSITION)
         }
+
+        # The result goes into a new directory, so a failed attempt leaves the remaining files as they were.
         directory = store.begin_repair(shard)
         try:
             own = await world.workers.run(stored.inspect, world.files, pool=Pool.LONG)
             plan = await world.workers.run(plan_salvage, [own, *sources.values()], pool=Pool.LONG)
+            # A lost change may have overwritten or deleted older points, which must not reappear unless the operator
+            # has chosen to keep outdated values.
             doubtful = [*plan.lost_ranges(), *await self._changed_in_gap(group, shard, plan)]
+
             await world.workers.run(make_durable_directories, world.files, directory)
             offered = {other: offers[other] for other in sources}
             plan = replace(
@@ -129,10 +140,13 @@ class ShardSalvage:
                 files=await self._fetch(offered, plan.files, f"{directory}/node"),
                 fallback_files=await self._fetch(offered, plan.fallback_files, f"{directory}/outvoted"),
             )
+
             with closing(self._node.copy_space.claim()) as claim:
                 sizes = [info.bytes for infos in (*plan.files, *plan.fallback_files) for info in infos]
                 await world.workers.run(claim.require, sizes)
                 state = await world.workers.run(write_salvaged, store, shard, directory, plan, doubtful)
+
+            # The manifest makes the directory the shard's own, so it is written after all files.
             store.finish_repair(await world.workers.run(store.open_repaired, shard, directory, manifest_bytes(state)))
             self._report(group.id, shard, plan, doubtful)
         finally:
@@ -160,7 +174,10 @@ class ShardSalvage:
         return local
 
     async def _changed_in_gap(self, group: RaftGroup, shard: ShardId, plan: SalvagePlan) -> list[Tombstone]:
-        """Return deletions of the points that may have changed in a plan's gap: all, unless the log still covers it."""
+        """Return tombstones for the points that may have changed in the log range that no manifest covers.
+
+        If the log no longer has those entries, any point may have changed.
+        """
         if plan.gap is None:
             return []
         (_, listed_index), end = plan.gap
@@ -192,20 +209,28 @@ class ShardSalvage:
     # --- the other replicas -------------------------------------------------------------------------------------------
 
     async def _handle_offer(self, request: ShardCopyRequest, deadline: Deadline) -> RemainsOffer:
+        """Offer what this replica has left of a shard to the node that salvages it. Raises NotReady to refuse."""
         node = self._node
         shard = ShardId(*request.shard)
         group = local_replica(node.driver, request.group)
         self._check_upgraded(group)
+
+        # A lagging replica still responds: it may need a snapshot, which a corrupt leader cannot send.
         try:
             await wait_until_applied(node.driver, group, request.index, deadline.within(CATCH_UP_MS))
         except CallerError as error:
             logger.info("offering an older state of shard %s: %s", shard, error.message)
         is_current = group.applied >= request.index
+
+        # Two salvages could have different results, and an intact copy allows a repair that loses nothing.
         store = node.machines[group.id].data.store
         if self._claim == (group.id, shard) or store.is_repairing:
             raise NotReady(f"node {node.id} is salvaging or repairing a shard itself")
         if is_current and shard not in store.corrupt:
             raise NotReady(f"node {node.id} knows of no damage to its copy")
+
+        # The files must stay until they are fetched, so the copy takes over the pins. A part of a shared file is
+        # offered with the size of the whole file, which its checksum covers.
         with ExitStack() as pins:
             remains = await self._inspect(group.id, shard, pins) if shard in store.shards() else None
             files = [
@@ -213,6 +238,7 @@ class ShardSalvage:
                 for info in (remains.files if remains else ())
             ]
             listing = self._copies.share(files, pins.pop_all().close, idle_ms_max=OFFER_IDLE_MS_MAX)
+
         return RemainsOffer(
             copy=listing.copy,
             files=listing.files,

@@ -46,6 +46,8 @@ def load_index(files: FileSystem, info: FileInfo, pages: PageReader) -> FileInde
         header = file.read(0, layout.HEADER.size)
         trailer = file.read(max(0, info.bytes - length), length)
         is_foreign = info.bytes <= VERIFIED_FILE_BYTES_MAX and file_checksum(file) != info.crc32c
+
+    # The checksum of the whole file is reported last, because the other checks name a more specific cause.
     supported = " or ".join(map(str, layout.VERSIONS))
     if header not in [layout.HEADER.pack(layout.MAGIC, version) for version in layout.VERSIONS]:
         raise CorruptData(f"{path}: not a chunk file of version {supported}: it begins with {header.hex()}")
@@ -56,6 +58,8 @@ def load_index(files: FileSystem, info: FileInfo, pages: PageReader) -> FileInde
         raise CorruptData(f"{path}: the trailer has version {version}, but the file begins with {header.hex()}")
     if is_foreign:
         raise CorruptData(f"{path}: does not match its checksum in the manifest")
+
+    # The trailer is intact, so its location and checksum of the index can be trusted.
     fields = FieldReader.of_lz4(pages.read(offset, packed_bytes, crc, "the index"), size, path)
     device_count, group_count, _ = layout.INDEX.unpack(fields.take(layout.INDEX.size))
     names = fields.names(device_count)
@@ -63,6 +67,8 @@ def load_index(files: FileSystem, info: FileInfo, pages: PageReader) -> FileInde
     row_groups: dict[str, list[int]] = {name: [] for name in names}
     for number, device in enumerate(groups["device"].tolist()):
         row_groups[names[device]].append(number)
+
+    # Each version only appends to the index, so that of an older file ends earlier.
     if version < layout.MULTI_DEVICE_VERSION:
         return FileIndex(version, row_groups, groups, [], ())
     record_count, *directory = layout.DIRECTORY.unpack(fields.take(layout.DIRECTORY.size))

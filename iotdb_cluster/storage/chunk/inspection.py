@@ -40,11 +40,13 @@ def describe_chunk_file(
     `blocks` adds the statistics blocks. With `check`, every page is decoded and compared with its stored times and
     statistics. Raises CorruptData if the file is corrupt, and SystemFault if it cannot be read.
     """
+    # There is no manifest to take the size and checksum from, so only the checksums within the file can reveal damage.
     with open_file(files, path) as raw:
         size, crc = raw.size(), file_checksum(raw)
     file = ChunkFile(
         files, FileInfo(path, path, size, crc, NO_POSITION, NO_POSITION, NO_POSITION, 0, 0), FileCache(64 * MIB)
     )
+
     try:
         groups = sorted(file.multi_device_groups(), key=lambda group: group.number)
         row_groups = [group for group in groups if isinstance(group, RowGroup)]
@@ -59,6 +61,8 @@ def describe_chunk_file(
             "row_groups": len(row_groups),
             "table_groups": len(multi_device_groups),
         }
+
+        # Each check raises an error if it fails, so the final record means that all have passed.
         if check and multi_device_groups:
             check_directory(file.directory(), file.index)
         for number, row_group in enumerate(row_groups):
@@ -85,13 +89,17 @@ def _describe_row_group(group: RowGroup, group_number: int, check: bool, blocks:
         "last_write": head.last_write,
         "columns": len(head.numbers),
     }
+
+    # Pages are listed before they are checked, so that the output for a corrupt file shows where they are.
     for number, record in enumerate(head.times.tolist()):
         yield _describe_page("times", number, record)
     if check:
         _check_times(group, group_number)
+
     for (name, kind), column in head.numbers.items():
         records = group.descriptions.records(column)
         stored = group.descriptions.blocks((name, kind))
+        # The times and values of an empty block mean nothing, and would distort the column's statistics.
         used = stored[stored["count"] > 0]
         yield {
             "what": "chunk",
@@ -101,10 +109,12 @@ def _describe_row_group(group: RowGroup, group_number: int, check: bool, blocks:
             "bytes": int(records["length"].sum()),
             **_statistics(kind, used),
         }
+
         for number, (page, bitmap) in enumerate(records.T.tolist()):
             yield _describe_page(name, number, page)
             if bitmap[1]:
                 yield _describe_page(f"{name} (bitmap)", number, bitmap)
+
         if blocks:
             for number in range(len(stored)):
                 block = stored[number : number + 1]
@@ -131,17 +141,21 @@ def _describe_multi_device_group(group: MultiDeviceGroup, check: bool, blocks: b
     }
     for page, record in enumerate(head.times.tolist()):
         yield _describe_page("times", page, record) | _page_bounds(group, None, page)
+
     for key, number in head.columns.items():
         name, size = key[0], int(head.values[number]["length"].sum() + head.bitmaps[number]["length"].sum())
         yield {"what": "chunk", "measurement": name, "type": key[1].name, "cells": group.cell_count(key), "bytes": size}
         for page, (values, bitmap) in enumerate(
             zip(head.values[number].tolist(), head.bitmaps[number].tolist(), strict=True)
         ):
+            # The stored bounds of a page without values are zeros, which would be mistaken for data.
             yield _describe_page(name, page, values) | (_page_bounds(group, key, page) if values[1] else {})
             if bitmap[1]:
                 yield _describe_page(f"{name} (bitmap)", page, bitmap)
         if blocks and group.summaries is not None:
             yield from _describe_summaries(group, group.summaries, key)
+
+    # The check comes last, so that the pages of a corrupt group are still listed.
     if check:
         _check_multi_device_group(group)
 

@@ -125,10 +125,16 @@ class MultiDeviceWriter:
             self._write_pages(final=False)
 
     def copy(self, stored: StoredDevices) -> Iterator[None]:
-        """Append devices of another group, yielding after each step. Only pages shared with others are decoded."""
+        """Append devices of a stored group by copying their encoded pages, and yield after each step.
+
+        Only the pages that also have rows of other devices are decoded.
+        """
         head = stored.group.head
         if self._statistics is None or head.statistics is None:
             raise InvariantViolation("pages without statistics are copied")
+
+        # Encoded summaries describe a whole group. They can be kept as they are only if no other rows
+        # precede or follow.
         is_whole_group = not self.rows and stored.rows == slice(0, stored.group.row_count)
         self._is_closed = is_whole_group and self._fullness(stored) >= KEPT_FULLNESS_MIN
         if self._statistics.summaries is not None:
@@ -140,10 +146,14 @@ class MultiDeviceWriter:
                 self._statistics.summaries.copy(stored.group.summaries, head.columns, stored.rows)
         self._devices.append(stored.devices)
         self._counts.append(stored.counts)
+
+        # The pages at both ends may include rows of other devices, which must not be copied with them.
         pages = stored.whole_pages
         begin, end = head.page_starts[pages.start], head.page_starts[pages.stop]
         if stored.rows.start < begin:
             self._add_rows(stored.decode(self._keys, slice(stored.rows.start, begin)))
+
+        # A row's position determines its device, so all buffered rows must be written before the copied pages.
         if self._pending:
             self._write_pages(final=True)
         for step, records in stored.page_steps():
@@ -152,6 +162,7 @@ class MultiDeviceWriter:
             self._bounds += head.statistics.time_bounds[:, step].ravel().tolist()
             yield
         self.rows += end - begin
+
         if end < stored.rows.stop:
             self._add_rows(stored.decode(self._keys, slice(end, stored.rows.stop)))
 
@@ -275,6 +286,9 @@ class MultiDeviceWriter:
         """Write the remaining pages and the head; return the group's record, its devices and their row counts."""
         if self._pending:
             self._write_pages(final=True)
+
+        # Columns without any value are left out. Readers match the parts of the head by position, so each part must
+        # omit the same columns. See docs/design/chunk-file.md for the layout.
         used = [number for number, pages in enumerate(self._values) if any(page != NO_PAGE for page in pages)]
         names = [self._keys[number][0].encode() for number in used]
         pages = [self._times, *(self._values[number] for number in used), *(self._bitmaps[number] for number in used)]
@@ -291,6 +305,7 @@ class MultiDeviceWriter:
                 bytes([self._level]) if version >= layout.SUMMARIES_VERSION else b"",
             )
         )
+
         packed: bytes = lz4.block.compress(plain, store_size=False)
         devices, counts = np.concatenate(self._devices), np.concatenate(self._counts)
         head = self._write(packed), len(packed), len(plain), crc32c(packed)

@@ -112,6 +112,7 @@ class ChunkWriter:
             if group is not None and group.ends_before(piece):
                 self._multi_device_groups.append(group.finish(self.version))
                 group = None
+            # A group is started only when there is a slice for it, because an empty one would have no time range.
             if group is None:
                 group = MultiDeviceWriter(
                     self._out.append,
@@ -124,11 +125,13 @@ class ChunkWriter:
                     self._long_pages,
                     byte_codes=self.version >= layout.SUMMARIES_VERSION,
                 )
+
             if isinstance(piece, StoredDevices):
                 yield from group.copy(piece)
             else:
                 group.append(*piece)
             yield
+
         if group is not None:
             self._multi_device_groups.append(group.finish(self.version))
 

@@ -154,6 +154,7 @@ class Memtable:
     def _append_block(self, block: Block, count: int, sequence: int) -> None:
         shape, devices = block.shape, self._device_numbers(block.devices, count)
         device = devices if isinstance(devices, int) else None
+        # A long tablet of one device is kept apart, so that its rows need not be sorted among those of other devices.
         buffer = (
             self._device_buffer(block, device, sequence)
             if device is not None and count >= OWN_BUFFER_ROWS_MIN and not isinstance(block, RowBlock)
@@ -162,8 +163,10 @@ class Memtable:
         if buffer is None:
             buffer = self._shared_buffer(shape, device, sequence)
         buffer.newest = sequence
+
         bytes_before = self.bytes
         if isinstance(block, RowBlock):
+            # Packed rows are stored end to end, so a wrong size would shift the cells of all later rows.
             check(
                 len(block.packed) == count * shape.row_bytes,
                 "packed rows have an invalid size of %d bytes",
@@ -181,8 +184,12 @@ class Memtable:
                     self.bytes += column.values.nbytes + (0 if column.valid is None else count)
         buffer.unsorted += count
         buffer.unsorted_bytes += self.bytes - bytes_before
+
         if self.newest is not None:
             self.newest.add(devices, times_of(block), len(self.names))
+
+        # Expiry relies on no row being older than the floor. A large memtable skips the search for its oldest row, so
+        # it must report the lowest possible time.
         self.time_floor = min(self.time_floor, span_of(block)[0]) if self.bytes <= SHARED_MEMTABLE_BYTES else INT64_MIN
 
     def _device_numbers(self, devices: Devices, count: int) -> int | Int64Array:

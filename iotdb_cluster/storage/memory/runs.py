@@ -68,6 +68,7 @@ class SortedRun:
     )
 
     def __init__(self, names: DeviceNames, rows: _RunInput) -> None:
+        # Overwritten rows are kept, because a reader with an earlier snapshot still needs them.
         owners = None if isinstance(rows.owners, int) else rows.owners
         order, owners, times, changes = sort_rows(owners, rows.times, lambda: rows.sequences)
         self.names = names
@@ -75,6 +76,8 @@ class SortedRun:
         self.all_sequences = rows.sequences if order is None else rows.sequences[order]
         self.distinct = changes is None
         self.newest = int(rows.sequences.max())
+
+        # The cells of merged runs may still be in their written order, so both permutations must be combined.
         self._order = order if rows.order is None else rows.order if order is None else rows.order[order]
         self._columns: Mapping[SeriesKey, Column]
         if are_wide_and_sparse(rows.parts, len(times)):
@@ -82,9 +85,12 @@ class SortedRun:
             self._order = None
         else:
             self._columns = _join_parts(rows.parts, len(times))
+            # A sparse column is searched by row number, which requires its cells to be in the run's order.
             if any(isinstance(column, SparseColumn) for column in self._columns.values()):
                 self._move_cells()
         self._indexes: dict[Hashable, Any] = {}
+
+        # The rows are sorted by device first, so the first and last row bound the times only if there is one device.
         if owners is None:
             self.device_rows_max = len(times)
             self.devices, self.starts = np.array([rows.owners]), np.array([0, len(times)])
@@ -344,6 +350,7 @@ def _concat_tablets(shape: Shape, written: Sequence[WrittenRows]) -> _RunInput:
     tablets = [item.tablet for item in written]
     lengths = [len(tablet.times) for tablet in tablets]
     *firsts, count = accumulate(lengths, initial=0)
+
     columns = {}
     strided: list[tuple[int, Array]] = []
     for key, index in shape.column_indexes.items():
@@ -351,17 +358,24 @@ def _concat_tablets(shape: Shape, written: Sequence[WrittenRows]) -> _RunInput:
         if kind is DataType.TEXT or SparseColumn in map(type, pieces):
             columns[key] = join_columns(count, list(zip(firsts, pieces, strict=True)))
             continue
+
         if count >= STRIDED_ROWS_MIN * len(tablets) and not tablets[-1].times.flags.contiguous:
             strided.append((index, values := np.empty(count, kind.dtype)))
         else:
             values = np.concatenate([np.asarray(piece.values) for piece in pieces], dtype=kind.dtype)
+
+        # If any tablet has nulls, the others need a mask too, so that it stays aligned with the values.
         valid = None
         if any(piece.valid is not None for piece in pieces):
             valid = np.concatenate([piece.mask() for piece in pieces])
         columns[key] = Column(kind, values, valid)
+
+    # The strided columns are still uninitialized. Their cells are interleaved in packed rows, so filling them tablet by
+    # tablet reads those bytes while they are in the CPU's cache.
     for tablet, first, length in zip(tablets, firsts, lengths, strict=True):
         for index, values in strided:
             values[first : first + length] = tablet.columns[index].values
+
     return _RunInput(
         _owners([item.devices for item in written], lengths),
         np.concatenate([tablet.times for tablet in tablets], dtype=np.int64),

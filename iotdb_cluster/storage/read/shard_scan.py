@@ -226,12 +226,16 @@ class _ShardScan:
         if self._read.takes_codes and isinstance(group := source.device_set, MultiDeviceGroup):
             decoded = (key for key in scan.wanted if key not in scan.presence_only)
             scan = scan._replace(coded=list(filter(group.has_dictionaries, decoded)))
+
+        # Neighboring devices share pages, which any order but the file's would decode repeatedly.
         is_shuffled = (
             len(indexes) > 1 and isinstance(source.device_set, MultiDeviceGroup) and (indexes[1:] < indexes[:-1]).any()
         )
         if is_shuffled:
             order = indexes.argsort()
             positions, indexes = positions[order], indexes[order]
+
+        # Slices bound the memory of a scan, so a device that exceeds one by itself is read in several steps.
         cells = offsets_of(next(scan.cells([LocatedDevices(source, positions, indexes)])))
         with source.sequential(cached=cached, single_read=cells.item(-1) <= self._slice_cells):
             for begin, end in bounded_ranges(cells, self._slice_cells):
@@ -241,6 +245,7 @@ class _ShardScan:
                     piece = part.read(
                         *selected, scan.wanted, scan.low, scan.high, scan.presence_only, with_times=self._with_times
                     )
+                    # Slices may come in any order, but consumers rely on each one being sorted.
                     if piece is not None and is_shuffled:
                         piece = in_device_order([piece], with_times=self._with_times)
                     if piece is not None:

@@ -173,6 +173,8 @@ class DeviceNames:
         if tombstone.rows is not None:
             listed = np.flatnonzero(self.indexes_in(tombstone.rows.devices, numbers) >= 0)
             return [listed if tombstone.covers(f".{measurement}") else NO_DEVICES for measurement in measurements]
+
+        # Matching a pattern is expensive, so the devices are first narrowed down by its literal prefixes.
         candidates = self._candidates_of(tombstone.pattern, tombstone.prefixes)
         candidate_indexes = candidates.searchsorted(numbers)
         indexes = (
@@ -182,11 +184,14 @@ class DeviceNames:
         )
         if not len(indexes):
             return [NO_DEVICES] * len(measurements)
+
         candidate_indexes, result = candidate_indexes[indexes], []
         for measurement in measurements:
             if not tombstone.may_cover(measurement):
                 result.append(NO_DEVICES)
                 continue
+
+            # A memtable only appends names, and thus candidates, so the cached results stay valid for the earlier ones.
             key = self.cache_key, tombstone.pattern, measurement
             states = _tested.get(key)
             if states is None or len(states) < len(candidates):
@@ -194,6 +199,8 @@ class DeviceNames:
                 states = np.zeros(len(candidates), np.int8)
                 states[: len(known)] = known
                 _tested.put(key, states, states.nbytes + MATCHES_OVERHEAD_BYTES)
+
+            # A result is stored only once it is known. If this read is interrupted, the next one tests the rest.
             untested = candidate_indexes[states[candidate_indexes] == _UNTESTED]
             for begin in range(0, len(untested), NAMES_PER_STEP):
                 interruption_point()

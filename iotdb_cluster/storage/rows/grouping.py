@@ -46,15 +46,20 @@ def cluster_series_sets(
     """Cluster similar sets of series, so that their devices can be stored in the same columns.
 
     Each member is (series, number of devices that have them). Returns the series and member indexes of each cluster. A
-    member uses at least half of its cluster's columns, and three quarters if it has many devices.
+    member uses at least half of its cluster's columns. One with many devices only joins a cluster of which it uses
+    three quarters at that time.
     """
     columns: list[set[SeriesKey]] = []
     widths_max: list[float] = []
     indexes: list[list[int]] = []
     by_key: dict[SeriesKey, list[int]] = {}
+
+    # The sets with the most devices are placed first, because nulls in their rows would cost the most.
     for index in sorted(range(len(members)), key=lambda index: (-members[index][1], -len(members[index][0]))):
         keys, devices = members[index]
         width_max = len(keys) * (2 if devices < SMALL_GROUP_DEVICES else 4 / 3)
+
+        # Trying all clusters would take quadratic time. Missing the best one affects only the size of the file.
         related = sorted(filter(None, map(by_key.get, keys)), key=len)[:2]
         fits = []
         for cluster in {cluster for numbers in related for cluster in numbers[-CLUSTERS_TRIED_MAX:]}:
@@ -62,6 +67,7 @@ def cluster_series_sets(
             if width <= min(width_max, widths_max[cluster]):
                 fits.append((width - len(columns[cluster]), width, cluster))
         cluster = min(fits)[2] if fits else len(columns)
+
         if not fits:
             columns.append(set())
             widths_max.append(2 * len(keys))
@@ -70,8 +76,10 @@ def cluster_series_sets(
             if key not in columns[cluster]:
                 by_key.setdefault(key, []).append(cluster)
         columns[cluster].update(keys)
+        # Later members must not widen the cluster so far that this one uses less than half of it.
         widths_max[cluster] = min(widths_max[cluster], 2 * len(keys))
         indexes[cluster].append(index)
+
     return [(sorted(keys), numbers) for keys, numbers in zip(columns, indexes, strict=True)]
 
 

@@ -117,9 +117,13 @@ def merge_sources(sources: Sequence[PagedSource], low: int, high: int, ascending
     if len(cursors) == 1:
         yield from _drain(cursors[0])
         return
+
     cursors.sort()
     while cursors:
         interruption_point()
+
+        # A batch stops at the earliest end of the current pages. No later page has a row up to that time, so all
+        # versions of a row are merged in the same batch.
         bound = cursors[0].last
         for cursor in cursors:
             if cursor.first > bound:
@@ -127,10 +131,13 @@ def merge_sources(sources: Sequence[PagedSource], low: int, high: int, ascending
             bound = min(bound, cursor.last)
         active = cursors[: bisect_right(cursors, bound, key=lambda cursor: cursor.first)]
         del cursors[: len(active)]
+
+        # The cursors are sorted by time, but the pieces must be in write order for the latest value to win.
         pieces = [cursor.take(bound) for cursor in sorted(active, key=lambda cursor: cursor.rank)]
         for cursor in active:
             if bound < cursor.last or cursor.advance():
                 insort(cursors, cursor)
+
         pieces = [piece for piece in pieces if len(piece)]
         if pieces:
             yield pieces[0] if len(pieces) == 1 else merge_rows(pieces, range(len(pieces)))[0]

@@ -165,11 +165,16 @@ class ShardLoader:
         shared_state = self._shared.states.get(posixpath.basename(path))
         manifest = Manifest.open(self._files, path) if shared_state is None else None
         state = manifest.state if manifest is not None else shared_state or ManifestState()
+
+        # An outdated manifest looks valid. Only the checkpoint shows that it lacks writes, which the
+        # log may have dropped.
         if state.flushed < required:
             raise CorruptData(
                 f"{path}: its manifest is lost, truncated or outdated: it ends at log position {state.flushed}, but "
                 f"the shard was flushed up to {required}"
             )
+
+        # Reading all files would make a start too slow, so their checksums are left to reads and scrubbing.
         shard = Shard(shard_id, path, manifest, state)
         shard.is_new = False
         for info in state.files.values():
@@ -180,6 +185,8 @@ class ShardLoader:
                 info.check_size(file.size())
             shard.files.append(ChunkFile(self._files, info, self._cache))
         shard.sort_files()
+
+        # Only after these checks are unlisted files known to be leftovers, rather than data that the manifest has lost.
         if manifest is not None:
             listed = {MANIFEST, *(info.name for info in state.files.values() if info.part_of is None)}
             with disk_faults(path):

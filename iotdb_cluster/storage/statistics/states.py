@@ -187,6 +187,7 @@ def reduce_points(
     The runs must cover the column, be non-empty and ascend in time. Runs of nulls get no state. Without `times`, the
     first and last times are 0.
     """
+    # Null cells hold arbitrary values, so they are removed before anything but a count is computed.
     values, valid = column.values, column.valid
     if valid is None or not len(keys):
         counts = bounds[1:] - bounds[:-1]
@@ -198,9 +199,12 @@ def reduce_points(
         if needs or times is not None:
             present, bounds = np.flatnonzero(valid), offsets_of(counts)
             values, times = values[present] if needs else values, None if times is None else times[present]
+
     kind = state_kind(column.type, needs)[0]
     if not len(keys):
         return States(keys, empty(kind, needs, 0))
+
+    # Runs without values are gone, so the ends of a run cannot be points of its neighbors.
     first, last = bounds[:-1], bounds[1:] - 1
     if times is None:
         zeros = np.zeros(len(keys), np.int64)
