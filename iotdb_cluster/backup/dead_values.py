@@ -8,7 +8,7 @@ from dataclasses import replace
 from itertools import combinations
 from typing import NamedTuple
 
-from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.errors import SystemFault
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.storage import FileInfo, ShardId, ShardReader
 from iotdb_cluster.storage.disk.manifest import ManifestState
@@ -59,7 +59,7 @@ def find_without_overwrites(shards: Iterable[ShardSnapshot]) -> tuple[ShardId, .
         try:
             if not _has_overwrites(shard):
                 shard_ids.append(shard.shard)
-        except CorruptData as error:  # the backup reports this if it needs the file
+        except SystemFault as error:  # the backup reports this if it needs the file
             logger.warning("cannot count the points of shard %s: %s", shard.shard, error)
     return tuple(shard_ids)
 

@@ -11,11 +11,13 @@ import pytest
 
 from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.errors import NoRoom
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage import MergeRequest, ShardId
 from iotdb_cluster.storage.maintenance import sharing
 from iotdb_cluster.storage.maintenance.rewrite import SPLIT_SHARDS_MAX
+from iotdb_cluster.storage.maintenance.standalone import separate_shards
 from tests.storage.store_model import flush
 from tests.storage.test_consolidation import HOUR_MS, MINUTE_MS, Replica
 from tests.support.simulated_backups import files_below
@@ -189,3 +191,28 @@ def test_stream_of_deletes_does_not_rewrite_the_shared_file_for_each() -> None:
     replica.wait(MINUTE_MS)
     assert replica.passes() == 1
     replica.check_values()
+
+
+def test_bad_sector_in_an_index_does_not_fail_the_count_of_rows() -> None:
+    replica = Meters()
+    replica.load_by_meter(1, 4, 10)
+    replica.restart()
+    replica.disk.inject("read", replica.shared_files()[0], skip=1)  # the header is readable
+    replica.wait(HOUR_MS)
+    assert replica.disk.damaged_paths
+    replica.check_values()
+
+
+def test_separation_without_room_closes_its_files() -> None:
+    replica = Meters()
+    replica.load_by_meter(1, 2, 10)
+    replica.check_values()  # opens the shared file
+    open_files = replica.disk.open_files
+    with (
+        replica.store.reader(ShardId(1, 0)) as first,
+        replica.store.reader(ShardId(1, 1)) as second,
+        patch.object(replica.disk, "write_data", side_effect=NoRoom("no room")),
+        pytest.raises(NoRoom),
+    ):
+        separate_shards(replica.store, [first, second])
+    assert replica.disk.open_files == open_files

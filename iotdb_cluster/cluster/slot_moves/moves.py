@@ -155,6 +155,7 @@ class SlotMoves:
         """Drive a move, retrying failed steps, until the meta group has decided it or leadership is lost."""
         progress = self._progress[move.id]
         name = f"move {move.id} from group {move.source} to group {move.target}"
+        may_be_fenced = False
         while self._node.meta.state.move(move.id) is not None and group.leads:
             pause_ms: float = RETRY_MS
             try:
@@ -165,11 +166,12 @@ class SlotMoves:
                 progress.bytes_per_s = 0.0
                 progress.left_s = None
                 pause_ms = self._node.copy_failures.record(name, error, RETRY_MS, lambda: move.id in self._tasks)
+                may_be_fenced |= progress.phase != "copying"
                 if isinstance(error, NotLeader) and error.leader:
                     self._node.leaders.add_hints({move.source: error.leader})
                 elif error.code in (Status.NO_LEADER, Status.NO_CONNECTION, Status.TIME_OUT):
                     self._node.leaders.skip_guess(move.source)
-            await asyncio.sleep(pause_ms / 1000)
+            await asyncio.sleep((RETRY_MS if may_be_fenced else pause_ms) / 1000)  # clients wait during a fence
 
     async def _attempt(self, move: Move, group: RaftGroup, progress: MoveProgress) -> None:
         if not self._is_ready(move):

@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
 
-from iotdb_cluster.common.errors import SystemFault
 from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS, MIB, PAGE_ROWS
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.runtime.world import FileSystem
@@ -100,7 +99,7 @@ def write_files(
             yield sum(writer.size for writer in writers)
         for path, writer in zip(paths, writers, strict=True):
             written.append(_finish_file(store, path, writer, sync_name=sync_names))
-    except (SystemFault, GeneratorExit):
+    except (Exception, GeneratorExit):  # a restore's writes can also raise NoRoom
         for writer in writers[len(written) :]:
             writer.abandon()
         for path in paths:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.common.columns import Float64Array
-from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.maintenance.file_runs import TIER_BYTES
 from iotdb_cluster.storage.maintenance.sharing import has_grown
@@ -38,13 +38,13 @@ def unsurveyed_files(shard: Shard) -> list[ShardFile]:
 
 
 def _row_count(file: ChunkFile) -> int:
-    """Return the rows of a file, or 0 if its index is corrupt.
+    """Return the rows of a file, or 0 if its index cannot be read.
 
     That is left to scrubbing, which keeps the other files of an only replica readable.
     """
     try:
         return sum(group.rows for group in file.index.multi_device_groups)
-    except CorruptData as error:
+    except SystemFault as error:
         logger.warning("cannot count the rows of a data file: %s", error)
         return 0
 

@@ -11,6 +11,8 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.cluster.replicas import verify_source
+from iotdb_cluster.cluster.slot_moves import FileFetcher
+from iotdb_cluster.common.errors import NoRoom
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.data.copies import CopiedFile
 from iotdb_cluster.simulation.disk import SimulatedDisk
@@ -307,3 +309,39 @@ def test_report_ends_when_the_data_is_dropped() -> None:
         copy.sql("DROP TABLE m")
         copy.simulation.run_until(4_000)
         assert not failures.stalled()
+
+
+def test_bad_sector_in_overlapping_files_does_not_block_a_backup() -> None:
+    with patch.object(CompactionScheduler, "pick", lambda *_: None), Backup() as copy:
+        copy.write([0], 300)
+        copy.sql("FLUSH")
+        copy.job("backup")  # the replicas are compared only once
+        leader = copy.leader(copy.group)
+        copy.write([0], 300)
+        copy.sql("FLUSH")
+        copy.simulation.run_until(3_000)
+        bad_sector(copy.disk(leader), copy.store(leader).files_of(copy.shard)[-1].path)
+        copy.job("backup")
+        copy.finish()
+
+
+def test_earlier_failures_of_a_move_do_not_prolong_its_fence() -> None:
+    fetch = FileFetcher.fetch
+    fenced: list[int] = []
+
+    async def fail_last_files(fetcher: FileFetcher, *arguments: Any, urgent: bool = False) -> None:
+        if urgent:
+            fenced.extend(move.id for move in copy.state().moves for data in copy.replicas() if data.fenced(move.id))
+            raise NoRoom("no room")
+        await fetch(fetcher, *arguments)
+
+    with Move() as copy:
+        with patch.object(FileFetcher, "fetch", side_effect=NoRoom("no room")):
+            copy.begin()
+            copy.poll(lambda: any(node.context.copy_failures.stalled() for node in copy.built()))
+        with patch.object(FileFetcher, "fetch", fail_last_files):
+            copy.until(lambda: bool(fenced))
+            copy.simulation.run_until(200)
+        copy.simulation.run_until(1_500)
+        assert not any(map(copy.state().move, fenced))
+        copy.finish()
