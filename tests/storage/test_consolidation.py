@@ -110,7 +110,7 @@ def test_load_in_time_order_ends_in_one_file_after_few_passes(flushes: int, pass
     replica.wait(500)
     assert len(replica.sizes(1)) == 1
     assert replica.passes() <= passes_max
-    assert max(job.file_count for job in replica.jobs) <= compaction_policy.MERGED_FILES_MAX
+    assert max(len(job.input_paths) for job in replica.jobs) <= compaction_policy.MERGED_FILES_MAX
     replica.check_values()
 
 
@@ -219,7 +219,7 @@ def test_consolidation_stays_within_the_size_limit_and_waits_for_disk_space() ->
     replica.wait(HOUR_MS, room_bytes=100_000)
     assert not replica.jobs
     replica.wait(MINUTE_MS)
-    assert [job.file_count for job in replica.jobs] == [3, 3]
+    assert [len(job.input_paths) for job in replica.jobs] == [3, 3]
 
 
 def test_old_files_are_converted_newest_first_in_one_pass_once_the_version_allows() -> None:

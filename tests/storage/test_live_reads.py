@@ -134,7 +134,7 @@ def test_overlapping_files_are_merged_at_once_and_late_if_only_their_ends_overla
     assert meters.store.compaction.pick(0) is None
     job = meters.store.compaction.pick(120_000)
     assert (job is None) == is_slight
-    assert (job or meters.store.compaction.pick(7_200_000)).file_count == 3
+    assert len((job or meters.store.compaction.pick(7_200_000)).input_paths) == 3
 
 
 @pytest.mark.parametrize(("first", "last"), [(-300, 300), (0, 1 << 50), (INT64_MIN, INT64_MAX)])

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from crc32c import crc32c
 
-from iotdb_cluster.runtime.world import replace_file
+from iotdb_cluster.runtime.world import read_file, replace_file
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
@@ -45,5 +45,5 @@ def test_files_of_a_release_keep_their_rows_under_another_path(archive: Path) ->
         original = ChunkFile(disk, info, FileCache(1 << 20))
         expected = content(original, "root")
         renamed = ChunkFile(disk, renamer.rename(original), FileCache(1 << 20))
-        renamed.verify()
+        assert renamed.info.crc32c == crc32c(read_file(disk, renamed.info.path))
         assert content(renamed, "root.größer") == expected

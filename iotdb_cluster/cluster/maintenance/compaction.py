@@ -15,7 +15,7 @@ from functools import partial
 
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.maintenance.query_priority import QueryPriority
-from iotdb_cluster.cluster.replicas import NodeContext, is_damaged_input
+from iotdb_cluster.cluster.replicas import NodeContext, mark_unreadable
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import MERGE, CompactionRequest
 from iotdb_cluster.common.errors import CorruptData, SystemFault
@@ -27,7 +27,7 @@ from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.query.requests import MergeInfo
 from iotdb_cluster.runtime.tasks import completes_within
-from iotdb_cluster.runtime.world import disk_is_full
+from iotdb_cluster.runtime.world import disk_is_full, is_file_damage
 from iotdb_cluster.storage import AnyCompactionJob, MergeRequest, ShardId, Store
 
 logger = logging.getLogger(__name__)
@@ -212,7 +212,8 @@ class Compaction:
                 store.mark_corrupt(job.shard, str(error))
             logger.error("cannot compact corrupt shard %s: %s", job.shard, error)
         except SystemFault as error:
-            if await is_damaged_input(self._node, store, job.shard, error):
+            # A bad sector counts as corruption, because the same job would stop the node after every start.
+            if is_file_damage(error) and await mark_unreadable(self._node.world, store, job.input_paths):
                 logger.error("cannot compact unreadable shard %s: %s", job.shard, error)
                 return
             if not disk_is_full(error):
@@ -286,7 +287,7 @@ class Compaction:
         if running is not None:
             job = running.job
             percent = min(99, 100 * job.written // max(1, job.bytes))
-            merges.append(self._merge_info(job.shard, f"{job.file_count}-files", running.since_ms, f"{percent}%"))
+            merges.append(self._merge_info(job.shard, f"{len(job.input_paths)}-files", running.since_ms, f"{percent}%"))
         for machine in self._node.machines.values():
             waiting = [
                 shard

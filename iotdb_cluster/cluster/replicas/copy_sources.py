@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import closing
 
 from iotdb_cluster.cluster.replicas.context import NodeContext
@@ -81,10 +81,8 @@ async def verify_source(node: NodeContext, path: str) -> None:
             logger.error("group %d has no other copy of a damaged file: %s. See docs/recovery.md", group_id, damage)
             return
         # A compaction, a repair or a snapshot may have deleted the file while it was read.
-        is_open = node.machines.get(group_id) is machine and machine.data.store is store
-        for shard, info in users.items():
-            if is_open and store.is_readable(shard) and info in store.files_of(shard):
-                store.mark_corrupt(shard, damage)
+        if node.machines.get(group_id) is machine and machine.data.store is store:
+            _mark_users(store, users, damage)
 
 
 async def is_damaged_input(node: NodeContext, store: Store, shard: ShardId, error: SystemFault) -> bool:
@@ -97,6 +95,23 @@ async def is_damaged_input(node: NodeContext, store: Store, shard: ShardId, erro
     for info in store.files_of(shard) if store.is_readable(shard) else ():
         await verify_source(node, info.path)
     return shard in store.corrupt
+
+
+async def mark_unreadable(world: World, store: Store, paths: Iterable[str]) -> bool:
+    """Mark the shards whose files among `paths` prove to be damaged, also on an only replica. Return whether any do."""
+    has_damage = False
+    for path in sorted(paths):
+        users = await _shards_using(store, path)
+        if users and (damage := await file_damage(world, next(iter(users.values())))):
+            has_damage = True
+            _mark_users(store, users, damage)
+    return has_damage
+
+
+def _mark_users(store: Store, users: Mapping[ShardId, FileInfo], damage: str) -> None:
+    for shard, info in users.items():
+        if store.is_readable(shard) and info in store.files_of(shard):
+            store.mark_corrupt(shard, damage)
 
 
 async def _shards_using(store: Store, path: str) -> dict[ShardId, FileInfo]:

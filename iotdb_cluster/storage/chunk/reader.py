@@ -9,11 +9,10 @@ from operator import itemgetter
 import numpy as np
 
 from iotdb_cluster.common.columns import Column, TextColumn
-from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.runtime.world import FileSystem, file_checksum
+from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.counters import ReadPath, ScanCounters
@@ -52,13 +51,6 @@ class ChunkFile:
     def close(self) -> None:
         self._pages.close()
         self.cache.evict((self.info.path, "directory"))
-
-    def verify(self) -> None:
-        """Read the whole file and verify its checksum. Raises CorruptData on a mismatch."""
-        with open_listed_file(self._files, self.info.path) as file:
-            crc = file_checksum(file)
-        if crc != self.info.crc32c:
-            raise CorruptData(f"{self.info.path}: does not match its checksum")
 
     @property
     def index(self) -> FileIndex:

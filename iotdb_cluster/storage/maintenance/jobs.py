@@ -307,9 +307,9 @@ class CompactionJob(SteppedJob, _FileJob):
         shard.compacting = True
 
     @property
-    def file_count(self) -> int:
-        """The number of input files."""
-        return len(self._inputs)
+    def input_paths(self) -> set[str]:
+        """The paths of the input files."""
+        return {file.info.path for file in self._inputs}
 
     @property
     def bytes(self) -> int:

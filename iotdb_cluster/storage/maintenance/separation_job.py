@@ -45,9 +45,9 @@ class SeparationJob(SteppedJob):
         return self._current.is_obsolete
 
     @property
-    def file_count(self) -> int:
-        """The number of distinct input files."""
-        return len({file.info.path for reader in self._readers for file in reader.snapshot.files})
+    def input_paths(self) -> set[str]:
+        """The paths of the input files."""
+        return {file.info.path for reader in self._readers for file in reader.snapshot.files}
 
     @property
     def bytes(self) -> int:

@@ -337,9 +337,9 @@ class SharedCompactionJob(SteppedJob):
         return self._current.dropped
 
     @property
-    def file_count(self) -> int:
-        """The number of distinct input files."""
-        return len({file.info.path for member in self._members for file in member.files})
+    def input_paths(self) -> set[str]:
+        """The paths of the input files."""
+        return {file.info.path for member in self._members for file in member.files}
 
     @property
     def bytes(self) -> int:
