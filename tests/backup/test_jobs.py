@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -82,7 +83,9 @@ class BackupSource(Capturer):
         bandwidth = Bandwidth(self.context)
         self.copies = CopyServer(self.context, bandwidth)
         comparison = SimpleNamespace(confirm_group=barrier)
-        super().__init__(self.context, self._create_copy, comparison, self.copies, FileFetcher(self.context, bandwidth))
+        merge = AsyncMock(return_value=False)
+        fetcher = FileFetcher(self.context, bandwidth)
+        super().__init__(self.context, self._create_copy, merge, comparison, self.copies, fetcher)
         self.files: tuple[CopiedFile, ...] = ()
         self._wait = wait
         self.released = 0
@@ -94,7 +97,7 @@ class BackupSource(Capturer):
         def release() -> None:
             self.released += 1
 
-        return None, SimpleNamespace(index=1, term=1, files=self.files, release=release)
+        return None, SimpleNamespace(shards=[], index=1, term=1, files=self.files, release=release)
 
     async def open(self, coordinator: int = 0) -> int:
         deadline = Deadline(self.context.world, 5_000)

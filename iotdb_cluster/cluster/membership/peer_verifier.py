@@ -98,7 +98,7 @@ class PeerVerifier:
             raise CallerError(
                 Status.NO_CONNECTION,
                 f"{self._settings.address.name} does not work with nodes older than release 0.7.0: upgrade node "
-                f"{peer.node}, or check that both belong to the same cluster",
+                f"{peer.node}, unless it belongs to another cluster with the same cluster_name",
             )
 
     def is_member(self, peer: PeerIdentity) -> bool:

@@ -21,7 +21,7 @@ export function isZone(name) {
 export const BROWSER_ZONE = [Intl.DateTimeFormat().resolvedOptions().timeZone, "UTC"].find(isZone);
 
 // Read only once, so that a choice in another tab cannot change the meaning of the times on this one.
-let zone = [localStorage.getItem(STORED_ZONE), BROWSER_ZONE].find(isZone);
+let zone = [globalThis.window?.localStorage.getItem(STORED_ZONE), BROWSER_ZONE].find(isZone);
 let offsetFormat = offsetFormatOf(zone);
 
 export const timeZone = () => zone;
