@@ -74,7 +74,7 @@ def test_old_release_needs_a_full_restart_to_upgrade_even_with_a_dead_member(
         cluster.loopback.stop([first, second], quietly=True)
         start(previous_tree, first, second)
     cluster.loopback.stop([first], quietly=True)
-    refusal = rf"too old for a rolling upgrade.*node 2 .*node 3 .*0\.6\.0 has not been started on {behind} .*stop all"
+    refusal = rf"too old for a rolling upgrade.*node 2 .*node 3 .*0\.7\.0 has not been started on {behind} .*stop all"
     with pytest.raises(StartError, match=refusal):
         start(ROOT, first)
     start(previous_tree, first)
