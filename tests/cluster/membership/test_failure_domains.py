@@ -140,6 +140,7 @@ def test_a_node_catches_up_from_a_leader_that_joined_while_it_was_down() -> None
         trial.crash(3)
         trial.add(4)
         trial.until(lambda: 4 in [replica.node for replica in trial.record(META_GROUP).voters])
+        trial.until(lambda: trial.state().change is None)  # during the join, node 4 may lose the election
         leader = trial.leader(META_GROUP)
         driver, group = trial.nodes[leader].context.driver, trial.groups(META_GROUP)[leader]
         trial.simulation.run_as(node_name(leader), driver.transfer_leader, group, 4)
