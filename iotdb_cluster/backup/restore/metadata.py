@@ -26,7 +26,7 @@ COMMAND_MS = 60_000
 BATCH_BYTES = 256 * KIB  # a log entry is closed once its items reach this size
 INCOMPLETE = Finding(
     True,
-    "a restore is running or was interrupted, so writes are refused, queries may miss data, "
+    "a restore is running or was interrupted, so writes may be refused, queries may miss data, "
     "expired points are not deleted and continuous queries are paused",
     "to resume it, run the restore again; to abandon it, drop all databases",
 )

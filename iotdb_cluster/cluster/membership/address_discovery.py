@@ -58,15 +58,13 @@ class AddressDiscovery:
             if leader and leader not in self._known_nodes.addresses:
                 await self._look_up(leader)
 
-    async def _listed_members(self) -> list[tuple[int, int, int, str, int, int, int]]:
-        """Return the rows of the `MemberList` of each member that responds."""
+    async def _look_up(self, node: int) -> None:
+        """Ask the known members for the address of a node."""
         responses = await self._node.calls.collect_responses(
             self._known_nodes.addresses, messages.IS_MEMBER, messages.IsMember(0), self._node.deadline(CALL_TIMEOUT_MS)
         )
-        return [row for response in responses.values() for row in response.nodes]
-
-    async def _look_up(self, node: int) -> None:
-        for node_id, _, _, host, meta_port, data_port, client_port in await self._listed_members():
+        members = [row for response in responses.values() for row in response.nodes]
+        for node_id, _, _, host, meta_port, data_port, client_port in members:
             if node_id == node:
                 self._known_nodes.addresses.setdefault(node, NodeAddress(host, meta_port, data_port, client_port))
 

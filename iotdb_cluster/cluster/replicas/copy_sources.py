@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import closing
+from functools import partial
 
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status, SystemFault
@@ -71,18 +72,10 @@ async def file_damage(world: World, info: FileInfo) -> str:
 
 async def verify_source(node: NodeContext, path: str) -> None:
     """Verify a file of one of this node's replicas. If it is damaged, mark the shards that use it for repair."""
-    for group_id, machine in list(node.machines.items()):
+    for machine in list(node.machines.values()):
         store = machine.data.store
-        if not path.startswith(f"{store.directory}/") or not (users := await _shards_using(store, path)):
-            continue
-        if not (damage := await file_damage(node.world, next(iter(users.values())))):
-            return
-        if machine.is_only_voter:  # the mark would hide the shard's intact files, and nothing could repair it
-            logger.error("group %d has no other copy of a damaged file: %s. See docs/recovery.md", group_id, damage)
-            return
-        # A compaction, a repair or a snapshot may have deleted the file while it was read.
-        if node.machines.get(group_id) is machine and machine.data.store is store:
-            _mark_users(store, users, damage)
+        if path.startswith(f"{store.directory}/"):
+            await mark_unreadable(node.world, store, {path}, partial(_check_repairable, node, store))
 
 
 async def is_damaged_input(node: NodeContext, store: Store, shard: ShardId, error: SystemFault) -> bool:
@@ -92,33 +85,48 @@ async def is_damaged_input(node: NodeContext, store: Store, shard: ShardId, erro
     """
     if not is_file_damage(error):
         return False
-    for info in store.files_of(shard) if store.is_readable(shard) else ():
-        await verify_source(node, info.path)
+    if store.is_readable(shard):
+        paths = {info.path for info in store.files_of(shard)}
+        await mark_unreadable(node.world, store, paths, partial(_check_repairable, node, store))
     return shard in store.corrupt
 
 
-async def mark_unreadable(world: World, store: Store, paths: Iterable[str]) -> bool:
-    """Mark the shards whose files among `paths` prove to be damaged, also on an only replica. Return whether any do."""
+async def mark_unreadable(
+    world: World, store: Store, paths: Collection[str], may_mark: Callable[[str], bool] = lambda _: True
+) -> bool:
+    """Mark the shards whose files among `paths` prove to be damaged. Return whether any do."""
     has_damage = False
-    for path in sorted(paths):
-        users = await _shards_using(store, path)
-        if users and (damage := await file_damage(world, next(iter(users.values())))):
-            has_damage = True
-            _mark_users(store, users, damage)
+    for _, users in sorted((await _shards_by_file(store, paths)).items()):
+        if not (damage := await file_damage(world, next(iter(users.values())))):
+            continue
+        has_damage = True
+        if not may_mark(damage):
+            continue
+
+        # A compaction or a repair may have deleted the file while it was read.
+        for shard, info in users.items():
+            if store.is_readable(shard) and info in store.files_of(shard):
+                store.mark_corrupt(shard, damage)
     return has_damage
 
 
-def _mark_users(store: Store, users: Mapping[ShardId, FileInfo], damage: str) -> None:
-    for shard, info in users.items():
-        if store.is_readable(shard) and info in store.files_of(shard):
-            store.mark_corrupt(shard, damage)
+def _check_repairable(node: NodeContext, store: Store, damage: str) -> bool:
+    """Return whether another replica can repair a store's damage, and log an error if there is none."""
+    for group_id, machine in node.machines.items():
+        if machine.data.store is store:
+            if machine.is_only_voter:  # a mark would hide the shard's intact files for good
+                logger.error("group %d has no other copy of a damaged file: %s. See docs/recovery.md", group_id, damage)
+            return not machine.is_only_voter
+    return False  # a snapshot has replaced the store while the file was read
 
 
-async def _shards_using(store: Store, path: str) -> dict[ShardId, FileInfo]:
-    users: dict[ShardId, FileInfo] = {}
+async def _shards_by_file(store: Store, paths: Collection[str]) -> dict[str, dict[ShardId, FileInfo]]:
+    users: dict[str, dict[ShardId, FileInfo]] = {}
     turn = TurnBudget(SHARDS_PER_TURN)
     for shard in list(store.shards()):
         if store.is_readable(shard):
-            users.update((shard, info) for info in store.files_of(shard) if info.path == path)
+            for info in store.files_of(shard):
+                if info.path in paths:
+                    users.setdefault(info.path, {})[shard] = info
         await turn.spend()
     return users

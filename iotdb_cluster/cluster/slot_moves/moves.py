@@ -154,7 +154,7 @@ class SlotMoves:
     async def _drive(self, move: Move, group: RaftGroup) -> None:
         """Drive a move, retrying failed steps, until the meta group has decided it or leadership is lost."""
         progress = self._progress[move.id]
-        name = f"move {move.id} from group {move.source} to group {move.target}"
+        name = _transfer_name(move)
         may_be_fenced = False
         while self._node.meta.state.move(move.id) is not None and group.leads:
             pause_ms: float = RETRY_MS
@@ -268,6 +268,8 @@ class SlotMoves:
             fetched, progress.waits_for = round_.fetched_bytes, ""
             if fetched < MOVE_ROUND_BYTES or round_.fenced:
                 return True
+            # Only a large round is progress: every attempt of a move that fails at its fence has a small one.
+            self._node.copy_failures.clear(_transfer_name(move))
             throttle_level += round_number > 1 and fetched > SHRINK_RATIO_MAX * fetched_before
         if fetched <= MOVE_FINAL_BYTES_MAX:
             return True
@@ -383,3 +385,7 @@ class SlotMoves:
             {progress.move: progress for rows in responses.values() for progress in rows if progress.move in by_move}
         )
         return [progress for _, progress in sorted(by_move.items())]
+
+
+def _transfer_name(move: Move) -> str:
+    return f"move {move.id} from group {move.source} to group {move.target}"

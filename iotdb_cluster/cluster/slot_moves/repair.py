@@ -37,6 +37,7 @@ from iotdb_cluster.cluster.transport.messages import (
     ShardCopyRequest,
 )
 from iotdb_cluster.common.errors import CallerError, CorruptData, NoRoom, Status, SystemFault
+from iotdb_cluster.common.shard_keys import key_text
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.runtime.tasks import watched
 from iotdb_cluster.runtime.turns import TurnBudget
@@ -138,7 +139,9 @@ class ShardRepair:
             await turn.spend()
             if group.closed or machine.data is not data:
                 return
-            name = f"the repair of shard {shard} in group {group.id}"
+            name = (
+                f"the repair of shard {key_text(shard.shard_key)} of database {shard.database_id} in group {group.id}"
+            )
             if not node.copy_failures.is_due(name):
                 continue
             holders = [other for other in others if shard not in corrupt_by_node.get(other, ())]
