@@ -125,6 +125,10 @@ class ClusterNode:
         """Return why reads and writes would fail now, or an empty string."""
         return await self._operations.readiness.unready_reason() if self.serving else "the node is starting or stopping"
 
+    async def catch_up_reason(self) -> str:
+        """Return why a rolling restart must wait for this node, or an empty string."""
+        return await self.unready_reason() or await self._operations.readiness.catch_up_reason()
+
     async def overview(self, session: Session, requests: Sequence[nodetool.Request[Any]]) -> list[nodetool.Response]:
         """Run read-only nodetool commands for the console. Raises 602 unless the user may maintain the cluster."""
         return await self._operations.dispatcher.overview(session, requests)

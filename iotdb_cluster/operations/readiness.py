@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 
 from iotdb_cluster.cluster.multiraft import Channel
-from iotdb_cluster.cluster.replicas import Links, NodeContext
+from iotdb_cluster.cluster.replicas import Links, NodeContext, wait_until_current
 from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.meta import META_GROUP, NodeState
 from iotdb_cluster.query.metadata.schema_reads import HasTag
 
 READY_MS_MAX = 2_000  # for one check
@@ -27,6 +27,7 @@ class Readiness:
         self._node = node
         self._links = links
         self._patient_until_ms: float | None = 0.0  # None while the checks succeed
+        self._has_caught_up = False
 
     async def unready_reason(self) -> str:
         """Return why reads and writes would fail now, or an empty string."""
@@ -43,6 +44,33 @@ class Readiness:
         if META_GROUP in unconfirmed:
             return "the node cannot reach a quorum of the meta group"
         return f"the node cannot reach a quorum of these data groups: {', '.join(map(str, unconfirmed))}"
+
+    async def catch_up_reason(self) -> str:
+        """Return why the node's replicas cannot yet stand in for those of another node, or an empty string.
+
+        Once they can, they are not tested again: under load, all nodes may lag at once, and must keep their clients.
+        """
+        if self._has_caught_up:
+            return ""
+        node = self._node
+        record = node.meta.state.node(node.id)
+        if record is None or record.state is NodeState.JOINING:
+            return "the node is joining the cluster; see iotdb nodetool migration"
+
+        deadline = node.patient_deadline(READY_MS_MAX)
+        groups = [group.id for group in node.meta.state.groups if node.id in group.nodes]
+        are_current = await asyncio.gather(*(self._is_current(group, deadline) for group in groups))
+        if behind := [str(group) for group, is_current in zip(groups, are_current, strict=True) if not is_current]:
+            return f"the node's replicas of these data groups are catching up: {', '.join(behind)}"
+        self._has_caught_up = True
+        return ""
+
+    async def _is_current(self, group: int, deadline: Deadline) -> bool:
+        try:
+            await wait_until_current(self._node.driver, [group], deadline)
+        except CallerError:
+            return False
+        return True
 
     def groups_without_quorum(self) -> list[int]:
         """Return the groups that requests depend on, and of which no majority responds to this node's pings."""

@@ -84,6 +84,8 @@ def parse_arguments(words: Sequence[str]) -> NodeArguments:
             continue
         elif word == "-a":
             arguments.joins = True
+        elif word.startswith("--replace="):  # one word can come from one variable of a container
+            rest[:0] = word.split("=", 1)
         elif word == "--replace":
             value = rest.pop(0) if rest else ""
             if not value.isdecimal() or not int(value):

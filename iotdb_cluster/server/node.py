@@ -31,7 +31,7 @@ from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, DONE, 
 from iotdb_cluster.server.homes import REMOVED_FILE
 from iotdb_cluster.server.http.link_channel import HttpChannel
 from iotdb_cluster.server.http.listener import start_influx, start_web
-from iotdb_cluster.server.http.machine_metrics import MachineMetrics
+from iotdb_cluster.server.http.machine_routes import MachineRoutes
 from iotdb_cluster.server.launch import run_in_home
 from iotdb_cluster.server.memory import machine_stats, process_usage, usable_bytes
 from iotdb_cluster.server.open_files import DescriptorBudget
@@ -88,7 +88,7 @@ class _Configuration:
         """Read this node's settings from the property files again. Raises BadConfiguration or OSError."""
         return self._for_node(read_settings(self._arguments))
 
-    def machine_metrics(self) -> MachineMetrics | None:
+    def machine_routes(self) -> MachineRoutes | None:
         if self.link is None:
             return None
         machine, count = self.machine, self.link.assignment.count
@@ -96,7 +96,7 @@ class _Configuration:
             number: (machine.web_listen_host, process_settings(machine, number, count).web_port)
             for number in range(1, count + 1)
         }
-        return MachineMetrics(machine.web_port, addresses, ProcessInventory(machine).is_removed)
+        return MachineRoutes(machine.web_port, addresses, ProcessInventory(machine).is_removed)
 
 
 def main(arguments: NodeArguments, loaded: LoadedSettings) -> int:
@@ -203,7 +203,7 @@ async def _serve(configuration: _Configuration) -> str:
         await ports.wait_until_free(stop_requested)
         if stop_requested.done():
             return stop_requested.result()
-        opened += _open_ports(world.network, settings, node, descriptors, configuration.machine_metrics())
+        opened += _open_ports(world.network, settings, node, descriptors, configuration.machine_routes())
         if settings.postgres_enabled:
             await _open_postgres(world.network, node, descriptors, postgres)
         if not stop_requested.done():
@@ -237,7 +237,7 @@ def _open_ports(
     settings: Settings,
     node: ClusterNode,
     descriptors: DescriptorBudget,
-    machine: MachineMetrics | None,
+    machine: MachineRoutes | None,
 ) -> Iterator[PortThread]:
     """Open the web, InfluxDB and MQTT ports. A failure is only logged, because the node can run without them."""
     tls = settings.credentials.client_tls

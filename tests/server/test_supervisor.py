@@ -272,6 +272,7 @@ def test_a_hung_process_fails_readiness_and_is_restarted(machines: list[Machine]
     assert [status(path) for path in ("/ready", "/health", "/ping")] == [503, 200, 200]
     machine.wait_for("process 2 has not responded")
     until(lambda: status("/ready") == 200, machine.log)
+    until(lambda: requests.get(f"http://{machine.host}:{machine.web_port}/caught-up", timeout=WAIT_S).ok, machine.log)
     assert (running_node(machine.home, 1), is_alive(hung)) == (healthy, False)
     assert machine.read() == list(range(10))
 

@@ -18,7 +18,7 @@ from iotdb_cluster.cluster.log.identity import open_identity
 from iotdb_cluster.common.limits import GIB, MIB, PROCESSES_MAX
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.server.arguments import parse_arguments, read_settings
-from iotdb_cluster.server.http.machine_metrics import DOWN_PAGE, merge_pages
+from iotdb_cluster.server.http.machine_routes import DOWN_PAGE, merge_pages
 from iotdb_cluster.server.memory import usable_cores
 from iotdb_cluster.server.processes import layout, shared_port
 from iotdb_cluster.server.processes.admission import direct_start, sponsored_join

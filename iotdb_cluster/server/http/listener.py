@@ -40,7 +40,7 @@ from iotdb_cluster.server.http.console_routes import CONSOLE, Handler, OverviewS
 from iotdb_cluster.server.http.downloads import Download
 from iotdb_cluster.server.http.influx_routes import add_influx_api, add_influx_probes
 from iotdb_cluster.server.http.link_route import serve_link
-from iotdb_cluster.server.http.machine_metrics import MachineMetrics
+from iotdb_cluster.server.http.machine_routes import MachineRoutes
 from iotdb_cluster.server.http.metrics import MetricsPage
 from iotdb_cluster.server.http.query_responses import QueryResponse, ResponseResources
 from iotdb_cluster.server.http.readiness import ReadinessProbe
@@ -90,6 +90,7 @@ class WebNode(OverviewSource, Protocol):
         ...
 
     async def unready_reason(self) -> str: ...
+    async def catch_up_reason(self) -> str: ...
 
 
 class _Site:
@@ -100,7 +101,7 @@ class _Site:
         node: WebNode,
         node_loop: NodeLoop,
         descriptors: DescriptorBudget,
-        machine: MachineMetrics | None,
+        machine: MachineRoutes | None,
         is_influx: bool,
     ) -> None:
         self._node = node
@@ -128,6 +129,8 @@ class _Site:
             return
         router.add_get("/metrics", self._serve_metrics)
         router.add_get("/health", self._serve_health)
+        self._catch_up = ReadinessProbe(lambda: node_loop.run(node.catch_up_reason()), node.patience_ms, "/caught-up")
+        router.add_get("/caught-up", self._serve_catch_up)
         router.add_get(PING, self._serve_ping)
         for path in LOGINS:
             router.add_get(path, self._serve_login)
@@ -149,9 +152,14 @@ class _Site:
         body = json.dumps({"serving": is_serving, "version": iotdb_cluster.__version__}).encode()
         return web.Response(status=200 if is_serving else 503, body=body, headers={"Content-Type": _JSON})
 
+    async def _serve_catch_up(self, request: web.Request) -> web.Response:
+        if self._machine is not None and self._machine.serves(request):
+            return await self._machine.serve_catch_up(request)
+        return await self._catch_up.respond(request)
+
     async def _serve_metrics(self, request: web.Request) -> web.Response:
-        if self._machine is not None and request.get_extra_info("sockname", ("", 0))[1] == self._machine.port:
-            return await self._machine.respond(request)
+        if self._machine is not None and self._machine.serves(request):
+            return await self._machine.serve_metrics(request)
 
         async def collect() -> list[Metric]:
             return self._node.metrics()
@@ -418,7 +426,7 @@ class WebPort(PortThread):
         node: WebNode,
         descriptors: DescriptorBudget,
         tls: Tls | None,
-        machine: MachineMetrics | None,
+        machine: MachineRoutes | None,
         is_influx: bool = False,
     ) -> None:
         super().__init__("influx" if is_influx else "web")
@@ -467,7 +475,7 @@ def start_web(
     node: WebNode,
     descriptors: DescriptorBudget,
     tls: Tls | None = None,
-    machine: MachineMetrics | None = None,
+    machine: MachineRoutes | None = None,
 ) -> WebPort:
     """Start the web port from the node's loop. Raises OSError if the address is in use.
 

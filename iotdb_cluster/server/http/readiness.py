@@ -1,4 +1,4 @@
-"""The route `/ready`, for load balancers."""
+"""The routes `/ready`, for load balancers, and `/caught-up`, for rolling restarts."""
 
 from __future__ import annotations
 
@@ -18,13 +18,16 @@ REUSE_S = 0.25  # the route needs no password, so requests must not cause unboun
 
 
 class ReadinessProbe:
-    """Serves `/ready` with one check at a time. `unready_reason` returns "" if the node is ready.
+    """Serves a probe with one check at a time. `unready_reason` returns "" if the node is ready.
 
     `patience_ms` extends a timeout if the cluster is slow. A check may then outlast a request, which gets the result of
     the previous check. A load balancer would otherwise remove busy nodes, and overload the others.
     """
 
-    def __init__(self, unready_reason: Callable[[], Awaitable[str]], patience_ms: Callable[[float], float]) -> None:
+    def __init__(
+        self, unready_reason: Callable[[], Awaitable[str]], patience_ms: Callable[[float], float], path: str = "/ready"
+    ) -> None:
+        self._path = path
         self._unready_reason = unready_reason
         self._patience_ms = patience_ms
         self._check: asyncio.Task[None] | None = None
@@ -38,10 +41,7 @@ class ReadinessProbe:
         await asyncio.wait([self._check], timeout=RESPONSE_MS_MAX / 1000 + TIMER_MARGIN_S)
         if self._check.done():
             self._check.result()
-        reason = _late(RESPONSE_MS_MAX) if self._reason is None else self._reason
-        if reason:
-            return web.json_response({"ready": False, "reason": reason}, status=503)
-        return web.json_response({"ready": True})
+        return probe_response(_late(RESPONSE_MS_MAX) if self._reason is None else self._reason)
 
     async def _run_check(self) -> None:
         try:
@@ -49,7 +49,7 @@ class ReadinessProbe:
         except RuntimeError:  # its loop is closed
             reason = "the node has stopped"
         if reason != (self._reason or ""):
-            logger.info("/ready %s", f"fails: {reason}" if reason else "succeeds again")
+            logger.info("%s %s", self._path, f"fails: {reason}" if reason else "succeeds again")
         self._reason = reason
         self._checked_s = asyncio.get_running_loop().time()
 
@@ -66,6 +66,13 @@ class ReadinessProbe:
         finally:
             check.cancel()
         return _late(waited_ms)
+
+
+def probe_response(reason: str) -> web.Response:
+    """Return the response of a probe that fails for a reason, or succeeds if that is empty."""
+    if reason:
+        return web.json_response({"ready": False, "reason": reason}, status=503)
+    return web.json_response({"ready": True})
 
 
 def _late(timeout_ms: float) -> str:

@@ -12,7 +12,7 @@ import pytest
 from iotdb_cluster.cluster.replicas import snapshots, staging
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.cluster.replicas.staging import SnapshotFile, SnapshotStage, live_directory
-from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.raft import RaftSnapshot
@@ -92,6 +92,23 @@ def test_a_node_that_fell_behind_catches_up_by_snapshots() -> None:
         trial.restart(1)
         trial.verify()
         assert trial.installed(1) == [1, 2, 3]
+
+
+def test_a_node_is_ready_but_has_not_caught_up_until_its_snapshots_arrive(monkeypatch: pytest.MonkeyPatch) -> None:
+    def withhold(*_: object) -> bytes:
+        raise CallerError(Status.TIME_OUT, "the file is withheld")
+
+    with SnapshotTrial(1) as trial:
+        trial.write(20)
+        trial.fall_behind(3)
+        with monkeypatch.context() as patch:
+            patch.setattr(snapshots, "read_source", withhold)
+            trial.restart(3)
+            trial.until_serving()
+            assert trial.run(trial.nodes[3].unready_reason()) == ""
+            assert trial.run(trial.nodes[3].catch_up_reason()).endswith("are catching up: 1, 2, 3")
+        trial.verify()
+        assert trial.run(trial.nodes[3].catch_up_reason()) == ""
 
 
 @pytest.fixture
