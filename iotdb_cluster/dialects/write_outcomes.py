@@ -61,6 +61,7 @@ _TRANSIENT = frozenset(
 )
 # Overload and permanent limits share a status code. Only the message reaches the clients and nodes of every release.
 _LIMIT_SUFFIX = " (a retry cannot succeed)"
+_ACCOUNT_LIMIT = "the account has reached a limit: "
 
 
 def limit_exceeded(message: str) -> CallerError:
@@ -71,6 +72,20 @@ def limit_exceeded(message: str) -> CallerError:
 def exceeds_limit(error: CallerError) -> bool:
     """Return whether an error comes from `limit_exceeded`, on this node or another."""
     return error.code is Status.WRITE_PROCESS_REJECT and _LIMIT_SUFFIX in error.message
+
+
+def account_limit(message: str) -> CallerError:
+    """Return the final error for rows beyond a limit or quota of their account, which an operator can lift."""
+    return limit_exceeded(_ACCOUNT_LIMIT + message)
+
+
+def is_account_limit(error: CallerError) -> bool:
+    """Return whether an error comes from `account_limit`, or summarizes such an error."""
+    return _ACCOUNT_LIMIT in error.message
+
+
+def future_time_error() -> CallerError:
+    return account_limit("the time is too far in the future; correct the clock, or raise account_max_future_time_ms")
 
 
 def is_transient(error: CallerError) -> bool:

@@ -50,6 +50,7 @@ class Features(NamedTuple):
     statement_remainders: bool  # the remainder of a truncated time records whether a SQL statement wrote the row
     operands_without_nan: bool  # a fragment can remove NaN from counters without a query
     copy_reports: bool  # a node reports its room for copies of files, and its stalled transfers
+    limited_senders: bool  # a sender with grants by tag shares the tables that it claims, and has a quota of columns
 
 
 FEATURE_LEVELS: Final = {
@@ -71,6 +72,7 @@ FEATURE_LEVELS: Final = {
     "statement_remainders": 10,
     "operands_without_nan": 10,
     "copy_reports": 10,
+    "limited_senders": 10,
 }
 
 

@@ -31,6 +31,7 @@ from iotdb_cluster.tables.catalog import (
     Table,
     TableColumn,
 )
+from iotdb_cluster.tables.column_quota import ColumnQuota
 from iotdb_cluster.tables.errors import (
     TableStatus,
     semantic_error,
@@ -224,7 +225,9 @@ class TableCatalog:
         if new is None:
             return [], None
         is_truncated = new.has_truncated_times or change.has_truncated_times
-        new = structs.replace(new, line_source=source, spelling=source.measurement, has_truncated_times=is_truncated)
+        is_shared = new.shares_claim or (change.shares_claim is True and new.spelling is None)
+        spelling = None if is_shared else source.measurement
+        new = structs.replace(new, line_source=source, spelling=spelling, has_truncated_times=is_truncated)
         new = structs.replace(new, imported_from=new.imported_from or change.imported_from)
         self._tables[new.database][new.name] = new
         return [] if old is None else [old], new
@@ -339,7 +342,8 @@ class TableCatalog:
             case changes.SetTableTtl(ttl_ms=ttl_ms):
                 return structs.replace(table, ttl_ms=self.ttl_for(table, ttl_ms))
             case changes.AddColumns(columns=columns, if_column_not_exists=skips):
-                return _with_columns(table, [new for new in columns if not (skips and new.name in table.by_name)])
+                added = [new for new in columns if not (skips and new.name in table.by_name)]
+                return table if _exceeds_quota(table, change, added) else _with_columns(table, added)
             case changes.SetComment(column=None, comment=comment):
                 _check_comment(comment)
                 return structs.replace(table, comment=comment)
@@ -539,7 +543,15 @@ def _with_line_columns(table: Table, change: changes.DeclareLines) -> Table | No
             columns[new.name] = structs.replace(old, spelling=new.spelling, typed_weeks=())
         elif old.spelling != new.spelling:
             return None
+    if _exceeds_quota(table, change, added):
+        return None
     return _with_columns(structs.replace(table, columns=tuple(columns.values())), added)
+
+
+def _exceeds_quota(table: Table, change: changes.AddColumns | changes.DeclareLines, added: list[TableColumn]) -> bool:
+    """Repeat the coordinator's check, which could not count the columns of concurrent writes."""
+    account = change.limited_account
+    return account is not msgspec.UNSET and ColumnQuota(account, table.columns).take(added) is not None
 
 
 def _with_line_source(table: Table, change: changes.RecordLineSource) -> Table:

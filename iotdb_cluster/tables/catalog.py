@@ -156,7 +156,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     * `ttl_ms` is None for no limit.
     * `spelling` is the case-sensitive measurement name in line protocol.
     * `has_truncated_times` is set once line protocol or an MQTT rule has truncated a timestamp for this table.
-    * `line_source` is the only source that writes lines to the table.
+    * `line_source` is the only source that writes lines to the table, unless it `shares_claim`.
     * `keeps_backslashes` is set for tables created from cluster level 6 on. In older ones, line protocol may have
       stored two backslashes as one.
     * `imported_from` is the database of the InfluxDB export that was imported into the table.
@@ -207,6 +207,11 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
         if self.query is not None:
             return {source.table_id for source in self.query.sources}
         return set() if self.rollup is None else {self.rollup.source_id}
+
+    @property
+    def shares_claim(self) -> bool:
+        """Whether a limited sender has claimed it, so that it also takes other cases and the default policy."""
+        return self.line_source is not None and self.spelling is None
 
     @property
     def is_widened(self) -> bool:

@@ -69,8 +69,11 @@ class SetTableTtl(TableChange, frozen=True, kw_only=True):
 
 
 class AddColumns(TableChange, frozen=True, kw_only=True):
+    """Add columns. This has no effect if they exceed the quota of the `limited_account`, a field of level 10."""
+
     columns: tuple[TableColumn, ...]
     if_column_not_exists: bool = False
+    limited_account: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class DropColumn(TableChange, frozen=True, kw_only=True):
@@ -129,7 +132,8 @@ class CreateLineDatabase(CatalogChange, frozen=True):
 class DeclareLines(CatalogChange, frozen=True):
     """Assign a table to a source of line protocol, and add columns or record their spellings. Since level 6.
 
-    A `table_id` of 0 creates the table. The change has no effect if it conflicts with an earlier one.
+    A `table_id` of 0 creates the table. The change has no effect if it conflicts with an earlier one, or exceeds
+    the quota of the `limited_account`. That field and `shares_claim` (see `Table`) exist since level 10.
     """
 
     table: str
@@ -139,6 +143,8 @@ class DeclareLines(CatalogChange, frozen=True):
     adds_columns: bool
     has_truncated_times: bool
     imported_from: str = ""
+    limited_account: str | msgspec.UnsetType = msgspec.UNSET
+    shares_claim: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class DefineRollup(CatalogChange, frozen=True):

@@ -12,7 +12,8 @@ ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "iotdb_cluster"
 SOURCES = sorted(PACKAGE.rglob("*.py"))
 WORLD = "runtime.world"
-TABLES = {"tables", "tables.catalog", "tables.changes", "tables.errors"}
+DEFINITIONS = {"tables.catalog", "tables.changes", "tables.column_origins", "tables.column_quota", "tables.errors"}
+TABLES = {"tables", *DEFINITIONS}
 BELOW_CLUSTER = {
     *("compat", "rpc", "raft", "meta", "data", "partition", "schema", "sql", "query", "auth", "storage", WORLD),
     *("table_sql", "links", *TABLES),
@@ -34,10 +35,12 @@ LAYERS: dict[str, set[str]] = {
     "tables.catalog": set(),
     "tables.changes": {"tables.catalog"},
     "tables.errors": set(),
-    "tables": {"tables.catalog", "tables.changes", "tables.errors", "storage", "schema", "sql", "query", "auth"},
+    "tables.column_origins": {"tables.catalog"},
+    "tables.column_quota": {"tables.catalog", "tables.column_origins"},
+    "tables": {*DEFINITIONS, "storage", "schema", "sql", "query", "auth"},
     "table_sql": {*TABLES, "storage", "schema", "sql", "query", "auth"},
     "links": {*TABLES, "storage", "schema", "query"},
-    "meta": {"partition", "schema", "auth", "tables.catalog", "tables.changes", "tables.errors"},
+    "meta": {"partition", "schema", "auth", *DEFINITIONS},
     "compat.schema_digests": {"schema"},
     "data": {"compat.schema_digests", "storage", "schema", "query", WORLD},
     "rpc": {WORLD},

@@ -21,6 +21,7 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.line_protocol import requests
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
 from iotdb_cluster.tables.line_protocol.fitting import fit, table_rows
+from iotdb_cluster.tables.line_protocol.forbidden import reject_forbidden
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
 from iotdb_cluster.tables.line_protocol.targets import LineTarget, legacy_target
 from iotdb_cluster.tables.rows import TableRows
@@ -77,6 +78,7 @@ class LineTables:
                 attempt, misfits = replace(lines, accepted=lines.accepted.copy()), Rejections()
                 if not target.keeps_backslashes:
                     attempt, _changed = with_legacy_escapes(attempt)
+                reject_forbidden(attempt, target, misfits)
                 columns, declared = fit(attempt, target, misfits, doubles=doubles)
                 if not attempt.accepted.any() or (target.is_claimed and is_recorded and not declared):
                     self._targets.put(key, target)

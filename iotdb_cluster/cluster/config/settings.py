@@ -83,6 +83,10 @@ class Settings:
     write_timeout_ms: int = limits.WRITE_TIMEOUT_MS
     read_timeout_ms: int = limits.READ_TIMEOUT_MS
     query_timeout_ms: int = limits.QUERY_TIMEOUT_MS
+    account_future_ms_max: int = 0
+    account_new_devices_max: int = 0
+    account_query_ms_max: int = 0
+    account_exempt_role: str = ""
     start_timeout_ms: int = 300_000
     consistency: str = "strong"
     leader_lease: bool = False

@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 from functools import partial
 
+from msgspec import structs
+
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -18,13 +20,16 @@ from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Database, LineSource, Table, TableColumn
+from iotdb_cluster.tables.column_quota import ColumnQuota, added_by
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, unknown_database, unknown_table
 from iotdb_cluster.tables.granted_devices import GrantedDevices
 from iotdb_cluster.tables.line_protocol.targets import (
     NEW_TABLE,
     LineTarget,
+    add_suffix,
     case_conflict,
     resolve_measurement,
+    shared_table,
     table_name,
 )
 
@@ -79,8 +84,9 @@ class LineCatalog:
         allows_legacy, measurement = node.settings.influx_legacy_backslashes, source.measurement
         if allows_legacy:
             measurement = resolve_measurement(measurement, table_named)
-        source = LineSource(source.database, source.policy or database.default_policy(source.database), measurement)
-        scope = GrantScope(database_name, table_name(source, table_named))
+        default_policy = database.default_policy(source.database)
+        source = LineSource(source.database, source.policy or default_policy, measurement)
+        scope, source, shares_claim = self._choose_table(database_name, source, default_policy)
         if table_named(scope.table) is None:
             self._access.require(TablePrivilege.INSERT, scope, by_tag=True)
             table, ttl_ms = None, database.ttl_of_policy(source.database, source.policy)
@@ -99,15 +105,40 @@ class LineCatalog:
             keeps_backslashes=not allows_legacy or table is None or table.keeps_backslashes,
             oldest=oldest_accepted(node, node.world.clock.wall_ms(), table, ttl_ms),
             imported_from="" if table is None else table.imported_from,
+            shares_claim=shares_claim,
+            sender=self._access.sender(scope),
         )
         return target, table
 
+    def _choose_table(
+        self, database: str, source: LineSource, default_policy: str
+    ) -> tuple[GrantScope, LineSource, bool]:
+        """Return the table for a source, the source that has or gets the claim on it, and whether that is shared."""
+        state = self._node.meta.state
+        table_named = partial(state.tables.get, database)
+        scope = GrantScope(database, table_name(source, table_named))
+        table = table_named(scope.table) or shared_table(source, default_policy, table_named)
+        if table is not None and table.line_source is not None:
+            return GrantScope(database, table.name), table.line_source, table.shares_claim
+        if not state.features.limited_senders or self._access.permits(TablePrivilege.INSERT, scope):
+            return scope, source, False
+
+        # A sender that can have a table for each policy relies on their rows being kept apart.
+        plain = source.measurement.lower()
+        separate = GrantScope(database, add_suffix(plain, source.policy))
+        if self._may_create(separate):
+            if table is None:
+                return scope, source, False
+            if source.policy != default_policy and table.name == plain and table_named(separate.table) is None:
+                return separate, source, False
+        return scope, source, True
+
+    def _may_create(self, scope: GrantScope) -> bool:
+        may_write = TablePrivilege.INSERT in self._access.limited_privileges(scope)
+        return may_write and creation_error(self._node, self._access, scope, False, "line") is None
+
     def granted_devices(self, table: Table) -> GrantedDevices:
         return self._access.granted_devices(TablePrivilege.INSERT, table)
-
-    def planned_devices(self, table: Table) -> GrantedDevices:
-        """Return the devices that the sender could write once a table has this definition."""
-        return self._access.granted_devices(TablePrivilege.INSERT, table, is_planned=True)
 
     def creation_error(self, target: LineTarget) -> CallerError | None:
         """Return the error for a line that needs a new column or table; None if the sender may create them."""
@@ -127,15 +158,23 @@ class LineCatalog:
         """
         self._privileges.require_writable()
         node, scope = self._node, target.scope
-        adds = not target.table_id or any(column.name not in target.columns for column in columns)
-        if adds and (error := self.creation_error(target)) is not None:
+        account = target.sender.limited_account
+        columns = tuple(column if column.name in target.columns else added_by(account, column) for column in columns)
+        added = [column for column in columns if column.name not in target.columns]
+        adds = not target.table_id or bool(added)
+        quota = ColumnQuota(account, target.columns.values(), is_new_table=not target.table_id)
+        if adds and (error := self.creation_error(target) or quota.take(added)) is not None:
             raise error
+
+        change = changes.DeclareLines(
+            *scope, target.table_id, target.source, columns, adds, is_truncated, imported_from
+        )
+        if account and node.meta.state.features.limited_senders:
+            change = structs.replace(change, limited_account=account, shares_claim=target.shares_claim)
         steps: list[changes.AnyChange] = []
         if not target.table_id and node.meta.state.tables.database(scope.database) is None:
             steps.append(changes.CreateLineDatabase(scope.database))
-        steps.append(
-            changes.DeclareLines(*scope, target.table_id, target.source, columns, adds, is_truncated, imported_from)
-        )
+        steps.append(change)
         try:
             for step in steps:
                 await change_catalog(node, step, deadline)

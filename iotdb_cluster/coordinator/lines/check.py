@@ -15,12 +15,13 @@ from iotdb_cluster.coordinator.lines.writer import parse_segment
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.tables.catalog import LineSource, Table
+from iotdb_cluster.tables.catalog import LineSource
+from iotdb_cluster.tables.column_quota import added_by
 from iotdb_cluster.tables.errors import RejectedLines
-from iotdb_cluster.tables.granted_devices import ALL_DEVICES
 from iotdb_cluster.tables.line_protocol.counters import reason_of
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
-from iotdb_cluster.tables.line_protocol.fitting import fit, table_rows
+from iotdb_cluster.tables.line_protocol.fitting import fit
+from iotdb_cluster.tables.line_protocol.forbidden import reject_forbidden
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
 from iotdb_cluster.tables.line_protocol.targets import LineTarget
 
@@ -77,12 +78,9 @@ class LineCheck:
         """Reject the lines that do not fit the target, and return it with the columns that the other lines add."""
         if lines.has_backslashes and not target.keeps_backslashes:
             lines, _ = with_legacy_escapes(lines)
+        reject_forbidden(lines, target, self._rejections)
         fitted = fit(lines, target, self._rejections, cannot_add)
-        columns = {**target.columns, **{column.name: column for column in fitted.declared}}
-        table = Table(*target.scope, tuple(columns.values()), target.table_id)
-        if (granted := self._catalog.planned_devices(table)) is not ALL_DEVICES:
-            for indexes, rows in table_rows(lines, target.scope, fitted.columns):
-                devices = rows.devices_in(table)
-                if (outside := granted.rows_outside(devices, len(indexes))) is not None:
-                    lines.reject(indexes[outside], granted.rejection(table, devices.names), self._rejections)
+        columns = dict(target.columns)
+        for column in fitted.declared:
+            columns[column.name] = column if column.name in columns else added_by(target.sender.limited_account, column)
         return structs.replace(target, columns=columns)

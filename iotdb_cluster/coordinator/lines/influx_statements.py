@@ -145,6 +145,8 @@ class InfluxStatements:
             check_lengths(request.imported_from)
             await catalog.declare(target, request.columns, False, self._node.write_deadline(), request.imported_from)
             target, table = catalog.find(database, request.source)
+        # The client keeps the target for the whole import, during which the latest time advances.
+        target = msgspec.structs.replace(target, sender=msgspec.structs.replace(target.sender, latest_ms=None))
         if table is None:
             return target
         return msgspec.structs.replace(target, columns=TableAccess(self._node, session).described(table).by_name)

@@ -21,6 +21,8 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import offsets_of
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.coordinator.access.account_limits import latest_time_ms
 from iotdb_cluster.coordinator.lines.request import LineRequest
 from iotdb_cluster.coordinator.tables.writer import is_write_outdated
 from iotdb_cluster.coordinator.write.batcher import WriteBatcher, WriteSize
@@ -196,9 +198,18 @@ class KnownLines:
             bounds = {time for block in rows.blocks for time in span_of(block)}
             if min(bounds) // interval != max(bounds) // interval:
                 raise ValueError("the lines are in several time partitions")
+            if self._is_too_late(max(bounds), segments):
+                raise ValueError("a time may be beyond its sender's limit")
             if rows.is_compared and not cached_table.table.has_truncated_times and len(bounds) > 1:
                 raise ValueError("only the requests without timestamps may be compared")
         return rows
+
+    def _is_too_late(self, time: int, segments: Sequence[_Segment]) -> bool:
+        node = self._node
+        if not node.settings.account_future_ms_max:
+            return False
+        limits = (latest_time_ms(node, segment.request.user) for segment in segments)
+        return any(time > from_ms(limit, node.settings.timestamp_precision) for limit in filter(None, limits))
 
     async def _store(
         self, segments: Sequence[_Segment], converted: Mapping[LineConverter, ConvertedLines], deadline: Deadline
@@ -209,7 +220,8 @@ class KnownLines:
             if not (blocks := [block for rows in tables.values() for block in rows.blocks]):
                 continue
             failures: list[list[WriteFailure]] = [[] for _ in blocks]
-            for failure in await self._writes.write_table_rows(blocks, deadline, compared=compared):
+            sender = segments[0].request.user if len(segments) == 1 else None  # shared writes have no new devices
+            for failure in await self._writes.write_table_rows(blocks, deadline, compared=compared, sender=sender):
                 failures[failure.origin].append(failure)
             for cached_table, rows in tables.items():
                 table_failures, failures = failures[: len(rows.blocks)], failures[len(rows.blocks) :]

@@ -29,9 +29,11 @@ from iotdb_cluster.tables.catalog import LineSource, Table
 from iotdb_cluster.tables.errors import TableStatus
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
 from iotdb_cluster.tables.line_protocol.fitting import ColumnMapping, fit, table_rows
+from iotdb_cluster.tables.line_protocol.forbidden import reject_forbidden
 from iotdb_cluster.tables.line_protocol.lines import UNSIGNED_SUFFIX, Lines, Rejections
 from iotdb_cluster.tables.line_protocol.targets import LineTarget
 from iotdb_cluster.tables.rows import TableRows
+from iotdb_cluster.tables.senders import ANY_SENDER
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.line_request")
 T = TypeVar("T")
@@ -74,6 +76,10 @@ class LineRequest:
         self.rejections, self.now_ns = Rejections(), node.world.clock.wall_ns()
         self.has_stored = self.may_lack_times = False
         self.unconfirmed: CallerError | None = None
+
+    @property
+    def user(self) -> str:
+        return self._session.user
 
     def deadline(self) -> Deadline:
         return self._node.write_deadline()
@@ -143,6 +149,8 @@ class LineRequest:
             unescaped = original.numbers[:0]
             if lines.has_backslashes and not target.keeps_backslashes:
                 lines, unescaped = await self._compute(lines, partial(with_legacy_escapes, lines))
+            if target.sender != ANY_SENDER:
+                await self._compute(lines, partial(reject_forbidden, lines, target, misfits))
             cannot_add = self.catalog.creation_error(target)
             fitted = await self._compute(lines, partial(fit, lines, target, misfits, cannot_add))
             marks_truncated = (table is None or not table.has_truncated_times) and self._is_truncated(

@@ -40,6 +40,7 @@ from iotdb_cluster.tables.mqtt.rows import (
     pack_rows,
 )
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes
+from iotdb_cluster.tables.senders import ANY_SENDER
 
 INLINE_BYTES_MAX = 16 * KIB  # longer payloads are converted on a worker thread
 ATTEMPTS_MAX = 12  # to fit messages to a table that others are changing
@@ -103,7 +104,7 @@ class RuleWriter:
                     messages[number].is_ignored = True
                 if converted.table is None or not converted.rows:
                     return converted.errors
-                await self._store(converted.table, converted, deadline)
+                await self._store(converted.table, converted, access.user, deadline)
                 if not is_write_outdated(self._node, converted.table):
                     return converted.errors
         except CallerError as error:
@@ -122,9 +123,10 @@ class RuleWriter:
         else:
             table, granted = access.insert_target(scope)
         cannot_add = creation_error(node, access, scope, table is not None, "message") if may_add else None
+        sender = access.sender(scope) if may_add else ANY_SENDER
         context = ReadContext(node.world.clock.wall_ns(), _zone_named)
         cost = sum([len(message.payload) for message in messages]) / INLINE_BYTES_MAX
-        return run_by_cost(node.world.workers, cost, MessageRows, messages, table, context, cannot_add, granted)
+        return run_by_cost(node.world.workers, cost, MessageRows, messages, table, context, cannot_add, granted, sender)
 
     async def _add_columns(
         self, access: TableAccess, scope: GrantScope, messages: Sequence[RuleMessage], deadline: Deadline
@@ -169,7 +171,7 @@ class RuleWriter:
             if not self._is_marked(table):
                 await mark_truncated(self._node, table, deadline)
 
-    async def _store(self, table: Table, converted: MessageRows, deadline: Deadline) -> None:
+    async def _store(self, table: Table, converted: MessageRows, user: str, deadline: Deadline) -> None:
         """Write the rows and their attributes, and add the failures to `converted.errors`."""
         world = self._node.world
         unit_ns = self._unit_ns
@@ -180,7 +182,7 @@ class RuleWriter:
             await self._mark_truncated(table, deadline)
         for is_compared in (timed.is_truncated or table.has_truncated_times), True:
             packed = await run_by_cost(world.workers, cost, pack_rows, timed, is_compared)
-            failures = await self._writes.write_table_rows(packed.blocks, deadline, compared=is_compared)
+            failures = await self._writes.write_table_rows(packed.blocks, deadline, compared=is_compared, sender=user)
             if is_compared or not self._is_marked(table):
                 break
             # The table's first truncated timestamp arrived meanwhile. Writing again reports collisions with it.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
@@ -56,6 +56,7 @@ class WriteOptions(NamedTuple):
     change: RowChange | None = None  # the rows are this step of a correction
     ignores_ttl: bool = False  # rows that a TTL hides are stored too
     formats_text: bool = False  # the client chose the types, so TEXT and STRING series take the text of any value
+    sender_of: Callable[[str], str | None] | None = None  # returns the account that writes a device of a table
 
     @property
     def is_lenient(self) -> bool:

@@ -5,18 +5,21 @@ from __future__ import annotations
 from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.tag_conditions import for_user
 from iotdb_cluster.auth.tag_grants import ROW_PRIVILEGES, TagGrants
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.coordinator.access.account_limits import latest_time_ms
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Database, SavedQuery, Table
+from iotdb_cluster.tables.column_quota import without_sender
 from iotdb_cluster.tables.errors import semantic_error, unknown_database, unknown_table
-from iotdb_cluster.tables.grant_coverage import covering_conditions, devices_of_grants, names_scope, resolve_grants
+from iotdb_cluster.tables.grant_coverage import covering_conditions, names_scope, resolve_grants
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, NO_DEVICES, GrantedDevices, restricted
 from iotdb_cluster.tables.information_schema import SYSTEM_TABLES, Row, database_row
-from iotdb_cluster.tables.mqtt.origins import without_origin
 from iotdb_cluster.tables.saved_queries import REPLACE_ADVICE, SESSION_USER, denied_view, expand_view
+from iotdb_cluster.tables.senders import Sender
 
 _NOT_COVERED = ": your grants by tag do not cover it, and one without WHERE would cover all its devices"
 
@@ -39,6 +42,10 @@ class TableAccess:
     def __init__(self, node: NodeContext, session: Session) -> None:
         self._node = node
         self._user, self._account = session.user, session.account
+
+    @property
+    def user(self) -> str:
+        return self._user
 
     def permits(self, privilege: TablePrivilege, scope: GrantScope) -> bool:
         if self._account.is_dropped:  # dropped while the request waited; its name may have been reused
@@ -72,18 +79,26 @@ class TableAccess:
         held = self._tag_grants()
         return [item for item in ROW_PRIVILEGES if names_scope(held, item, scope) and not self.permits(item, scope)]
 
-    def granted_devices(self, privilege: TablePrivilege, table: Table, *, is_planned: bool = False) -> GrantedDevices:
+    def granted_devices(self, privilege: TablePrivilege, table: Table) -> GrantedDevices:
         """Return the devices of a table on which the user has a privilege now. There may be none.
 
-        Grants have the current names of tags, so the catalog's definition counts, unless this one `is_planned`.
+        Grants have the current names of tags, so the catalog's definition counts.
         """
         if self.permits(privilege, GrantScope(table.database, table.name)):
             return ALL_DEVICES
         if not (held := self._tag_grants()):
             return NO_DEVICES
-        if is_planned:
-            return devices_of_grants(held, self._user, privilege, table)
         return resolve_grants(held, self._user, privilege, self._node.meta.state.tables.current(table))
+
+    def sender(self, scope: GrantScope) -> Sender:
+        """Return the user's restrictions for writes to a table, which need not exist."""
+        latest_ms = latest_time_ms(self._node, self._user)
+        if self.permits(TablePrivilege.INSERT, scope):
+            return Sender(latest_ms=latest_ms)
+        table = self._node.meta.state.tables.get(*scope)
+        grants = (grant for held in self._tag_grants() for grant in held.on(TablePrivilege.INSERT, scope))
+        conditions = (grant.condition if table is None else grant.condition_in(table.id) for grant in grants)
+        return Sender(self._user, tuple(for_user(each, self._user) for each in conditions), latest_ms)
 
     def require_devices(self, privilege: TablePrivilege, table: Table) -> GrantedDevices:
         """Return `granted_devices`, or raise CallerError if there are none."""
@@ -113,7 +128,7 @@ class TableAccess:
         scope = GrantScope(table.database, table.name)
         if self.permits(TablePrivilege.SELECT, scope) or not self.limited_privileges(scope):
             return table
-        return structs.replace(table, columns=tuple(map(without_origin, table.columns)))
+        return structs.replace(table, columns=tuple(map(without_sender, table.columns)))
 
     def sees(self, table: Table) -> bool:
         """Return whether a message to the user may name a table or view, and quote its definition."""

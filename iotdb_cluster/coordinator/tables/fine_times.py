@@ -48,7 +48,9 @@ async def write_truncated(
     deadline = node.write_deadline()
     if not table.has_truncated_times:
         writer.require_writable()
-        await mark_truncated(node, table, deadline)
+        permitted = await writer.without_forbidden(session, rows, deadline)
+        if permitted is None or remainders[permitted.positions].any():
+            await mark_truncated(node, table, deadline)
     if node.meta.state.features.statement_remainders:
         remainders = remainders | BY_STATEMENT
     cost = len(rows.times) * (1 + len(rows.columns)) / INLINE_CELLS_MAX

@@ -16,11 +16,13 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.mqtt_rules import TABLE_COLUMNS_BY_RULES_MAX
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.tables.access import TableAccess, denial_message
 from iotdb_cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.coordinator.tables.definitions import change_catalog, current_definition
+from iotdb_cluster.coordinator.tables.permitted_rows import PermittedRows, permitted_rows
 from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
 from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.coordinator.write.service import WriteService
@@ -29,10 +31,12 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.schema.text_conversion import INLINE_FORMATTED_CELLS_MAX
 from iotdb_cluster.tables import changes
-from iotdb_cluster.tables.catalog import Category, Table
+from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.column_quota import ColumnQuota, added_by
 from iotdb_cluster.tables.errors import TableStatus, unknown_column, unknown_database, unknown_table
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
 from iotdb_cluster.tables.rows import TableRows, WritePlan, declared_columns, with_remainders, write_plan
+from iotdb_cluster.tables.senders import ANY_SENDER
 
 PLANS_MAX = 4_096
 PLANS_BYTES_MAX = 16 * MIB
@@ -82,10 +86,14 @@ class TableWriter:
             return []
         await self.widenings.catch_up()
         for _ in range(ATTEMPTS_MAX):
-            plan = self._current_plan(rows) or await self._prepare(access, rows, creates, deadline)
+            if (plan := self._current_plan(rows)) is None:
+                if creates and (permitted := await self.without_forbidden(session, rows, deadline)) is not None:
+                    failures = await self.write(session, permitted.rows, creates, deadline)
+                    return [*permitted.failures, *_at_positions(failures, permitted.positions)]
+                plan = await self._prepare(access, rows, creates, deadline)
             try:
                 granted = access.require_devices(TablePrivilege.INSERT, plan.table) if is_limited else ALL_DEVICES
-                return await self._write_by_id(plan, rows, granted, deadline)
+                return await self._write_by_id(plan, rows, granted, session.user, deadline)
             except CallerError as error:
                 if error.detailed_code != TableStatus.TABLE_NOT_EXIST:  # retry if it was dropped with the rows
                     raise
@@ -101,19 +109,31 @@ class TableWriter:
         plan = self._plan(table, rows)
         if plan.missing:
             raise unknown_column(plan.missing[0].name)
-        return await self._write_by_id(plan, rows, granted, deadline) if len(rows.times) else []
+        return await self._write_by_id(plan, rows, granted, session.user, deadline) if len(rows.times) else []
+
+    async def without_forbidden(self, session: Session, rows: TableRows, deadline: Deadline) -> PermittedRows | None:
+        """Check rows that are about to change their table's definition. Return None if the user may write them all."""
+        node = self._node
+        access = TableAccess(node, session)
+        if access.sender(rows.table) == ANY_SENDER:
+            return None
+        await node.meta.barrier(deadline)
+        table = None if node.meta.state.tables.get(*rows.table) is None else access.insert_target(rows.table)[0]
+        arguments = rows, table, access.sender(rows.table), node.settings.timestamp_precision
+        permitted = await run_by_cost(node.world.workers, len(rows.times) / INLINE_ROWS_MAX, permitted_rows, *arguments)
+        return permitted if permitted.failures else None
 
     def require_writable(self) -> None:
         """Raise CallerError in read-only mode and during a full restore."""
         self._privileges.require_writable()
 
     async def _write_by_id(
-        self, plan: WritePlan, rows: TableRows, granted: GrantedDevices, deadline: Deadline
+        self, plan: WritePlan, rows: TableRows, granted: GrantedDevices, user: str, deadline: Deadline
     ) -> list[WriteFailure]:
         """Write the rows by column id, and repeat that if a column turns out to have been dropped and recreated."""
         names = rows.shape.measurements
         for _ in range(ATTEMPTS_MAX):
-            failures = await self._write(plan, rows, granted, deadline)
+            failures = await self._write(plan, rows, granted, user, deadline)
             current = current_definition(self._node, plan.table)
             if current is plan.table or (successor := with_recreated_columns(plan.table, current, names)) is None:
                 return failures
@@ -149,17 +169,32 @@ class TableWriter:
             elif missing := self._plan(access.stored_table(scope, TablePrivilege.INSERT, by_tag=True), rows).missing:
                 if not creates:
                     raise unknown_column(missing[0].name)
-                if not access.permits(TablePrivilege.ALTER, scope):
-                    _require_creation(access, scope)
-                added = changes.AddColumns(
-                    scope.database, table=scope.table, if_exists=True, columns=tuple(missing), if_column_not_exists=True
-                )
-                await self._change(added, deadline)
+                await self._add_columns(access, rows, missing, deadline)
             if node.meta.state.tables.get(*scope) is not None:
                 plan = self._plan(access.stored_table(scope, TablePrivilege.INSERT, by_tag=True), rows)
                 if not plan.missing:
                     return plan
         raise _keeps_changing_error(scope)
+
+    async def _add_columns(
+        self, access: TableAccess, rows: TableRows, missing: list[TableColumn], deadline: Deadline
+    ) -> None:
+        scope = rows.table
+        if not access.permits(TablePrivilege.ALTER, scope):
+            _require_creation(access, scope)
+        self._writes.check_plausible(int(rows.times.max()))
+        account = access.sender(scope).limited_account
+        table, _ = access.insert_target(scope)
+        if (error := ColumnQuota(account, table.columns).take(missing)) is not None:
+            raise error
+
+        columns = tuple(added_by(account, column) for column in missing)
+        change = changes.AddColumns(
+            scope.database, table=scope.table, if_exists=True, columns=columns, if_column_not_exists=True
+        )
+        if account and self._node.meta.state.features.limited_senders:
+            change = structs.replace(change, limited_account=account)
+        await self._change(change, deadline)
 
     async def _create_table(
         self, access: TableAccess, rows: TableRows, creates: AutoCreate, deadline: Deadline
@@ -170,6 +205,11 @@ class TableWriter:
         if not creates:
             raise unknown_table(*scope)
         _require_creation(access, scope)
+        self._writes.check_plausible(int(rows.times.max()))
+        account = access.sender(scope).limited_account
+        if (error := ColumnQuota(account, (), is_new_table=True).take(columns, TABLE_COLUMNS_BY_RULES_MAX)) is not None:
+            raise error
+        columns = tuple(added_by(account, column) for column in columns)
         await self._change(changes.CreateTable(*scope, columns, if_not_exists=True), deadline)
 
     async def _change(self, change: changes.AnyChange, deadline: Deadline) -> None:
@@ -183,7 +223,7 @@ class TableWriter:
         await self._node.meta.barrier(deadline)  # without it, a node that lags would report a final error
 
     async def _write(
-        self, plan: WritePlan, rows: TableRows, granted: GrantedDevices, deadline: Deadline
+        self, plan: WritePlan, rows: TableRows, granted: GrantedDevices, user: str, deadline: Deadline
     ) -> list[WriteFailure]:
         workers, cost = self._node.world.workers, len(rows.times) / INLINE_ROWS_MAX
         cost += len(rows.times) * plan.formatted_count / INLINE_FORMATTED_CELLS_MAX
@@ -193,12 +233,14 @@ class TableWriter:
             outside = await run_by_cost(workers, check_cost, granted.rows_outside, tablet.devices, len(tablet))
             if outside is not None:
                 denial = await run_by_cost(workers, check_cost, granted.rejection, plan.table, tablet.devices.names)
-                others = await self._write_some(plan, rows, np.flatnonzero(~outside), granted, deadline)
+                others = await self._write_some(plan, rows, np.flatnonzero(~outside), granted, user, deadline)
                 return [WriteFailure(0, np.flatnonzero(outside), denial), *others]
         if rows.remainders is not None:
             tablet = with_remainders(tablet, rows.remainders)
         self._writes.check_plausible(span_of(tablet)[1])
-        failures = await self._writes.write_table_rows([tablet], deadline, compared=rows.remainders is not None)
+        failures = await self._writes.write_table_rows(
+            [tablet], deadline, compared=rows.remainders is not None, sender=user
+        )
         if plan.attributes:
             stored = np.ones(len(tablet), np.bool_)
             for failure in failures:
@@ -209,14 +251,13 @@ class TableWriter:
         return failures if plan.error is None else [*failures, WriteFailure(0, None, plan.error)]
 
     async def _write_some(
-        self, plan: WritePlan, rows: TableRows, kept: Int64Array, granted: GrantedDevices, deadline: Deadline
+        self, plan: WritePlan, rows: TableRows, kept: Int64Array, granted: GrantedDevices, user: str, deadline: Deadline
     ) -> list[WriteFailure]:
         """Write the rows with the numbers `kept`, and return their failures under those numbers."""
         if not len(kept):
             return []
         taken = await run_by_cost(self._node.world.workers, len(kept) / INLINE_ROWS_MAX, rows.take, kept)
-        failures = await self._write(plan, taken, granted, deadline)
-        return [WriteFailure(0, kept if item.rows is None else kept[item.rows], item.error) for item in failures]
+        return _at_positions(await self._write(plan, taken, granted, user, deadline), kept)
 
     async def write_attributes(
         self, table: Table, values: dict[str, dict[str, bytes]], deadline: Deadline
@@ -229,6 +270,11 @@ class TableWriter:
             incomplete = f"the rows are stored, but not their attributes; send them again: {error.message}"
             return OutcomeUnknown(incomplete) if is_transient(error) else error
         return None
+
+
+def _at_positions(failures: Iterable[WriteFailure], positions: Int64Array) -> list[WriteFailure]:
+    """Renumber the failures of some rows, which have these positions in their write."""
+    return [WriteFailure(0, positions if item.rows is None else positions[item.rows], item.error) for item in failures]
 
 
 def is_write_outdated(node: NodeContext, table: Table, *, needs_exact_times: bool = False) -> bool:

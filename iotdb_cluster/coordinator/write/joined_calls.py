@@ -7,6 +7,7 @@ of one call therefore cannot fail those of another, lend them a privilege, or ma
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Sequence
+from functools import cached_property
 from itertools import repeat
 from typing import NamedTuple
 
@@ -45,6 +46,7 @@ class JoinableCall(NamedTuple):
     batch: Batch
     shards: list[Hashable]
     now_ms: int
+    sender: str | None = None
 
 
 class DestinationPredictor:
@@ -54,7 +56,7 @@ class DestinationPredictor:
         self._node, self._cache, self._layouts = node, cache, layouts
 
     def predict(
-        self, batch: Batch, now_ms: int, options: WriteOptions
+        self, batch: Batch, now_ms: int, options: WriteOptions, sender: str | None = None
     ) -> tuple[WriteDestination, JoinableCall, WriteSize] | None:
         """Return the destination, queue item and size for joining an insert; None if it must be written by itself."""
         if not 0 < len(batch) <= CALL_BLOCKS_MAX:
@@ -78,7 +80,7 @@ class DestinationPredictor:
             shards.append(key if options.user is None else (key, block.shape))
         return (
             WriteDestination(options, frozenset(shards)),
-            JoinableCall(batch, shards, now_ms),
+            JoinableCall(batch, shards, now_ms, sender),
             WriteSize(size, len(batch)),
         )
 
@@ -118,6 +120,7 @@ class JoinedCalls:
 
     def __init__(self, calls: Sequence[JoinableCall], compared: bool) -> None:
         self._count = len(calls)
+        self._calls = calls
         by_key: dict[Hashable, list[_Member]] = {}
         for number, call in enumerate(calls):
             for piece, shards in zip(call.batch, call.shards, strict=True):
@@ -126,6 +129,14 @@ class JoinedCalls:
         if compared:
             self._members = [run for members in self._members for run in _split_at_duplicates(members)]
         self.batch = batch_of(concat_blocks([piece.block for _, piece in members]) for members in self._members)
+
+    @cached_property
+    def _senders(self) -> dict[str, str | None]:
+        return {name: call.sender for call in self._calls for piece in call.batch for name in piece.block.devices.names}
+
+    def sender_of(self, device: str) -> str | None:
+        """Return the account of a call that writes this device."""
+        return self._senders.get(device)
 
     def split(self, failures: Sequence[WriteFailure]) -> list[list[WriteFailure]]:
         """Map the failures of the joined batch back to each original call."""

@@ -86,14 +86,23 @@ class WriteService:
         return await self._write_blocks(session, batch, options, deadline)
 
     async def write_table_rows(
-        self, blocks: Sequence[Block], deadline: Deadline, *, compared: bool, ignores_ttl: bool = False
+        self,
+        blocks: Sequence[Block],
+        deadline: Deadline,
+        *,
+        compared: bool,
+        ignores_ttl: bool = False,
+        sender: str | None = None,
     ) -> list[WriteFailure]:
-        """Write rows into the hidden databases of tables. The caller has checked privileges and timestamps."""
+        """Write rows into the hidden databases of tables. The caller has checked privileges and timestamps.
+
+        The limits of the account `sender` apply, on future times and new devices.
+        """
         self._privileges.require_writable()
         options = _COMPARED_ROWS if compared else _TABLE_ROWS
         if ignores_ttl:
             options = options._replace(ignores_ttl=True)
-        return await self._writer.insert(batch_of(blocks), self._node.world.clock.wall_ms(), deadline, options)
+        return await self._writer.insert(batch_of(blocks), self._node.world.clock.wall_ms(), deadline, options, sender)
 
     async def write_query_result(self, request: Write, deadline: Deadline) -> None:
         """Write rows of SELECT INTO or a continuous query. Raises the most severe error; other rows are stored."""

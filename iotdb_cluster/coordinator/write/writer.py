@@ -6,12 +6,16 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from functools import partial
 
+import numpy as np
+
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, RetryStep, step_after
 from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.blocks import Block, span_of, times_of
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status, check
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.coordinator.access.account_limits import latest_time_ms
 from iotdb_cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
 from iotdb_cluster.coordinator.schema.resolved_series import (
@@ -58,6 +62,7 @@ from iotdb_cluster.data.correction_entries import RowChange
 from iotdb_cluster.data.entries import EntryHeader, encode_row_change
 from iotdb_cluster.data.splitting import Batch, BlockPiece, batch_of, nulls_in
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.dialects.write_outcomes import future_time_error
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.turns import next_turn
@@ -114,6 +119,23 @@ def _unless_expired(failures: Sequence[WriteFailure]) -> list[CallerError]:
     return [failure.error for failure in failures if failure.error.code is not Status.OUT_OF_TTL]
 
 
+def _sent_by(sender: str | None, options: WriteOptions) -> WriteOptions:
+    return options if sender is None else options._replace(sender_of=lambda _: sender)
+
+
+def _without_late_rows(batch: Batch, latest: int, failures: list[WriteFailure]) -> Batch:
+    """Return the rows up to the time `latest`, and add the others to `failures`."""
+    pieces = []
+    for piece in batch:
+        if not len(piece.block) or span_of(piece.block)[1] <= latest:
+            pieces.append(piece)
+            continue
+        late = np.flatnonzero(times_of(piece.block) > latest)
+        if (kept := without_rows(piece, [(late, future_time_error())], failures)) is not None:
+            pieces.append(kept)
+    return pieces
+
+
 class BlockWriter:
     """Writes blocks to the groups that own their slots."""
 
@@ -134,21 +156,32 @@ class BlockWriter:
         self.hot_devices = HotDeviceCounter(node.world.clock)
 
     async def insert(
-        self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions = _INTERNAL
+        self,
+        batch: Batch,
+        now_ms: int,
+        deadline: Deadline,
+        options: WriteOptions = _INTERNAL,
+        sender: str | None = None,
     ) -> list[WriteFailure]:
-        """Write all blocks, and return the failures. Rows that are older than their TTL fail with 305."""
+        """Write all blocks, and return the failures. Rows that are older than their TTL fail with 305.
+
+        `sender` is the account that writes to a table. Unlike the user in `options`, it does not keep calls apart.
+        """
+        late: list[WriteFailure] = []
+        if (account := sender or options.user) and (latest_ms := latest_time_ms(self._node, account)) is not None:
+            batch = _without_late_rows(batch, from_ms(latest_ms, self._node.settings.timestamp_precision), late)
         try:
-            if (joinable := self.destinations.predict(batch, now_ms, options)) is None:
-                return await self._insert(batch, now_ms, deadline, options, StartPolicy.ROUND)
+            if (joinable := self.destinations.predict(batch, now_ms, options, sender)) is None:
+                return late + await self._insert(batch, now_ms, deadline, _sent_by(sender, options), StartPolicy.ROUND)
             (failures,) = await self._batcher.submit([joinable], deadline)
             if failures and (
                 retried := [failure for failure in failures if isinstance(failure.error, RetrySeparately)]
             ):
                 failures = [failure for failure in failures if not isinstance(failure.error, RetrySeparately)]
                 failures += await self._insert(
-                    failed_pieces(batch, retried), now_ms, deadline, options, StartPolicy.ROUND
+                    failed_pieces(batch, retried), now_ms, deadline, _sent_by(sender, options), StartPolicy.ROUND
                 )
-            return failures
+            return late + failures
         finally:
             self.latencies.add(deadline.log_if_slow("an insert"))
 
@@ -164,8 +197,10 @@ class BlockWriter:
         """Plan and write several calls as one. Return the failures of each."""
         options, start = destination.options, StartPolicy.TURN if self._batcher.in_progress > 1 else StartPolicy.NOW
         if len(calls) == 1:
+            options = _sent_by(calls[0].sender, options)
             return [await self._insert(calls[0].batch, calls[0].now_ms, deadline, options, start)]
-        joined, options = JoinedCalls(calls, options.compared), options._replace(shared=True)
+        joined = JoinedCalls(calls, options.compared)
+        options = options._replace(shared=True, sender_of=joined.sender_of)
         return joined.split(await self._insert(joined.batch, calls[0].now_ms, deadline, options, start))
 
     async def _insert(

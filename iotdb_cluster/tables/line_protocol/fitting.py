@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections import ChainMap
+from collections import ChainMap, Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import cached_property
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -23,6 +24,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.tables.catalog import Category, TableColumn
+from iotdb_cluster.tables.column_quota import ColumnQuota, is_added_by_limited_account
 from iotdb_cluster.tables.errors import TableStatus, table_error
 from iotdb_cluster.tables.line_protocol.lines import LineKey, Lines, Rejections
 from iotdb_cluster.tables.line_protocol.targets import LineTarget, add_suffix, case_conflict, first_name, numbered_names
@@ -65,6 +67,11 @@ def fit(
     return ColumnMapping(columns)
 
 
+def tag_columns(lines: Lines, target: LineTarget) -> dict[LineKey, str]:
+    """Return the name of the column that `fit` would choose for each tag, unless it would add one with a suffix."""
+    return _Fitter(lines, target, None, ()).tag_columns()
+
+
 def _layouts(lines: Lines) -> Iterator[tuple[list[int], Array]]:
     """Group the accepted lines by their keys. Yield the key indexes and rows, in the order of the first lines."""
     order = np.argsort(lines.rows, kind="stable")
@@ -88,6 +95,11 @@ def _narrows(column: TableColumn, key: LineKey) -> bool:
     is_predefined = column.spelling is None or column.typed_weeks == ()
     is_number = key.type in (ClientType.INT64, ClientType.DOUBLE)
     return is_predefined and is_number and column.type in _NARROW_TYPES and column.type is not key.type
+
+
+def _has_provisional_type(column: TableColumn) -> bool:
+    """Return whether a limited sender chose a field's type. Other types then get variants, and reject no line."""
+    return column.category is Category.FIELD and is_added_by_limited_account(column)
 
 
 def _accepts(column: TableColumn, key: LineKey) -> bool:
@@ -133,6 +145,23 @@ class _Fitter:
         self._weeks = (lines.times // (DAY_MS * PER_MS[target.precision]) + 3) // 7  # they begin on Mondays
         self._chosen: dict[LineKey, TableColumn] = {}
         self._declared: list[TableColumn] = []
+        self._account = target.sender.limited_account
+        self._cases = Counter(map(str.lower, {key.name for key in lines.keys}))
+
+    @cached_property
+    def _quota(self) -> ColumnQuota:
+        return ColumnQuota(self._account, self._target.columns.values(), is_new_table=not self._target.table_id)
+
+    def tag_columns(self) -> dict[LineKey, str]:
+        names = {}
+        for key in self._lines.keys:
+            if key.category is not Category.TAG:
+                continue
+            if (column := self._existing(key) or self._unused(key)) is not None:
+                names[key] = column.name
+            elif key.name.lower() not in self._columns:
+                names[key] = key.name.lower()
+        return names
 
     def fit(self, rejections: Rejections) -> ColumnMapping:
         lines = self._lines
@@ -197,7 +226,20 @@ class _Fitter:
         return column.category is key.category
 
     def _variants(self, key: LineKey) -> list[TableColumn]:
-        return [column for column in self._by_spelling.get(key.name, ()) if self._has_role(column, key)]
+        spelled = [column for column in self._by_spelling.get(key.name, ()) if self._has_role(column, key)]
+        return spelled or self._in_any_case(key)
+
+    def _in_any_case(self, key: LineKey) -> list[TableColumn]:
+        """Return the column with a key's name in another case, where one sender's spelling must not bind the others."""
+        name = key.name.lower()
+        column = self._columns.get(name)
+        if column is None or not (self._account or self._target.shares_claim):
+            return []
+        if self._cases[name] > 1 or not self._has_role(column, key):  # the sender tells the spellings apart
+            return []
+        if column.spelling is None:  # a recorded spelling enables the fast path, so it is left out only if it binds
+            return [] if key.name == name or self._target.shares_claim else [column]
+        return [column] if column.typed_weeks == () or column.category is Category.TAG else []
 
     def _existing(self, key: LineKey) -> TableColumn | None:
         return next((column for column in self._variants(key) if _accepts(column, key)), None)
@@ -207,7 +249,9 @@ class _Fitter:
         variants = self._variants(key)
         if not variants or _accepts(variants[0], key):
             return rows[:0]
-        weeks = variants[0].typed_weeks
+        if _has_provisional_type(variants[0]):
+            return rows[:0]
+        weeks = variants[0].typed_weeks if variants[0].spelling else ()
         if weeks == () or variants[0].category is Category.ATTRIBUTE or not self._target.stores_apart:
             return rows
         return rows[np.isin(self._weeks[rows], weeks or ())]
@@ -235,6 +279,9 @@ class _Fitter:
         has_new_tags = any(column.category is Category.TAG for column in declared.values())
         if has_new_tags and sum(column.category is Category.TAG for column in columns.values()) > TABLE_TAGS_MAX:
             raise limit_exceeded(_TOO_WIDE)
+        new_columns = [column for name, column in declared.items() if name not in self._columns]
+        if self._account and (error := self._quota.take(new_columns)) is not None:
+            raise error
         self._chosen |= chosen
         self._columns |= declared
         self._declared += declared.values()
@@ -249,7 +296,9 @@ class _Fitter:
 
         kind = ClientType.DOUBLE if key.type is ClientType.INT64 and key.name in self._doubles else key.type
         name = key.name.lower()[:TABLE_NAME_CHARS_MAX]
-        if variants := self._variants(key):
+        if name in columns and is_free(name) and _has_provisional_type(columns[name]):
+            name = name if _accepts(columns[name], key) else add_suffix(name, kind.name)
+        elif variants := self._variants(key):
             name = add_suffix(variants[0].name, kind.name)
         elif name in columns and not self._has_role(columns[name], key):
             if not self._target.stores_apart:

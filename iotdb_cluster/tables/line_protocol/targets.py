@@ -14,6 +14,7 @@ from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.tables.catalog import DEFAULT_POLICY, TIME_COLUMN, Category, LineSource, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, table_error
 from iotdb_cluster.tables.line_protocol.escapes import legacy_name
+from iotdb_cluster.tables.senders import ANY_SENDER, Sender
 
 VARIANTS_MAX = 32  # numbered names for one table or column
 NEW_TABLE = {TIME_COLUMN: TableColumn(TIME_COLUMN, ClientType.TIMESTAMP, Category.TIME)}
@@ -32,6 +33,8 @@ class LineTarget(msgspec.Struct, frozen=True):
     keeps_backslashes: bool = True
     oldest: int = INT64_MIN  # the earliest time that the TTL admits
     imported_from: str = ""  # see `Table.imported_from`
+    shares_claim: bool = False  # see `Table.shares_claim`; also if the sender is about to claim the table in that way
+    sender: Sender = ANY_SENDER
 
 
 def legacy_target(database: str, source: LineSource, precision: str) -> LineTarget:
@@ -94,3 +97,14 @@ def table_name(source: LineSource, table_named: Callable[[str], Table | None]) -
     is_prepared = table_named(with_policy) is not None and is_free(with_policy)
     has_other_policy = first is not None and first.line_source is not None and first.line_source.policy != source.policy
     return first_name(filter(is_free, numbered_names(with_policy if is_prepared or has_other_policy else plain)), plain)
+
+
+def shared_table(source: LineSource, default_policy: str, table_named: Callable[[str], Table | None]) -> Table | None:
+    """Return the table that a source without one of its own shares with the limited sender that has claimed it."""
+    plain = source.measurement.lower()
+    for table in map(table_named, (add_suffix(plain, source.policy), plain)):
+        if table is not None and table.shares_claim and (claim := table.line_source) is not None:
+            has_same_names = (claim.database.lower(), claim.measurement.lower()) == (source.database.lower(), plain)
+            if has_same_names and source.policy in (claim.policy, default_policy):
+                return table
+    return None

@@ -15,9 +15,9 @@ from iotdb_cluster.common.packed_cells import RowPacker
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.column_origins import FROM_TEXT, MISFITS_ONLY, TEXT_ONLY, has_note, is_added_by_rule
 from iotdb_cluster.tables.layout import device_of_plain_tags, device_of_tags
 from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, add_suffix, first_name, numbered_names
-from iotdb_cluster.tables.mqtt.origins import FROM_TEXT, MISFITS_ONLY, TEXT_ONLY, has_note, is_added_by_rule
 from iotdb_cluster.tables.mqtt.payloads import BARE_KEY, invalid_payload
 from iotdb_cluster.tables.mqtt.values import (
     EXACT_INTEGER_MAX,

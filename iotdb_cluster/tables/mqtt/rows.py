@@ -17,17 +17,19 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB, TABLE_TAGS_MAX
 from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule, RuleMessage
-from iotdb_cluster.dialects.write_outcomes import limit_exceeded
+from iotdb_cluster.dialects.write_outcomes import future_time_error, limit_exceeded
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.column_origins import ORIGIN_PREFIX, origin_of
+from iotdb_cluster.tables.column_quota import ACCOUNT_COLUMNS_MAX, ColumnQuota, account_origin
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
-from iotdb_cluster.tables.layout import attribute_key
+from iotdb_cluster.tables.layout import attribute_key, device_of_tags
 from iotdb_cluster.tables.mqtt.layouts import NoValues, RowLayout, ValueKinds
-from iotdb_cluster.tables.mqtt.origins import ORIGIN_PREFIX, origin_of
 from iotdb_cluster.tables.mqtt.payloads import Record, invalid_payload, read_records
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes, read_time_ns
 from iotdb_cluster.tables.mqtt.values import KINDS, exact_kind, to_text
+from iotdb_cluster.tables.senders import ANY_SENDER, Sender
 
 LAYOUTS_BYTES_MAX = 16 * MIB
 ORIGIN_CHARS_MAX = 300
@@ -72,6 +74,7 @@ class MessageRows:
     number, and `size_bytes` estimates the memory of the rows with their messages.
 
     A row outside the `granted` devices is rejected before it can add a column or be compared with another sender's.
+    The restrictions of the `sender` apply to the rows that need new columns or a new table.
     """
 
     def __init__(
@@ -81,6 +84,7 @@ class MessageRows:
         context: ReadContext,
         cannot_add: CallerError | None,
         granted: GrantedDevices = ALL_DEVICES,
+        sender: Sender = ANY_SENDER,
     ) -> None:
         self.table = table
         self.rows: list[MessageRow] = []
@@ -92,6 +96,7 @@ class MessageRows:
         self._context = context
         self._cannot_add = cannot_add
         self._granted = granted
+        self._sender = sender
         self._latest_layout: tuple[Hashable, RowLayout] | None = None
         self._latest_time = _NO_TIME
         for number, message in enumerate(messages):
@@ -173,6 +178,7 @@ class MessageRows:
         if layout.error is not None:
             self.reject(number, layout.error)
         if layout.missing:
+            self._check_sender(layout, values, time_ns)
             self._request_columns(number, layout, values)
         if layout.is_storable:
             device = device or layout.device(values)
@@ -207,6 +213,22 @@ class MessageRows:
     def _fields_by_origin(self) -> Counter[str]:
         return Counter(map(origin_of, self._columns))
 
+    @cached_property
+    def _quota(self) -> ColumnQuota:
+        return ColumnQuota(self._sender.limited_account, self._columns)
+
+    def _check_sender(self, layout: RowLayout, values: list[Any], time_ns: int | None) -> None:
+        """Raise CallerError for a row that the sender could not write even if the table had its columns."""
+        sender = self._sender
+        if self.table is None and sender.limited_account:
+            tested = Table(layout.rule.database, layout.rule.table, tuple(sender.tested_tags({}).values()))
+            tags = {name: to_text(values[position]) for name, position in layout.identity}
+            device = device_of_tags(tested.storage_path, [tags.get(tag.name) for tag in tested.tags])
+            if not (granted := sender.devices_in(tested)).has(device):
+                raise granted.rejection(tested, [device])
+        if time_ns is not None and sender.latest_ms is not None and time_ns // 1_000_000 > sender.latest_ms:
+            raise future_time_error()
+
     def _request_columns(self, number: int, layout: RowLayout, values: list[Any]) -> None:
         """Add a row's missing columns to `new_columns` as far as the limits allow, and reject the other values.
 
@@ -215,7 +237,9 @@ class MessageRows:
         """
         self.lacks_columns = True
         tags = sorted(f"{name}={values[position]}" for name, position in layout.identity)
-        origin = " ".join([ORIGIN_PREFIX, *tags])[:ORIGIN_CHARS_MAX]
+        account = self._sender.limited_account
+        prefix = account_origin(account, ORIGIN_PREFIX) if account else ORIGIN_PREFIX
+        origin = " ".join([prefix, *tags])[:ORIGIN_CHARS_MAX]
         for column in layout.missing:
             if column.name in self.new_columns:
                 continue
@@ -239,7 +263,7 @@ class MessageRows:
         if self._fields_by_origin[origin] >= rule.max_columns:
             advice = "select its keys with the option 'fields', or raise 'max_columns'"
             return limit_exceeded(f"this device has already added {rule.max_columns} columns; {advice}")
-        return None
+        return self._quota.take([column], max(rule.max_columns, ACCOUNT_COLUMNS_MAX))
 
 
 def shown(value: Any) -> str:

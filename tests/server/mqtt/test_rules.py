@@ -169,10 +169,10 @@ def test_write_in_progress_reports_a_collision_with_the_first_finer_time(trial: 
     site = Site(trial, "time='ts'", columns="id TAG, v DOUBLE")
     write = WriteService.write_table_rows
 
-    async def overtaken(*arguments: Any, compared: bool) -> Any:
+    async def overtaken(*arguments: Any, compared: bool, **options: Any) -> Any:
         if not compared:
             assert await site.send("a", {"ts": T0 + 0.5, "v": 1}, node=2) == [""]
-        return await write(*arguments, compared=compared)
+        return await write(*arguments, compared=compared, **options)
 
     with patch.object(WriteService, "write_table_rows", overtaken):
         errors = site.publish("a", {"ts": T0, "v": 2}, {"ts": T0 + 1, "v": 3})

@@ -171,10 +171,10 @@ def test_in_flight_line_gets_collision_error_when_table_is_marked_truncated() ->
     write = WriteService.write_table_rows
 
     async def delayed(
-        service: WriteService, blocks: list[Block], deadline: Deadline, *, compared: bool
+        service: WriteService, blocks: list[Block], deadline: Deadline, *, compared: bool, sender: str | None
     ) -> list[WriteFailure]:
         await asyncio.sleep(0 if compared else 1)
-        return await write(service, blocks, deadline, compared=compared)
+        return await write(service, blocks, deadline, compared=compared, sender=sender)
 
     async def both() -> list[list[int]]:
         exact = rejected_lines(SqlSession(trial, 1), "m a=1 1000000")

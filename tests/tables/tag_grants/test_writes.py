@@ -65,7 +65,8 @@ def test_lines_for_a_new_table_are_checked_and_limited(trial: Trial, root: SqlSe
         with pytest.raises(CallerError, match="unit = 'bolt'"):
             trial.run(acme.service.handler.check_lines(acme.session, "plant", body.encode(), 1))
         assert trial.run(rejected_lines(acme, body)) == [2, 3, 4]
-    assert (values(root, "doors"), values(root, "bare")) == ([1], [])
+    assert values(root, "doors") == [1]
+    assert "does not exist" in refusal(root, "TABLE bare")
 
 
 def test_mqtt_senders_neither_change_nor_see_other_devices(

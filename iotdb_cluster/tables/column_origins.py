@@ -1,4 +1,4 @@
-"""The comments of the fields that rules add. They name the device, and record which values the field takes."""
+"""The comments of the fields that MQTT rules add. They name the device, and record which values the field takes."""
 
 from __future__ import annotations
 
