@@ -34,6 +34,15 @@ def hash_password(password: str, salt: bytes) -> str:
     return f"scrypt${COST}${_BLOCK}${salt.hex()}${digest.hex()}"
 
 
+def no_password(account: str) -> str:
+    """Return the stored form for an account without a password. No password matches its empty hash, in any release."""
+    return f"scrypt$2$1${account}$"
+
+
+def has_password(hashed: str) -> bool:
+    return bool(hashed.rpartition("$")[2])
+
+
 def account_id(hashed: str) -> str:
     """Return the identity of the account that has this password hash: the first `SALT_BYTES` of the salt, in hex.
 
@@ -76,8 +85,9 @@ class VerifiedPasswords:
         """Return the cached verdict on a password, or None if it has to be hashed."""
         if self.is_verified(password, hashed):
             return True
-        is_wrong = len(password) > PASSWORD_CHARS_MAX or self._rejected.get(self.fingerprint(password, hashed))
-        return False if is_wrong else None
+        if len(password) > PASSWORD_CHARS_MAX or not has_password(hashed):
+            return False
+        return False if self._rejected.get(self.fingerprint(password, hashed)) else None
 
     def verify(self, password: str, hashed: str) -> bool:
         """Return whether the password matches the hash, and cache the result."""

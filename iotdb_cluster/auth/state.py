@@ -15,7 +15,9 @@ from iotdb_cluster.auth.grouped_privileges import (
     GroupedPrivilege,
     PatternGrants,
 )
+from iotdb_cluster.auth.passwords import no_password
 from iotdb_cluster.auth.privileges import ALTERNATIVES, OPERATION_PRIVILEGES, PATH_PRIVILEGES, Privilege
+from iotdb_cluster.auth.secrets import StoredSecret
 from iotdb_cluster.auth.table_privileges import GrantScope, TableGrants, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition
 from iotdb_cluster.auth.tag_grants import GRANTED_VALUES_MAX, TAG_GRANTS_MAX, TagGrants
@@ -41,6 +43,7 @@ class _User:
     grants: _Grants = field(default_factory=dict)
     roles: set[str] = field(default_factory=set)
     patterns: PatternGrants = field(default_factory=PatternGrants)
+    secrets: tuple[StoredSecret, ...] = ()
 
 
 _parse_grant_path = cached("granted_patterns", GRANTS_CACHED_MAX)(PathPattern.parse)
@@ -130,6 +133,7 @@ class AuthState:
         self._role_patterns: dict[str, PatternGrants] = {}  # grouped privileges, by role
         self._table_grants: dict[tuple[bool, str], TableGrants] = {}  # by (is_role, name); no empty values
         self._tag_grants: dict[tuple[bool, str], TagGrants] = {}  # likewise
+        self._changed_users: dict[str, None] = {}  # see `take_changed_users`; not replicated
 
     # --- users --------------------------------------------------------------------------------------------------------
 
@@ -145,17 +149,52 @@ class AuthState:
             raise _auth_error(f"User {name} already exists")
         self._users[name] = _User(hashed)
 
+    def create_users(self, accounts: Mapping[str, str], role: str) -> list[str]:
+        """Create the missing users with a role and no password, and return their names. `accounts` has their ids."""
+        self._role(role)
+        for name in accounts:
+            # Otherwise a device could get the account of a person who has the same name.
+            if name in self._users and role not in self._users[name].roles:
+                raise _auth_error(
+                    f"User {name} already exists without the role {role}: grant it the role, or leave the name out"
+                )
+        missing = [name for name in accounts if name not in self._users]
+        for name in missing:
+            self._users[name] = _User(no_password(accounts[name]), roles={role})
+        return missing
+
     def drop_user(self, name: str) -> None:
         if name == self.administrator:
             raise _auth_error("Default administrator cannot be deleted")
         if name not in self._users:
             raise _auth_error(f"User {name} does not exist")
         del self._users[name]
+        self._changed_users[name] = None
         self._table_grants.pop((False, name), None)
         self._tag_grants.pop((False, name), None)
 
     def set_password(self, name: str, hashed: str) -> None:
         self._user(name).password = hashed
+        self._changed_users[name] = None
+
+    def secrets_of(self, user: str) -> tuple[StoredSecret, ...]:
+        """Return a user's secrets, the oldest first. An unknown user has none."""
+        account = self._users.get(user)
+        return () if account is None else account.secrets
+
+    def set_secrets(self, name: str, secrets: Iterable[StoredSecret]) -> None:
+        self._user(name).secrets = tuple(secrets)
+        self._changed_users[name] = None
+
+    @property
+    def has_secrets(self) -> bool:
+        return any(user.secrets for user in self._users.values())
+
+    def take_changed_users(self) -> Collection[str]:
+        """Return the users who were dropped, or whose password or secrets changed, since the previous call."""
+        changed = self._changed_users
+        self._changed_users = {}
+        return changed
 
     def _user(self, name: str) -> _User:
         if name not in self._users:
@@ -500,6 +539,7 @@ class AuthState:
         """Return the state as a JSON value. Equal states give equal values."""
         tables = [[*key, grants.dump()] for key, grants in sorted(self._table_grants.items())]
         by_tag = [[*key, grants.dump()] for key, grants in sorted(self._tag_grants.items())]
+        secrets = {name: list(map(list, user.secrets)) for name, user in self._users.items() if user.secrets}
         return {
             "users": [
                 [name, user.password, _dump_grants(user.grants), sorted(user.roles)]
@@ -510,6 +550,7 @@ class AuthState:
             **self._dump_patterns(),
             **({"tables": tables} if tables else {}),
             **({"tag_grants": by_tag} if by_tag else {}),
+            **({"secrets": secrets} if secrets else {}),
         }
 
     def _dump_patterns(self) -> dict[str, Any]:
@@ -524,6 +565,8 @@ class AuthState:
         state._users = {
             name: _User(password, _load_grants(grants), set(roles)) for name, password, grants, roles in dumped["users"]
         }
+        for name, secrets in dumped.get("secrets", {}).items():
+            state._users[name].secrets = tuple(map(StoredSecret._make, secrets))
         state._roles = {name: _load_grants(grants) for name, grants in dumped["roles"]}
         users, roles = dumped.get("later", ((), ()))
         for name, grants in users:

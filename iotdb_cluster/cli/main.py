@@ -27,6 +27,7 @@ COMMANDS = {
     "cli": ("shell.cli_command:main", "The same shell with the dialect and options of IoTDB 0.12"),
     "import": ("import_export.import_command:import_command", "Import files into time series"),
     "export": ("import_export.export_command:export_command", "Write the result of a query to a file"),
+    "accounts": ("accounts.commands:accounts", "Create accounts for a list of devices, and rotate their secrets"),
     "migrate": ("migrate.command:migrate", "Copy a running Apache IoTDB to this cluster"),
     "nodetool": ("nodetool.commands:run", "Inspect, back up, restore or rebalance a running cluster"),
     "node": ("foreground:node", "Run a node in the foreground, or one per core"),

@@ -11,6 +11,8 @@ from typing import Final
 from iotdb_cluster.common.limits import STATEMENT_SHOWN_CHARS_MAX
 
 MASK: Final = "***"
+SECRET_PREFIX: Final = "isk1_"  # of every generated secret
+_SECRET = re.compile(rf"(?<={SECRET_PREFIX})[a-z2-7]+")
 _GAP = r"(?>\s++|/\*.{0,200}?\*/|--[^\n]{0,200}+\n){1,16}+"  # the limits keep the search linear
 _USER_NAME = r"""(?:[\w@.-]++|"[^"]{0,200}+"|'[^']{0,200}+'|`[^`]{0,200}+`)"""
 _BEFORE_PASSWORD = re.compile(
@@ -20,6 +22,11 @@ _BEFORE_PASSWORD = re.compile(
     r"|://(?=[^\s/:]{0,200}+:[^\s@]{0,200}+@)",  # the login of a proxy
     re.IGNORECASE | re.DOTALL,
 )
+
+
+def without_secrets(text: str) -> str:
+    """Mask the generated secrets in any text, such as one that a device has sent as its user name by mistake."""
+    return _SECRET.sub(MASK, text) if SECRET_PREFIX in text else text
 
 
 def _public_length(text: str) -> int:
@@ -33,7 +40,7 @@ def _public_length(text: str) -> int:
 
 def without_passwords(text: str, chars_max: int = STATEMENT_SHOWN_CHARS_MAX) -> str:
     """Return at most `chars_max` characters of a statement, for a log, a listing or an error message."""
-    text = text[:chars_max]
+    text = without_secrets(text[:chars_max])
     length = _public_length(text)
     return text if length == len(text) else f"{text[:length]} ..."
 

@@ -48,6 +48,7 @@ from iotdb_cluster.coordinator.table_statements import TableExecutors, TableStat
 from iotdb_cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.coordinator.tables.definitions import DefinitionStatements
 from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
+from iotdb_cluster.coordinator.tables.secrets import SecretStatements
 from iotdb_cluster.coordinator.tables.writer import TableWriter
 from iotdb_cluster.coordinator.tree_statements import TreeStatements
 from iotdb_cluster.coordinator.views.creation import RollupStatements
@@ -109,12 +110,16 @@ class Coordinator:
         administration = Administration(node, queries, activity, reloader, checkpointer.snapshot_schema)
         self.changes = changes = SchemaChanges(node, catalog)
 
-        executors = (ClusterMaintenance(node), privileges, AccountStatements(node), administration)
+        self.audit = audit = AuditLog(node.settings)
+        mqtt_clients = MqttClients(node)
+        self.logins = Logins(node, audit, mqtt_clients.forget_user)
+        self._accounts = AccountStatements(node, self.logins.hashing)
+
+        executors = (ClusterMaintenance(node), privileges, self._accounts, administration)
         scheduler = JobScheduler(node)
         continuous = ContinuousQueryRunner(
             node, scheduler, queries, lambda: maintenance.gossip.median_clock_ms(node.registered), self._next_query_id
         )
-        self.audit = audit = AuditLog(node.settings)
         rollup_guard = SourceChangeGuard(node, queries, self._next_query_id)
         delete_warning = partial(tree_delete_warning, node)
         statements = TreeStatements(
@@ -122,8 +127,6 @@ class Coordinator:
         )
         tables = self._table_executors(services, writes, statements, scheduler, rollup_guard)
         self.backends = PostgresBackends(node)
-        mqtt_clients = MqttClients(node)
-        self.logins = Logins(node, audit, mqtt_clients.forget_user)
         calls = CoordinatorHandler(
             node,
             writer,
@@ -190,6 +193,7 @@ class Coordinator:
             mqtt=MqttStatements(node, self.privileges, lambda: self.port.service.published),
             influx=InfluxStatements(node, self.privileges, self.audit),
             links=LinkStatements(node, self.queries, self.privileges, self.audit),
+            secrets=SecretStatements(node, self._accounts, self.logins, self.privileges, self.audit),
         )
 
     async def postgres_writer(self) -> PostgresWriter:

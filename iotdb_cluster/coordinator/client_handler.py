@@ -36,7 +36,8 @@ from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.dialects import DIALECTS_BY_NAME, Dialect
 from iotdb_cluster.dialects.write_outcomes import outcome_of
-from iotdb_cluster.rpc.accounts import UserAccount
+from iotdb_cluster.rpc.accounts import Credential
+from iotdb_cluster.rpc.client_records import ClientInterface
 from iotdb_cluster.rpc.handler import (
     Completion,
     InsertKind,
@@ -97,8 +98,8 @@ class CoordinatorHandler:
     def cancel(self, query_id: int) -> None:
         self._queries.kill(query_id)
 
-    async def login(self, user: str, password: str, address: str) -> UserAccount:
-        return await self._logins.check(user, password, address)
+    async def login(self, user: str, password: str, address: str, interface: ClientInterface) -> Credential:
+        return await self._logins.check(user, password, address, interface)
 
     # --- statements ---------------------------------------------------------------------------------------------------
 

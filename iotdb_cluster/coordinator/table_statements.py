@@ -28,6 +28,7 @@ from iotdb_cluster.coordinator.table_queries.inserts import TableInserts
 from iotdb_cluster.coordinator.tables import results
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import DefinitionStatements
+from iotdb_cluster.coordinator.tables.secrets import SecretStatements
 from iotdb_cluster.coordinator.tables.writer import AutoCreate, TableWriter
 from iotdb_cluster.coordinator.tree_statements import TreeStatements
 from iotdb_cluster.coordinator.views.creation import RollupStatements
@@ -49,6 +50,7 @@ from iotdb_cluster.tables.line_protocol import requests as line_requests
 from iotdb_cluster.tables.link_statements import LinkStatement
 from iotdb_cluster.tables.parsing.parser import is_execute, is_query, needs_warm_up, parse_statement
 from iotdb_cluster.tables.rows import TableRows
+from iotdb_cluster.tables.secret_statements import SecretStatement
 
 T = TypeVar("T")
 _WITH_CONDITIONS = (st.Update, st.Delete, st.DeleteDevices, st.ShowTableDevices, st.CountTableDevices)
@@ -70,6 +72,7 @@ class TableExecutors:
     mqtt: MqttStatements
     influx: InfluxStatements
     links: LinkStatements
+    secrets: SecretStatements
 
 
 @dataclass(eq=False, repr=False)
@@ -253,6 +256,8 @@ class TableStatements:
                 return await executors.mqtt.show(session, statement)
             case LinkStatement():
                 return await executors.links.execute(call, statement, context)
+            case SecretStatement():
+                return await executors.secrets.execute(session, statement)
             case st.Grant():
                 return await self._run_audited(call, statement, executors.definitions.grant)
         return None

@@ -72,6 +72,7 @@ class TreeStatements:
         self._queries = queries
         self._maintenance = maintenance
         self._privileges = privileges
+        self._accounts = accounts
         self._continuous = continuous
         self._before_ttl_change = before_ttl_change  # returns a warning, or an empty string
         self._delete_warning = delete_warning
@@ -209,6 +210,9 @@ class TreeStatements:
             raise CallerError(statement.code, statement.message)
         if isinstance(statement, st.CreateContinuousQuery):
             await self._audit.run_statement(session, statement, self._continuous.create(session, statement, deadline))
+            return None
+        if isinstance(statement, st.AlterUser):
+            await self._audit.run_statement(session, statement, self._accounts.alter_user(session, statement, deadline))
             return None
         if isinstance(statement, st.SetTtl | st.UnsetTtl):
             return await self._audit.run_statement(session, statement, self._change_ttl(session, statement))

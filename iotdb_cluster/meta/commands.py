@@ -715,11 +715,44 @@ class DropUser(_Command, tag="drop_user"):
 
 
 class AlterPassword(_Command, tag="alter_password", omit_defaults=True):
-    """Set a user's password. With `account` (since level 6), it fails if the name now belongs to another account."""
+    """Set a user's password. With `account` (since level 6), it fails if the name now belongs to another account.
+
+    With `replaces` (since level 10), it fails unless that is the current hash.
+    """
 
     user: str
     password_hash: str
     account: str | None = None
+    replaces: str | None = None
+
+
+class CreateUsers(_Command, tag="create_users"):
+    """Create the missing ones of these (name, account id) users without a password. Since level 10."""
+
+    accounts: list[tuple[str, str]]
+    role: str
+
+
+class CreateSecrets(_Command, tag="create_secrets"):
+    """Add a secret of this name for each (user, hash). Since level 10."""
+
+    name: str
+    hashes: list[tuple[str, str]]
+    created_ms: int
+
+
+class DropSecrets(_Command, tag="drop_secrets"):
+    """Revoke the secret of this name of each user. Since level 10."""
+
+    name: str
+    users: list[str]
+    if_exists: bool
+
+
+class DropPasswords(_Command, tag="drop_passwords"):
+    """Revoke the chosen password of each user who has one. Since level 10."""
+
+    users: list[str]
 
 
 class CreateRole(_Command, tag="create_role"):
@@ -866,7 +899,8 @@ ReceiverCommand: TypeAlias = (
 ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand  # frequent, and in no cache
 FullRestoreCommand: TypeAlias = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore
 PartialRestoreCommand: TypeAlias = BeginPartialRestore | StageTable | PublishTables | PublishTree | AbortPartialRestore
-UserCommand: TypeAlias = CreateUser | DropUser | AlterPassword | GrantUserPrivileges | RevokeUserPrivileges
+CredentialCommand: TypeAlias = AlterPassword | CreateSecrets | DropSecrets | DropPasswords
+UserCommand: TypeAlias = CreateUser | CreateUsers | DropUser | GrantUserPrivileges | RevokeUserPrivileges
 RoleCommand: TypeAlias = (
     CreateRole | DropRole | GrantRoleToUser | RevokeRoleFromUser | GrantRolePrivileges | RevokeRolePrivileges
 )
@@ -888,4 +922,5 @@ Command: TypeAlias = (
     | FullRestoreCommand
     | PartialRestoreCommand
     | AccountCommand
+    | CredentialCommand
 )

@@ -44,6 +44,7 @@ class Features(NamedTuple):
     shard_spills: bool  # the changes to a corrupt shard can leave the log, and replicas salvage it together
     file_summaries: bool  # chunk files have version 5, with summaries and a device directory in blocks
     exclusive_restores: bool  # clients cannot write until a full restore is complete
+    secrets: bool  # accounts have generated secrets, and a password change can name the hash that it replaces
     exact_counts: bool  # a replica counts points as of exactly the log index that it reports
     outvoted_remains: bool  # a salvage falls back on the files of outvoted replicas
     overwrite_checks: bool  # a backup records the shards whose overlapping files hold no overwritten value
@@ -66,6 +67,7 @@ FEATURE_LEVELS: Final = {
     "shard_spills": 9,
     "file_summaries": 9,
     "exclusive_restores": 10,
+    "secrets": 10,
     "exact_counts": 10,
     "outvoted_remains": 10,
     "overwrite_checks": 10,

@@ -43,6 +43,7 @@ CLUSTER_SPECIFIC = {
     "DatabaseRecord.hashed_path": "a restore sets it only if it keeps the backup's buckets",
     "DatabaseRecord.staged": "staged databases are not backed up",
     "AuthState.administrator": "the name is configuration; the password is restored",
+    "AuthState._changed_users": "tells this node which sessions to check",
     "DatabaseRegistry._by_id": "an index by id",
     "DatabaseRegistry._sorted": "a cache",
     "DatabaseRecord.id": "a position in this cluster's log",
@@ -111,6 +112,8 @@ def _export_accounts(auth: AuthState) -> dict[str, dict[str, Any]]:
         name: {"password": password, "grants_0_12": grants, "grants": user_grants.get(name, []), "roles": roles}
         for name, password, grants, roles in dumped["users"]
     }
+    for name, secrets in dumped.get("secrets", {}).items():
+        users[name]["secrets"] = secrets
     roles = {name: {"grants_0_12": grants, "grants": role_grants.get(name, [])} for name, grants in dumped["roles"]}
     account = users.pop(auth.administrator)
     return {
@@ -170,6 +173,7 @@ def _load_accounts(items: Items, administrator: str) -> AuthState:
             "administrator": administrator,
             "users": [[name, user["password"], user["grants_0_12"], user["roles"]] for name, user in users.items()],
             "roles": [[name, role["grants_0_12"]] for name, role in roles.items()],
+            "secrets": {name: user["secrets"] for name, user in users.items() if "secrets" in user},
             "tables": list(items["table privileges"].values()),
             "tag_grants": list(items["tag grants"].values()),
             "later": [

@@ -12,7 +12,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.partition.domains import Domain
 
 META_GROUP = 0  # the meta group's id; a data group has the id of its header node
-NO_OWNER = "-"  # the owner of a dropped user's queries and views; too short to be a user name
+NO_OWNER = "-"  # the owner of a dropped user's queries and views; no statement accepts it as a user name
 
 
 class NodeAddress(NamedTuple):

@@ -7,7 +7,6 @@ from types import MappingProxyType
 from typing import Any
 
 from iotdb_cluster.auth import AuthState
-from iotdb_cluster.auth.passwords import account_id
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.errors import CallerError, Status, check, incomplete_restore_error
 from iotdb_cluster.common.request_ids import Admission, RequestId, RequestWindow, admission_error
@@ -16,6 +15,7 @@ from iotdb_cluster.meta import (
     changes,
     command_codec,
     commands,
+    credentials,
     groups,
     losses,
     members,
@@ -58,7 +58,10 @@ from iotdb_cluster.schema.paths import PathPattern
 _SNAPSHOT_VERSION = 2
 # The same content. It makes 0.6.0 refuse a backup with chunk files of version 5 before it restores a part of it.
 _BACKUP_VERSION = 3
-_ENVELOPE = packing.ChecksumEnvelope("a meta snapshot", b"META", 1, _SNAPSHOT_VERSION, _BACKUP_VERSION)
+_SECRETS_VERSION = 4  # the same again, for a backup that 0.7.0 would restore without its secrets
+_ENVELOPE = packing.ChecksumEnvelope(
+    "a meta snapshot", b"META", 1, _SNAPSHOT_VERSION, _BACKUP_VERSION, _SECRETS_VERSION
+)
 _CHANGES_THAT_FREE_NAMES = ("DropDatabase", "DropTable", "RenameTable")
 
 
@@ -430,6 +433,8 @@ class MetaState:
             return self._restore_partially(index, command)
         if isinstance(command, commands.AccountCommand):
             self._change_accounts(command)
+        elif isinstance(command, commands.CredentialCommand):
+            credentials.apply(self.auth, command)
         elif isinstance(command, commands.GraceCommand):
             apply_grace_command(self, index, command)
         elif isinstance(command, commands.ChangeMqttRecords):
@@ -602,12 +607,10 @@ class MetaState:
                 self.mqtt_records.remove_user(user)
                 self.sites.disown(user)
                 self._disown(user)
-            case commands.AlterPassword(user):
-                current = auth.password_of(user)
-                if current is not None and command.account is not None and command.account != account_id(current):
-                    text = f"user {user} was dropped and created again during this statement"
-                    raise CallerError(Status.QUERY_PROCESS_ERROR, f"{text}; the password was not changed")
-                auth.set_password(user, command.password_hash)
+            case commands.CreateUsers(accounts, role):
+                created = auth.create_users(dict(accounts), role)
+                for user in sorted(self._owners().intersection(created)):
+                    self._disown(user)
             case commands.CreateRole(role):
                 auth.create_role(role)
             case commands.DropRole(role):
@@ -635,6 +638,12 @@ class MetaState:
                 auth.change_table_privileges(command.name, is_role, grant, privileges, scope, option)
             case commands.ChangeTagGrants(name, is_role, grant, privileges, scope, option, condition):
                 auth.change_tag_grants(name, is_role, grant, privileges, scope, condition, option)
+
+    def _owners(self) -> set[str]:
+        """Return the names of the users who own a continuous query or a view."""
+        definitions = (table.rollup or table.query for table in self.tables.all_tables())
+        of_views = {definition.owner for definition in definitions if definition and definition.owner}
+        return of_views | {query.user for query in self.continuous.all()}
 
     def _disown(self, user: str) -> None:
         if self.features.account_ids:
@@ -737,6 +746,8 @@ class MetaState:
             },
             record_buffers,
         )
+        if for_backup and self.auth.has_secrets:
+            return _ENVELOPE.seal(state, _SECRETS_VERSION)
         return _ENVELOPE.seal(
             state, _BACKUP_VERSION if for_backup and self.features.file_summaries else _SNAPSHOT_VERSION
         )

@@ -1,4 +1,4 @@
-"""The account that a session belongs to. A user that is dropped and created again has a different account."""
+"""The account that a session belongs to, and the password or secret with which it has logged in."""
 
 from __future__ import annotations
 
@@ -20,28 +20,59 @@ class SessionEnded(CallerError):
 class UserAccount:
     """A user's account, shared by all of the user's sessions on one node.
 
-    The node's event loop updates it; any thread may read and watch it.
+    A user that is dropped and created again has a different account. The node's event loop updates it; any thread may
+    read and watch it.
     """
 
     id: str = ""
     password_hash: str = field(default="", repr=False)
     is_administrator: bool = False
     is_dropped: bool = False
-    _watchers: dict[Callable[[], object], None] = field(default_factory=dict)
+    password_drops: int = 0  # how often this node has seen DROP PASSWORD take effect
+    # The time of the last login on this node with each secret that is still valid, by hash; "" is for the password.
+    last_logins_ms: dict[str, int] = field(default_factory=dict, repr=False)
+    watchers: dict[Callable[[], object], None] = field(default_factory=dict)
 
-    def drop(self) -> None:
-        """Mark the account as dropped and notify its watchers."""
-        self.is_dropped = True
-        for watcher in list(self._watchers):
+    def notify(self) -> None:
+        """Tell the watchers that the account was dropped, or that one of its credentials was revoked."""
+        for watcher in list(self.watchers):
             watcher()
 
+
+@dataclass(eq=False, slots=True)
+class Credential:
+    """The password or secret of one login. The default, for internal sessions, is always valid."""
+
+    account: UserAccount = field(default_factory=UserAccount)
+    secret_hash: str = field(default="", repr=False)  # empty for a password
+    # The hashes of the passwords that the client is known to have: that of its login, or those of its last change.
+    password_hashes: tuple[str, ...] = field(default=(), repr=False)
+    password_drops: int = 0  # the account's count at the login
+
+    @property
+    def is_valid(self) -> bool:
+        account = self.account
+        if account.is_dropped:
+            return False
+        if self.secret_hash:
+            return self.secret_hash in account.last_logins_ms
+        return self.password_drops == account.password_drops
+
+    def knows_password(self, hashed: str) -> bool:
+        """Return whether the client has logged in with this password, or has set it."""
+        return not self.account.id or hashed in self.password_hashes
+
     @contextmanager
-    def watch(self, on_drop: Callable[[], object]) -> Iterator[None]:
-        """Call `on_drop`, at least once, if the account is dropped before the end of the block."""
-        self._watchers[on_drop] = None
+    def watch(self, on_end: Callable[[], object]) -> Iterator[None]:
+        """Call `on_end`, at least once, if the credential becomes invalid before the end of the block."""
+
+        def check() -> None:
+            if not self.is_valid:
+                on_end()
+
+        self.account.watchers[check] = None
         try:
-            if self.is_dropped:
-                on_drop()
+            check()
             yield
         finally:
-            del self._watchers[on_drop]
+            del self.account.watchers[check]

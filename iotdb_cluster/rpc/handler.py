@@ -20,7 +20,8 @@ from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect, dialect_of_login
-from iotdb_cluster.rpc.accounts import SessionEnded, UserAccount
+from iotdb_cluster.rpc.accounts import Credential, SessionEnded, UserAccount
+from iotdb_cluster.rpc.client_records import ClientInterface
 from iotdb_cluster.rpc.deliveries import Delivery
 from iotdb_cluster.rpc.mqtt_clients import MqttClientStore
 from iotdb_cluster.rpc.prepared import NamedStatements, prepared_error
@@ -52,7 +53,7 @@ class Session:
     sent_version: bool = True  # False for 0.12 clients and for Go 1.x clients, which cannot be told apart
     tables: bool = False  # whether the session uses the table model's SQL
     database: str | None = None  # the default for unqualified table names
-    account: UserAccount = field(default_factory=UserAccount)  # the default, for internal sessions, is never dropped
+    credential: Credential = field(default_factory=Credential)
     password_hash: str = field(default="", repr=False)  # if set, the session also ends when the password changes
     delivery: Delivery | None = None  # of the response to the current statement, if a port will send one
     prepared: NamedStatements | None = None  # only sessions of the Thrift port have them
@@ -67,14 +68,27 @@ class Session:
         return self.prepared
 
     @property
+    def account(self) -> UserAccount:
+        return self.credential.account
+
+    @property
     def has_ended(self) -> bool:
-        return self.account.is_dropped or self.password_hash not in ("", self.account.password_hash)
+        credential = self.credential
+        return not credential.is_valid or self.password_hash not in ("", credential.account.password_hash)
+
+    @property
+    def end_reason(self) -> str:
+        """Why the session has ended, as a clause."""
+        if self.account.is_dropped:
+            return f"user {self.user} was dropped"
+        if self.credential.is_valid:
+            return f"user {self.user} has a new password"
+        return f"this {'secret' if self.credential.secret_hash else 'password'} of user {self.user} was revoked"
 
     def require_open(self) -> None:
         """Raise SessionEnded if the session has ended. Its user name may then belong to another account."""
         if self.has_ended:
-            event = "was dropped" if self.account.is_dropped else "has a new password"
-            raise SessionEnded(f"user {self.user} {event}")
+            raise SessionEnded(self.end_reason)
 
 
 class InsertKind(Enum):
@@ -284,8 +298,8 @@ class ClientHandler(Protocol):
         """Cancel a running or open query of this node: the current call on it fails."""
         ...
 
-    async def login(self, user: str, password: str, address: str) -> UserAccount:
-        """Check the password of a client at "host:port"; raises CallerError(WRONG_LOGIN_PASSWORD)."""
+    async def login(self, user: str, password: str, address: str, interface: ClientInterface) -> Credential:
+        """Check the password or secret of a client at "host:port"; raises CallerError(WRONG_LOGIN_PASSWORD)."""
         ...
 
     async def execute(

@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_SHOWN_CHARS_MAX
+from iotdb_cluster.common.password_masking import without_secrets
 from iotdb_cluster.server.log_handlers import DailyFileHandler, QueuedOutputHandler, SizedFileHandler
 
 DAYS_KEPT = 7
@@ -42,7 +43,7 @@ class TextFormatter(logging.Formatter):
         if record.exc_info:
             traceback = _truncate(self.formatException(record.exc_info))
             lines += [f"  {_escape(line)}" for line in traceback.split("\n")]
-        return "\n".join(lines)
+        return without_secrets("\n".join(lines))
 
 
 class JsonFormatter(logging.Formatter):
@@ -65,7 +66,7 @@ class JsonFormatter(logging.Formatter):
         }
         if record.exc_info:
             line["exception"] = _truncate(self.formatException(record.exc_info))
-        return json.dumps(line, ensure_ascii=False, default=str)
+        return without_secrets(json.dumps(line, ensure_ascii=False, default=str))
 
 
 def _output_handler() -> logging.Handler:

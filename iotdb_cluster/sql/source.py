@@ -32,6 +32,8 @@ _QUOTED_TIME = re.compile(r"""(?:\btime(?:stamp)?\s*+[<>=!]++|[\[(])\s*+['"]\d{4
 _QUOTED_ACCOUNT = 'Quote a name with punctuation: "room-1" in a table session, `room-1` in the tree.'
 _ACCOUNT_HINTS = {  # by the beginning of a statement
     r"create\s+user": f"Write CREATE USER name 'password'. {_QUOTED_ACCOUNT}",
+    r"create\s+users": f"Write CREATE USERS name, name WITH ROLE role. {_QUOTED_ACCOUNT}",
+    r"(?:create|drop)\s+secret": f"Write CREATE SECRET name FOR USER user, or DROP SECRET likewise. {_QUOTED_ACCOUNT}",
     r"alter\s+user": f"Write ALTER USER name SET PASSWORD 'password'. {_QUOTED_ACCOUNT}",
     r"(?:create|drop)\s+(?:user|role)": _QUOTED_ACCOUNT,
     r"(?:grant|revoke)\s+(?:role|\w+\s+(?:to|from))": (

@@ -19,7 +19,7 @@ from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.rpc.accounts import UserAccount
+from iotdb_cluster.rpc.accounts import Credential
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.codec.idl import client as idl
 from iotdb_cluster.rpc.codec.structs import encode
@@ -131,10 +131,10 @@ class FakeHandler:
         if self.fail is not None:
             raise self.fail
 
-    async def login(self, user: str, password: str, address: str) -> UserAccount:
+    async def login(self, user: str, password: str, address: str, _interface: str) -> Credential:
         if (user, password) != ("root", "root"):
             raise CallerError(Status.WRONG_LOGIN_PASSWORD, "Authentication failed.")
-        return UserAccount()
+        return Credential()
 
     async def execute(self, session: Session, statement: str, kind: str, **options: int) -> FakeResult | None:
         await self._record("execute", statement, kind, options)

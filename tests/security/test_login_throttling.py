@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 from iotdb.Session import Session
 
-from iotdb_cluster.auth import hash_password, passwords
+from iotdb_cluster.auth import AuthState, hash_password, passwords
 from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.access import logins
@@ -101,7 +101,8 @@ def checked() -> Iterator[Logins]:
     async def barrier(_: object) -> None:
         pass
 
-    auth = SimpleNamespace(password_of={"root": hashed}.get, administrator="root")
+    auth = AuthState()
+    auth.set_password("root", hashed)
     meta = SimpleNamespace(barrier=barrier, state=SimpleNamespace(auth=auth))
     settings: Any = SimpleNamespace(read_timeout_ms=1, audit_log=True)
     node: Any = SimpleNamespace(world=world, meta=meta, deadline=lambda _: None, settings=settings)
@@ -128,7 +129,7 @@ async def test_login_queued_behind_failed_attempts_times_out(checked: Logins, mo
 async def test_clients_with_an_outdated_password_do_not_lock_out_their_address(checked: Logins) -> None:
     outdated = [asyncio.create_task(checked.check("root", "old", "10.0.0.1:1")) for _ in range(200)]
     await asyncio.sleep(0)
-    assert (await checked.check("root", "right", "10.0.0.1:2")).is_administrator
+    assert (await checked.check("root", "right", "10.0.0.1:2")).account.is_administrator
     for login in outdated:
         login.cancel()
     await asyncio.gather(*outdated, return_exceptions=True)

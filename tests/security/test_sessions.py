@@ -105,7 +105,7 @@ def test_sessions_end_when_a_recreated_user_arrives_by_snapshot(monkeypatch: pyt
     with Trial(2, write_timeout_ms=60_000) as trial:
         root, anna = SqlSession(trial), SqlSession(trial, 3, "anna")
         root("CREATE USER anna 'secret'")
-        anna.session.account = trial.run(anna.service.handler.login("anna", "secret", "client:1"))
+        anna.session.credential = trial.run(anna.service.handler.login("anna", "secret", "client:1", "Session API"))
         thrift = SimulatedClient(trial.world, node_name(3), CLIENT_PORT, user="anna", password="secret")
         trial.run(thrift.execute("ALTER USER anna SET PASSWORD 'secret'"))
         meta = trial.nodes[3].context.meta

@@ -12,7 +12,7 @@ import pytest
 
 from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.rpc.accounts import UserAccount
+from iotdb_cluster.rpc.accounts import Credential
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import ServerProperties, Session
 from iotdb_cluster.rpc.mqtt_clients import Resumption
@@ -64,8 +64,8 @@ class Node:
     async def open_session(self, *_: object) -> Resumption:
         return Resumption.NONE
 
-    async def login(self, *_: str) -> UserAccount:
-        return UserAccount()
+    async def login(self, *_: str) -> Credential:
+        return Credential()
 
     async def insert_lines(self, _session: Session, _bucket: str, body: bytes, _unit_ns: int) -> None:
         self.bodies.append(body)

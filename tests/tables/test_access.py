@@ -215,7 +215,7 @@ def test_a_request_in_progress_does_not_get_the_grants_of_a_recreated_user() -> 
     with Trial(1, nodes=1, replication=1) as cluster:
         root, anna = SqlSession(cluster), SqlSession(cluster, user="anna")
         root("CREATE USER anna 'secret'")
-        anna.session.account = cluster.run(anna.service.handler.login("anna", "secret", "client:1"))
+        anna.session.credential = cluster.run(anna.service.handler.login("anna", "secret", "client:1", "Session API"))
         access = TableAccess(cluster.nodes[1].context, anna.session)
         for statement in ("DROP USER anna", "CREATE USER anna 'other'", "GRANT INSERT ON ANY TO USER anna"):
             root(statement)

@@ -641,6 +641,8 @@ SCHEMA_SNAPSHOT = PeerMethod("schema snapshot", NoneType, NoneType)
 CONFIGURATION = PeerMethod("configuration", dict[str, Any], list[str])  # new values by setting; the keys that changed
 # makes the node read its own files, and returns a summary
 RELOAD = PeerMethod("reload", NoneType, str)
+# for each of these users, the time in ms of the last login by the hash of its secret, or ""; since level 10
+LAST_LOGINS = PeerMethod("last logins", list[str], list[dict[str, int]])
 CERTIFICATE_WARNINGS = PeerMethod("certificate warnings", NoneType, list[str])
 MQTT_RULE_COUNTS = PeerMethod("mqtt rule counts", NoneType, list[RuleCounts])
 MQTT_REJECTIONS = PeerMethod("mqtt rejections", NoneType, list[RejectedTopic])

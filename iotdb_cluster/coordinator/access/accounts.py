@@ -16,8 +16,9 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.access.grant_warnings import role_warning
+from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue
 from iotdb_cluster.meta import commands
-from iotdb_cluster.rpc.handler import Completion
+from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.sql.names import display_path
@@ -26,12 +27,12 @@ from iotdb_cluster.sql.names import display_path
 class AccountStatements:
     """Executes statements that change users, roles and privileges. The caller checks the session's privileges."""
 
-    def __init__(self, node: NodeContext) -> None:
+    def __init__(self, node: NodeContext, hashing: HashingQueue) -> None:
         self._node = node
+        self._hashing = hashing
         self.handlers: dict[type[st.Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
             st.CreateUser: self._create_user,
             st.DropUser: self._drop_user,
-            st.AlterUser: self._alter_user,
             st.CreateRole: self._create_role,
             st.DropRole: self._drop_role,
             st.PrivilegeChange: self._change_privileges,
@@ -42,7 +43,7 @@ class AccountStatements:
             st.RevokeWatermark: self._watermark,
         }
 
-    async def _propose(self, command: commands.Command, deadline: Deadline) -> None:
+    async def propose(self, command: commands.Command, deadline: Deadline) -> None:
         """Propose a meta command, and wait until all reachable nodes have applied it."""
         try:
             await self._node.meta.propose(command, deadline)
@@ -56,26 +57,36 @@ class AccountStatements:
         """Validate and hash a password. The salt starts with `account`, so that the hash keeps that account id."""
         check_password(password)
         salt = bytes.fromhex(account) + self._node.world.random.randbytes(SALT_BYTES)
-        return await self._node.world.workers.run(hash_password, password, salt, pool=Pool.PASSWORD)
+        async with self._hashing.turn("new password", account):
+            return await self._node.world.workers.run(hash_password, password, salt, pool=Pool.PASSWORD)
 
     async def _create_user(self, statement: st.CreateUser, deadline: Deadline) -> None:
         hashed = await self._hash_password(statement.password)
-        await self._propose(commands.CreateUser(statement.user, hashed), deadline)
+        await self.propose(commands.CreateUser(statement.user, hashed), deadline)
 
     async def _drop_user(self, statement: st.DropUser, deadline: Deadline) -> None:
-        await self._propose(commands.DropUser(statement.user), deadline)
+        await self.propose(commands.DropUser(statement.user), deadline)
 
-    async def _alter_user(self, statement: st.AlterUser, deadline: Deadline) -> None:
-        meta, user = self._node.meta, statement.user
-        account = account_id(meta.state.auth.password_of(user) or "")
-        hashed = await self._hash_password(statement.password, account)
-        await self._propose(commands.AlterPassword(user, hashed, account), deadline)
+    async def alter_user(self, session: Session, statement: st.AlterUser, deadline: Deadline) -> None:
+        """Set a password. Call this without a pause after the check of the session's privileges."""
+        state = self._node.meta.state
+        user = statement.user
+        current = state.auth.password_of(user) or ""
+        hashed = await self._hash_password(statement.password, account_id(current))
+        session.require_open()
+        if user == session.user:  # both, because the outcome may remain unknown
+            session.credential.password_hashes = (current, hashed)
+
+        # Without the privilege, the right to this change ends with the current password.
+        is_conditional = state.features.secrets and not state.auth.permits(session.user, statement.operation)
+        replaces = current if is_conditional else None
+        await self.propose(commands.AlterPassword(user, hashed, account_id(current), replaces), deadline)
 
     async def _create_role(self, statement: st.CreateRole, deadline: Deadline) -> None:
-        await self._propose(commands.CreateRole(statement.role), deadline)
+        await self.propose(commands.CreateRole(statement.role), deadline)
 
     async def _drop_role(self, statement: st.DropRole, deadline: Deadline) -> None:
-        await self._propose(commands.DropRole(statement.role), deadline)
+        await self.propose(commands.DropRole(statement.role), deadline)
 
     async def _change_privileges(self, statement: st.PrivilegeChange, deadline: Deadline) -> None:
         try:
@@ -88,13 +99,13 @@ class AccountStatements:
             command = (commands.GrantRolePrivileges if statement.grant else commands.RevokeRolePrivileges)(*fields)
         else:
             command = (commands.GrantUserPrivileges if statement.grant else commands.RevokeUserPrivileges)(*fields)
-        await self._propose(command, deadline)
+        await self.propose(command, deadline)
 
     async def _change_grouped_privileges(self, change: st.ChangePrivileges, deadline: Deadline) -> Completion | None:
         privileges = parse_privileges(change.privileges, change.paths, change.grant)
         holder = (change.name, change.is_role, privileges, change.paths)
         command = commands.GrantGrouped(*holder, change.option) if change.grant else commands.RevokeGrouped(*holder)
-        await self._propose(command, deadline)
+        await self.propose(command, deadline)
         return None if change.grant else self._remaining_grant(change, privileges)
 
     def _remaining_grant(self, revoke: st.ChangePrivileges, privileges: Collection[str]) -> Completion | None:
@@ -121,7 +132,7 @@ class AccountStatements:
 
     async def _change_role(self, command: commands.Command, repeatable: bool, deadline: Deadline) -> None:
         try:
-            await self._propose(command, deadline)
+            await self.propose(command, deadline)
         except CallerError as error:
             if not repeatable or error.detailed_code not in (HAS_ROLE, LACKS_ROLE):
                 raise

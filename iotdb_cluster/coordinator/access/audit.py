@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 from msgspec import structs
@@ -27,8 +27,9 @@ class AuditLog:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
 
-    def log_login(self, user: str, client: str, error: CallerError | None) -> None:
-        self._log("login", user, client, outcome="accepted" if error is None else "refused")
+    def log_login(self, user: str, client: str, error: CallerError | None, *, secret_name: str = "") -> None:
+        facts = {"secret": secret_name} if secret_name else {}
+        self._log("login", user, client, outcome="accepted" if error is None else "refused", **facts)
 
     def log_refusal(self, refusal: RefusedClient) -> None:
         """Log the 1st, 2nd, 4th and so on of a client's refusals. `log_login` has those for a wrong password."""
@@ -56,19 +57,29 @@ class AuditLog:
 
         `text` is a statement of a kind that has no password. If it fails, it may have one by mistake, which is masked.
         """
-        outcome = "ended"
-        try:
-            result = await work
-            outcome = "done"
-            return result
-        except CallerError as error:
-            outcome = f"failed: {error.message}"
-            raise
-        finally:
-            if text := text[:LOGGED_STATEMENT_CHARS_MAX]:
-                details = {**details, "statement": text if outcome == "done" else without_passwords(text)}
-            description = " ".join(f"{name}={value}" for name, value in details.items())
-            self._log("administration", user, client, operation=operation, details=description, outcome=outcome)
+
+        def log(outcome: str) -> None:
+            facts = dict(details)
+            if shown := text[:LOGGED_STATEMENT_CHARS_MAX]:
+                facts["statement"] = shown if outcome == "done" else without_passwords(shown)
+            self._log_operation(user, client, operation, facts, outcome)
+
+        return await _report_outcome(work, log)
+
+    async def run_for_users(
+        self, session: Session, operation: str, details: Mapping[str, Any], users: Sequence[str], work: Awaitable[T]
+    ) -> T:
+        """Await an operation on many accounts, and log its outcome in as many records as their names need."""
+
+        def log(outcome: str) -> None:
+            for names in _name_lists(users):
+                self._log_operation(session.user, session.client, operation, {**details, "users": names}, outcome)
+
+        return await _report_outcome(work, log)
+
+    def _log_operation(self, user: str, client: str, operation: str, details: Mapping[str, Any], outcome: str) -> None:
+        description = " ".join(f"{name}={value}" for name, value in details.items())
+        self._log("administration", user, client, operation=operation, details=description, outcome=outcome)
 
     def _log(self, event: str, user: str, client: str, **facts: str) -> None:
         if not self._settings.audit_log:
@@ -77,6 +88,25 @@ class AuditLog:
         truncated = {name: value[:LOGGED_STATEMENT_CHARS_MAX] for name, value in fields.items()}
         text = " ".join(f"{name}={_quote(value)}" for name, value in truncated.items())
         logger.info("%s", text, extra={"facts": truncated})
+
+
+async def _report_outcome(work: Awaitable[T], report: Callable[[str], None]) -> T:
+    outcome = "ended"
+    try:
+        result = await work
+        outcome = "done"
+        return result
+    except CallerError as error:
+        outcome = f"failed: {error.message}"
+        raise
+    finally:
+        report(outcome)
+
+
+def _name_lists(names: Sequence[str]) -> Iterator[str]:
+    """Join names into lists that leave room for the other details of a record."""
+    per_list = max(1, LOGGED_STATEMENT_CHARS_MAX * 3 // 4 // (max(map(len, names)) + 1))
+    return (",".join(names[start : start + per_list]) for start in range(0, len(names), per_list))
 
 
 def _quote(text: str) -> str:

@@ -1,9 +1,10 @@
-"""Checks passwords and throttles password guessing.
+"""Checks passwords and secrets, and throttles password guessing.
 
 Attempts are counted per user and address, so failures at one address do not affect another. Each such pair has a few
 permits for concurrent checks. A failed attempt holds its permit and delays its response, for longer with each failure.
 Further attempts wait for a permit even with the right password, since an immediate response would confirm a guess.
 Repeating a wrong password is not a new guess and holds no permit, so outdated clients do not lock out their neighbors.
+A secret cannot be guessed, so a correct one waits for nothing.
 """
 
 from __future__ import annotations
@@ -11,10 +12,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TypeAlias
 
-from iotdb_cluster.auth.passwords import PASSWORD_CHARS_MAX, VerifiedPasswords, account_id
+from iotdb_cluster.auth.passwords import PASSWORD_CHARS_MAX, VerifiedPasswords, account_id, has_password
+from iotdb_cluster.auth.secrets import StoredSecret, matching_secret
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.errors import CallerError, Status
@@ -29,8 +31,9 @@ from iotdb_cluster.common.limits import (
     PASSWORD_THREADS,
 )
 from iotdb_cluster.coordinator.access.audit import AuditLog
-from iotdb_cluster.rpc.accounts import UserAccount
-from iotdb_cluster.runtime.fair_pool import FairPool
+from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue, login_groups
+from iotdb_cluster.rpc.accounts import Credential, UserAccount
+from iotdb_cluster.rpc.client_records import ClientInterface
 from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.access.logins")
@@ -109,7 +112,8 @@ class Logins:
         self._passwords = VerifiedPasswords(node.world.random.randbytes(32))
         self._attempts: dict[_UserAndHost, _Attempts] = {}  # ordered by latest failure, oldest first
         self._accounts: dict[str, UserAccount] = {}  # existing users that have logged in, by name
-        self._hashing = FairPool(PASSWORD_THREADS, PASSWORD_THREADS)
+        self._auth = node.meta.state.auth  # the state from which `_accounts` were last updated
+        self.hashing = HashingQueue(PASSWORD_THREADS)
         self.accepted = self.refused = 0
 
     @property
@@ -117,42 +121,78 @@ class Logins:
         """The number of (user, address) pairs whose login attempts are being tracked."""
         return len(self._attempts)
 
-    def refresh_accounts(self) -> bool:
-        """Update the accounts from the meta state, which may have skipped entries. Return whether any was dropped."""
-        auth, count = self._node.meta.state.auth, len(self._accounts)
-        for user, account in list(self._accounts.items()):
-            hashed = auth.password_of(user)
-            if hashed == account.password_hash:
-                continue
-            # A restore replaces the administrator's hash, but that account cannot be dropped.
-            if hashed is not None and (account.is_administrator or account_id(hashed) == account.id):
-                account.password_hash = hashed
-            else:
-                self._accounts.pop(user).drop()
-                self._on_drop(user)
-        return len(self._accounts) < count
+    def last_logins_ms(self, user: str) -> Mapping[str, int]:
+        """Return when a user last logged in on this node with each secret, by its hash; "" is for the password."""
+        account = self._accounts.get(user)
+        return {} if account is None else account.last_logins_ms
 
-    async def check(self, user: str, password: str, address: str) -> UserAccount:
-        """Return the user's account, or raise CallerError(WRONG_LOGIN_PASSWORD). `address` is "host:port"."""
+    def refresh_accounts(self) -> bool:
+        """Update the accounts from the meta state. Return whether a credential that was used here became invalid."""
+        auth = self._node.meta.state.auth
+        users = auth.take_changed_users()
+        if auth is not self._auth:  # a snapshot or a restore may have changed any account
+            self._auth = auth
+            users = list(self._accounts)
+        has_ended = False
+        for user in users:
+            if (account := self._accounts.get(user)) is not None and self._refresh_account(user, account):
+                account.notify()
+                has_ended = True
+        return has_ended
+
+    def _refresh_account(self, user: str, account: UserAccount) -> bool:
+        hashed = self._auth.password_of(user)
+        # A restore replaces the administrator's hash, but that account cannot be dropped.
+        if hashed is None or not (account.is_administrator or account_id(hashed) == account.id):
+            account.is_dropped = True
+            del self._accounts[user]
+            self._on_drop(user)
+            return True
+
+        account.password_hash = hashed
+        revoked = account.last_logins_ms.keys() - {secret.hashed for secret in self._auth.secrets_of(user)}
+        if has_password(hashed):
+            revoked.discard("")
+        account.password_drops += "" in revoked
+        for secret_hash in revoked:
+            del account.last_logins_ms[secret_hash]
+        return bool(revoked)
+
+    async def check(
+        self, user: str, password: str, address: str, interface: ClientInterface = "Session API"
+    ) -> Credential:
+        """Check a password or secret, or raise CallerError(WRONG_LOGIN_PASSWORD). `address` is "host:port"."""
         meta = self._node.meta
         try:
             await meta.barrier(self._node.deadline(self._node.settings.read_timeout_ms))
-            while True:  # repeated if the account changes while the password is being hashed
+            secret = matching_secret(password, meta.state.auth.secrets_of(user))
+            while secret is None:  # repeated if the account changes while the password is being hashed
                 hashed = meta.state.auth.password_of(user)
-                await self._check(user, password, hashed, address)
+                await self._check(user, password, hashed, address, interface)
                 if hashed is not None and hashed == meta.state.auth.password_of(user):
                     break
         except CallerError as error:
             self.refused += 1
             self._audit.log_login(user, address, error)
             raise
+        # Nothing may be awaited from here on: a revocation reaches only the credentials that are registered.
         self.accepted += 1
-        self._audit.log_login(user, address, None)
-        if user not in self._accounts:
-            self._accounts[user] = UserAccount(account_id(hashed), hashed, user == meta.state.auth.administrator)
-        return self._accounts[user]
+        self._audit.log_login(user, address, None, secret_name=secret.name if secret else "")
+        return self._register(user, secret)
 
-    async def _check(self, user: str, password: str, hashed: str | None, address: str) -> None:
+    def _register(self, user: str, secret: StoredSecret | None) -> Credential:
+        auth = self._node.meta.state.auth
+        hashed = auth.password_of(user) or ""
+        if (account := self._accounts.get(user)) is None:
+            account = self._accounts[user] = UserAccount(account_id(hashed), hashed, user == auth.administrator)
+        account.last_logins_ms[secret.hashed if secret else ""] = self._node.world.clock.wall_ms()
+        if secret is not None:
+            return Credential(account, secret.hashed)
+        return Credential(account, password_hashes=(hashed,), password_drops=account.password_drops)
+
+    async def _check(
+        self, user: str, password: str, hashed: str | None, address: str, interface: ClientInterface
+    ) -> None:
         # unknown users share one entry, to bound memory
         origin = ("" if hashed is None else user, client_host(address))
         attempts = self._attempts.get(origin)
@@ -162,14 +202,14 @@ class Logins:
             attempts = self._track(origin)
         attempts.pending += 1
         try:
-            await self._check_throttled(attempts, hashed, password, origin)
+            await self._check_throttled(attempts, hashed, password, origin, interface)
         finally:
             attempts.pending -= 1
             if not attempts.pending and not attempts.failed and self._attempts.get(origin) is attempts:
                 del self._attempts[origin]
 
     async def _check_throttled(
-        self, attempts: _Attempts, hashed: str | None, password: str, origin: _UserAndHost
+        self, attempts: _Attempts, hashed: str | None, password: str, origin: _UserAndHost, interface: ClientInterface
     ) -> None:
         """Check a password after waiting in the login queue. If it is wrong, raise after a delay."""
         fingerprint = self._passwords.fingerprint(password[: PASSWORD_CHARS_MAX + 1], hashed or "")
@@ -190,7 +230,7 @@ class Logins:
             if (
                 hashed is not None
                 and fingerprint not in attempts.wrong_fingerprints
-                and await self._verify(password, hashed, origin)
+                and await self._verify(password, hashed, origin, interface)
             ):
                 return
             pause_s = self._record_failure(attempts, origin) / 1000
@@ -203,11 +243,11 @@ class Logins:
         await asyncio.sleep(pause_s)
         raise CallerError(Status.WRONG_LOGIN_PASSWORD, "Authentication failed.")
 
-    async def _verify(self, password: str, hashed: str, origin: _UserAndHost) -> bool:
+    async def _verify(self, password: str, hashed: str, origin: _UserAndHost, interface: ClientInterface) -> bool:
         if (is_correct := self._passwords.cached_result(password, hashed)) is not None:
             return is_correct
         user, host = origin
-        async with self._hashing.permit((host, user == self._node.meta.state.auth.administrator)):
+        async with self.hashing.turn(*login_groups(self._node.meta.state.auth, user, interface, host)):
             if (is_correct := self._passwords.cached_result(password, hashed)) is not None:
                 return is_correct  # a login that was ahead in the queue had the same password
             return await self._node.world.workers.run(self._passwords.verify, password, hashed, pool=Pool.PASSWORD)

@@ -99,6 +99,13 @@ class PrivilegeChecker:
     async def _require_password_change(self, session: Session, statement: st.AlterUser, deadline: Deadline) -> None:
         await self._meta.barrier(deadline)  # the new hash depends on the current account
         if statement.user == session.user:
+            session.require_open()
+            auth = self._meta.state.auth
+            # Otherwise whoever has stolen a secret or a password could keep the account after its replacement.
+            is_known = session.credential.knows_password(auth.password_of(session.user) or "")
+            if not is_known and not auth.permits(session.user, statement.operation):
+                text = "Only a session that has logged in with the current password can change it: ask an administrator"
+                raise CallerError(Status.NO_PERMISSION, text)
             return
         await self.require(session, statement.operation, deadline=deadline)
         if not self.is_restricted(statement.user):

@@ -190,7 +190,7 @@ async def _create_session(caller: CallContext, req: Any) -> Session:
     """Authenticate the client, negotiate its dialect and register a new session."""
     if _lacks_tls(caller):
         raise CallerError(Status.NOT_LOGIN, "This server accepts passwords only over TLS: connect with TLS (--ca FILE)")
-    account = await caller.handler.login(req.username or "", req.password or "", caller.address)
+    credential = await caller.handler.login(req.username or "", req.password or "", caller.address, "Session API")
     configuration = req.configuration or {}
     dialect = caller.handler.properties().dialect_for(configuration.get("version"))
     if req.client_protocol != PROTOCOL_V3:
@@ -208,7 +208,7 @@ async def _create_session(caller: CallContext, req: Any) -> Session:
     if model not in ("tree", "table"):
         raise CallerError(Status.UNSUPPORTED_SQL_DIALECT, f"sql_dialect={model} is not supported: use tree or table")
     session = Session(caller.next_session_id(), req.username, zone, caller.address, dialect, caller.now_ms())
-    session.account = account
+    session.credential = credential
     session.route = None if configuration.get("follows_addresses") == "false" else caller.route
     session.sent_version = bool(configuration.get("version"))
     session.database = configuration.get("db", "").lower() or None

@@ -265,7 +265,7 @@ class _Connection(FramedConnection):
             self.remove_login(login.session)
             self._ended_logins.append(login)
             self._ended_dialects[login.session.id] = login.session.dialect
-            self.refusal = SessionEnded(f"user {login.session.user} was dropped")
+            self.refusal = SessionEnded(login.session.end_reason)
             for query_id in (self._query_id, *login.cursors):
                 self.handler.cancel(query_id)
             self._wake()
@@ -422,7 +422,7 @@ class ClientService:
         return len(self._connections)
 
     def end_dropped_sessions(self) -> None:
-        """End the sessions and queries of dropped accounts. Their connections stay open to report the reason."""
+        """End the sessions and queries of invalid credentials. Their connections stay open to report the reason."""
         for connection in self._connections:
             connection.end_dropped_sessions()
 

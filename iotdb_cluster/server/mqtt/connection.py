@@ -176,7 +176,7 @@ class MqttConnection(asyncio.Protocol):
         self._wake()
 
     def _end_session(self) -> None:
-        """Disconnect the client of a dropped user, without storing its buffered messages."""
+        """Disconnect a client whose credential has become invalid, without storing its buffered messages."""
         self._buffer.clear()
         self._stop_reading(Reason.NOT_AUTHORIZED)
 
@@ -194,7 +194,7 @@ class MqttConnection(asyncio.Protocol):
             client = await self._connect()
             if client is not None:
                 with (
-                    client.session.account.watch(lambda: self._loop.call_soon_threadsafe(self._end_session)),
+                    client.session.credential.watch(lambda: self._loop.call_soon_threadsafe(self._end_session)),
                     self._server.ingest.record_connection(client.session, client.id),
                 ):
                     await self._serve_client(client)
@@ -286,7 +286,9 @@ class MqttConnection(asyncio.Protocol):
             logger.warning("MQTT client %r at %s was disconnected: %s", client.id, self._address, error)
             self._closing_reason = error.reason
         finally:
-            self._server.sessions.detach(client.state, persists=client.expiry_s > 0 and not client.session.has_ended)
+            self._server.sessions.detach(
+                client.state, persists=client.expiry_s > 0 and not client.session.account.is_dropped
+            )
             if is_persistent:
                 self._server.records.close_session(client.session, client.id, client.expiry_s)
             if self._buffer and (unread := packets.count_unrepeatable(self._buffer)):

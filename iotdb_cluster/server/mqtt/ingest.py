@@ -143,8 +143,8 @@ class Ingest:
             raise CallerError(Status.NO_PERMISSION, "this server accepts passwords only over TLS")
 
         async def login() -> Session:
-            account = await clients.handler.login(user, password, address)
-            return Session(clients.next_id("session"), user, "Z", address, CURRENT_DIALECT, account=account)
+            credential = await clients.handler.login(user, password, address, "MQTT")
+            return Session(clients.next_id("session"), user, "Z", address, CURRENT_DIALECT, credential=credential)
 
         session: Session = await self._on_node(login())
         return session

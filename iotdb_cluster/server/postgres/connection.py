@@ -211,7 +211,8 @@ class PostgresConnection:
         channel.send(messages.PASSWORD_REQUEST)
         _, body = await channel.read_message(b"p", POSTGRES_STARTUP_BYTES_MAX)
         try:
-            account = await self._clients().handler.login(user, messages.read_string(body), channel.address)
+            password = messages.read_string(body)
+            credential = await self._clients().handler.login(user, password, channel.address, "PostgreSQL")
         except CallerError as error:
             if error.code is not Status.WRONG_LOGIN_PASSWORD:
                 raise
@@ -219,7 +220,7 @@ class PostgresConnection:
             raise FatalError(SqlState.WRONG_PASSWORD, reason.removesuffix(": Authentication failed.")) from None
         channel.send(messages.AUTHENTICATION_OK)
         session_id = clients.next_id("session")
-        return Session(session_id, user, "Z", channel.address, CURRENT_DIALECT, tables=True, account=account)
+        return Session(session_id, user, "Z", channel.address, CURRENT_DIALECT, tables=True, credential=credential)
 
     async def _select_database(self, session: Session, name: str) -> None:
         """Set the session's database. The login has just brought this node's catalog up to date."""
@@ -242,7 +243,7 @@ class PostgresConnection:
             session.user, session.database or "", channel.address, world.clock.wall_ms(), channel.cipher
         )
         with (
-            session.account.watch(lambda: self.end(f"because user {session.user} was dropped")),
+            session.credential.watch(lambda: self.end(f"because {session.end_reason}")),
             coordinator.backends.register(session.id, activity, secret, self._on_signal) as pid,
         ):
             for name, value in settings.take_reports():

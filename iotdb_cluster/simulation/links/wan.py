@@ -68,8 +68,10 @@ class SimulatedWan:
 
         async def receive(node: ClusterNode) -> bytes:
             user, address = request.endpoint.user, "edge:1"
-            account = await node.coordinator.port.service.handler.login(user, request.endpoint.password, address)
-            session = Session(0, user, "Z", address, CURRENT_DIALECT, account=account)
+            credential = await node.coordinator.port.service.handler.login(
+                user, request.endpoint.password, address, "HTTP"
+            )
+            session = Session(0, user, "Z", address, CURRENT_DIALECT, credential=credential)
             return await node.coordinator.sites.receive(session, request.body)
 
         try:

@@ -27,6 +27,7 @@ from iotdb_cluster.tables.parsing.rules import (
     RowRules,
     SessionRules,
 )
+from iotdb_cluster.tables.parsing.secrets import SecretRules
 from iotdb_cluster.tables.parsing.tag_conditions import TagConditionRules
 from iotdb_cluster.tables.statements import (
     Condition,
@@ -46,6 +47,7 @@ _SHARED_WITH_TREE = re.compile(
 )
 _OF_ANY_SESSION = re.compile(
     r"\s*+(?:set\s+sql_dialect|show\s+current_(?:sql_dialect|database)"
+    r"|create\s+(?:users|secret)|drop\s+(?:secret|password)|show\s+secrets"
     r"|(?:create(?:\s+or\s+replace)?|preview|drop|show)\s+mqtt"
     r"|(?:create|alter|drop|flush|verify)\s+(?:link|site)|show\s+(?:links|sites))\b",
     re.IGNORECASE,
@@ -74,6 +76,7 @@ def table_parser() -> Lark:
         MqttStatementRules(),
         LinkRules(),
         SiteRules(),
+        SecretRules(),
         PreparedRules(),
         PrivilegeRules(),
         TagConditionRules(),

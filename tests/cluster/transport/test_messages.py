@@ -260,6 +260,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("reload", "null", None),
     ("certificate warnings", "null", None),
     ("mqtt draining", "null", None),
+    ("last logins", '["gw01"]', ["gw01"]),
     ("mqtt rejections", "null", None),
     ("mqtt rule counts", "null", None),
     ("configured", '{"group":0,"index":13,"replica":1}', m.AwaitConfiguration(0, 1, 13)),
@@ -528,6 +529,7 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
     ("reload", '"changed: nothing"', "changed: nothing"),
     ("certificate warnings", '["it expires: replace it"]', ["it expires: replace it"]),
     ("mqtt draining", "true", True),
+    ("last logins", '[{"":5,"ab":7}]', [{"": 5, "ab": 7}]),
     ("mqtt rejections", '[["a/b",2,17,"ann","why","MS41"]]', [RejectedTopic("a/b", 2, 17, "ann", "why", b"1.5")]),
     (
         "mqtt rule counts",

@@ -45,8 +45,8 @@ class Port:
 
     async def _login(self) -> Session:
         handler = self._trial.nodes[self._node].coordinator.port.service.handler
-        account = await handler.login(self._user, "root" if self._user == "root" else "secret12", "test:1")
-        return Session(next(_login_ids), self._user, "Z", "test", account=account)
+        credential = await handler.login(self._user, "root" if self._user == "root" else "secret12", "test:1", "MQTT")
+        return Session(next(_login_ids), self._user, "Z", "test", credential=credential)
 
     async def open(self, client: str, expiry_s: int = DAY_S) -> Resumption:
         login = self._logins[client] = await self._login()

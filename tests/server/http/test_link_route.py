@@ -15,7 +15,7 @@ import pytest
 from bench.harness.relay import Relay
 from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.rpc.accounts import UserAccount
+from iotdb_cluster.rpc.accounts import Credential
 from iotdb_cluster.rpc.client_records import ClientRecords
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.channels import LINK_CONTENT_TYPE, REQUEST_BYTES_MAX, ChannelError, Endpoint
@@ -64,10 +64,10 @@ class Center:
     async def track_call(self, _method: str, _session: Session, work: Any) -> Any:
         return await work
 
-    async def login(self, _user: str, password: str, _address: str) -> UserAccount:
+    async def login(self, _user: str, password: str, _address: str, _interface: str) -> Credential:
         if password != "pw":
             raise CallerError(Status.WRONG_LOGIN_PASSWORD, "Authentication failed.")
-        return UserAccount()
+        return Credential()
 
     async def require_site(self, session: Session) -> None:
         if session.user != "north":

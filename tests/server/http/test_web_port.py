@@ -23,7 +23,7 @@ import pytest
 from bench.harness.http import AUTHORIZATION
 from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
 from iotdb_cluster.operations.metrics import Metric
-from iotdb_cluster.rpc.accounts import UserAccount
+from iotdb_cluster.rpc.accounts import Credential
 from iotdb_cluster.rpc.client_records import ClientRecords
 from iotdb_cluster.runtime.tls import Tls
 from iotdb_cluster.runtime.world import real_world
@@ -54,10 +54,10 @@ class Node:
     def next_id(self, _: str) -> int:
         return 1
 
-    async def _login(self, user: str, password: str, _: str) -> UserAccount:
+    async def _login(self, user: str, password: str, _: str, _interface: str) -> Credential:
         assert (user, password) == ("root", "root")
         self.logins += 1
-        return UserAccount()
+        return Credential()
 
 
 def get(port: int, path: str, scheme: str = "http", **options: Any) -> bytes:

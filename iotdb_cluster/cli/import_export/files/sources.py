@@ -245,9 +245,9 @@ def line_chunks(path: Path, encoding: str) -> Iterator[bytes]:
             yield reader.read_lines(SAMPLE_BYTES)
 
 
-def read_text(path: Path) -> str:
+def read_text(path: Path, encoding: str | None = None) -> str:
     """Return a file's text without a byte order mark. Raise `DataFileError` if its encoding is unknown."""
-    return b"".join(line_chunks(path, _detect_encoding(path, None))).decode()
+    return b"".join(line_chunks(path, _detect_encoding(path, encoding))).decode()
 
 
 def count_byte(data: bytes, byte: bytes) -> int:

@@ -94,7 +94,7 @@ def read_statement(version: RestVersion, data: bytes) -> str:
 async def update(clients: CallService, session: Session, sql: str) -> Completion | None:
     """Execute a statement that has no result set."""
     handler, query_id = clients.handler, clients.next_query_id()
-    with session.account.watch(lambda: handler.cancel(query_id)):
+    with session.credential.watch(lambda: handler.cancel(query_id)):
         try:
             done = await handler.execute(session, sql, "update", fetch_rows=1, timeout_ms=0, query_id=query_id)
         except CallerError as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 
+from iotdb_cluster.auth.secrets import is_secret
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.client_records import login_refusal_reason
@@ -22,14 +23,15 @@ async def login(clients: CallService, authorization: str | None, address: str, z
     user = ""
     try:
         user, password = _parse_basic(authorization)
-        account = await clients.handler.login(user, password, address)
+        credential = await clients.handler.login(user, password, address, "HTTP")
     except CallerError as error:
         clients.client_records.add_refusal("HTTP", address, login_refusal_reason(error), error.message, user)
         if error.code is not Status.WRONG_LOGIN_PASSWORD:
             raise
         raise HttpError(401, error.code, f"WRONG_LOGIN_PASSWORD: {error.message}") from None
-    session = Session(clients.next_id("session"), user, zone, address, CURRENT_DIALECT, account=account)
-    session.password_hash = account.password_hash  # every HTTP request must have the current password
+    session = Session(clients.next_id("session"), user, zone, address, CURRENT_DIALECT, credential=credential)
+    if not credential.secret_hash:
+        session.password_hash = credential.account.password_hash  # every HTTP request must have the current password
     return session
 
 
@@ -50,4 +52,6 @@ def _parse_basic(authorization: str) -> tuple[str, str]:
     if scheme.strip().lower() not in ("basic", "") or not colon:
         text = "Illegal format of authorization header: it must be Basic and USER:PASSWORD in base64"
         raise HttpError(400, Status.ILLEGAL_PARAMETER, text)
-    return user, password
+    # Basic authentication has no way to quote the colons of a name such as a MAC address, but a secret has none.
+    rest_of_name, colon, secret = password.rpartition(":")
+    return (f"{user}:{rest_of_name}", secret) if colon and is_secret(secret) else (user, password)

@@ -86,7 +86,7 @@ async def run_query(clients: CallService, session: Session, query: RestQuery, co
     if query.tables:
         session = replace(session, tables=True, database=query.database)
     try:
-        with session.account.watch(lambda: handler.cancel(query_id)):
+        with session.credential.watch(lambda: handler.cancel(query_id)):
             async with asyncio.timeout(timeout_ms / 1000) as scope:
                 result = await handler.execute(
                     session, query.sql, "query", fetch_rows=fetch_rows, timeout_ms=timeout_ms, query_id=query_id

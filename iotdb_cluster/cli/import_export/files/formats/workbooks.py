@@ -138,6 +138,17 @@ def sheet_names(path: Path) -> list[str]:
         ]
 
 
+def sheet_labels(path: Path, sheet: str) -> Iterator[list[str]]:
+    """Yield the rows of a sheet as text. An integer keeps the leading zeros that its format shows."""
+    for row in _rows(path, sheet):
+        yield [
+            str(cell.value).zfill(len(cell.number_format))
+            if isinstance(cell.value, int) and set(cell.number_format) == {"0"}
+            else _format_cell(cell, ".")
+            for cell in row
+        ]
+
+
 def _write_sheet(path: Path, sheet: str, decimal: str, output: IO[str]) -> bool:
     """Write a sheet as CSV with one record per row, all of the same width. Return whether it has decimal numbers."""
     has_decimals = False

@@ -1,0 +1,123 @@
+"""Executes the statements about secrets. A secret exists only in the result of CREATE SECRET; the log gets its hash."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from msgspec import structs
+
+from iotdb_cluster.auth.passwords import SALT_BYTES, has_password
+from iotdb_cluster.auth.secrets import fingerprint_of, generate_secret, hash_secret
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline, messages
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.coordinator.access.accounts import AccountStatements
+from iotdb_cluster.coordinator.access.audit import AuditLog
+from iotdb_cluster.coordinator.access.logins import Logins
+from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.tables.results import rows_result
+from iotdb_cluster.meta import commands
+from iotdb_cluster.rpc.handler import ResultSet, Session
+from iotdb_cluster.runtime.turns import paced, paced_batches
+from iotdb_cluster.tables import secret_statements as st
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.information_schema import Row
+
+LISTED_PER_CALL = 500  # users whose last logins a node reports at once
+LAST_LOGINS_MS = 1_000  # how long a listing waits for another node
+_LISTING = "User Kind Name Fingerprint Created:TIMESTAMP LastLogin:TIMESTAMP"
+
+
+@dataclass(eq=False, repr=False)
+class SecretStatements:
+    """Authorizes, executes and audits the statements about secrets."""
+
+    _node: NodeContext
+    _accounts: AccountStatements
+    _logins: Logins
+    _privileges: PrivilegeChecker
+    _audit: AuditLog
+
+    def __post_init__(self) -> None:
+        self._node.calls.serve(messages.LAST_LOGINS, self._serve_last_logins)
+
+    async def execute(self, session: Session, statement: st.SecretStatement) -> ResultSet | None:
+        """Execute a statement. The caller has passed a barrier of the meta group."""
+        self._authorize(session, statement)
+        if not self._node.meta.state.features.secrets:
+            raise semantic_error("secrets need release 0.8.0 on all nodes: finish the upgrade first")
+        if isinstance(statement, st.ShowSecrets):
+            return await self._show(statement.users or self._node.meta.state.auth.users())
+
+        self._privileges.require_writable(allowed_during_restore=True)
+        details = structs.asdict(statement)
+        users = details.pop("users")
+        operation = type(statement).__name__
+        return await self._audit.run_for_users(session, operation, details, users, self._change(session, statement))
+
+    def _authorize(self, session: Session, statement: st.SecretStatement) -> None:
+        require = self._privileges.require_locally
+        if isinstance(statement, st.CreateUsers):
+            require(session, "CREATE_USER")
+            require(session, "GRANT_USER_ROLE")
+        elif isinstance(statement, st.ShowSecrets):
+            if statement.users != (session.user,):
+                require(session, "LIST_USER")
+        else:
+            # Also for the session's own account: a stolen login could otherwise outlast its revocation.
+            require(session, "MODIFY_PASSWORD")
+            administrator = self._node.meta.state.auth.administrator
+            if administrator in statement.users and session.user != administrator:
+                text = f"Only {administrator} can change the administrator's secrets and password"
+                raise CallerError(Status.NO_PERMISSION, text)
+
+    async def _change(self, session: Session, statement: st.SecretStatement) -> ResultSet | None:
+        world = self._node.world
+
+        def propose(command: commands.Command) -> Awaitable[None]:
+            session.require_open()
+            return self._accounts.propose(command, self._node.write_deadline())
+
+        match statement:
+            case st.CreateUsers(users, role):
+                accounts = [(user, world.random.randbytes(SALT_BYTES).hex()) async for user in paced(users)]
+                await propose(commands.CreateUsers(accounts, role))
+            case st.CreateSecret(users, name):
+                secrets = [(user, generate_secret(world.random)) async for user in paced(users)]
+                hashes = [(user, hash_secret(secret)) for user, secret in secrets]
+                await propose(commands.CreateSecrets(name, hashes, world.clock.wall_ms()))
+                return rows_result("User Secret", secrets)
+            case st.DropSecret(users, name, if_exists):
+                await propose(commands.DropSecrets(name, list(users), if_exists))
+            case st.DropPassword(users):
+                await propose(commands.DropPasswords(list(users)))
+        return None
+
+    async def _show(self, users: Sequence[str]) -> ResultSet:
+        node = self._node
+        reachable = [member.id for member in node.meta.state.nodes if member.registered]
+        rows: list[Row] = []
+        async for batch in paced_batches(users, LISTED_PER_CALL):
+            deadline = node.deadline(node.calls.patience_ms(LAST_LOGINS_MS))
+            responses = await node.calls.collect_responses(reachable, messages.LAST_LOGINS, batch, deadline)
+            reachable = list(responses)
+            for user, *by_node in zip(batch, *responses.values(), strict=True):
+                rows += self._rows_of(user, by_node)
+        return await node.world.workers.run(rows_result, _LISTING, rows)
+
+    def _rows_of(self, user: str, logins_by_node: Sequence[Mapping[str, int]]) -> Iterator[Row]:
+        auth = self._node.meta.state.auth
+        per_ms = PER_MS[self._node.settings.timestamp_precision]
+
+        def last_login(hashed: str) -> int | None:
+            return max((logins[hashed] * per_ms for logins in logins_by_node if hashed in logins), default=None)
+
+        if has_password(auth.password_of(user) or ""):
+            yield user, "password", None, None, None, last_login("")
+        for name, hashed, created_ms in auth.secrets_of(user):
+            yield user, "secret", name, fingerprint_of(hashed), created_ms * per_ms, last_login(hashed)
+
+    async def _serve_last_logins(self, users: list[str], _: Deadline) -> list[dict[str, int]]:
+        return [dict(self._logins.last_logins_ms(user)) for user in users]
