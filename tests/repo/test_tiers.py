@@ -11,7 +11,7 @@ from tests.mutants.run import PYTEST, load_mutants
 from tests.support import tiers
 from tests.support.durations import RECORDED, ROOT, Duration, merge, read_durations, write_durations
 
-CI_SECONDS_MAX = 3_000  # the three workers of `make ci` then take 17 minutes, without lint and collection
+CI_SECONDS_MAX = 3_000  # reference seconds, which three workers share
 CONFTEST = """
 from pathlib import Path
 from types import SimpleNamespace
@@ -25,7 +25,7 @@ def pytest_configure(config): config.pluginmanager.register(tiers.Tiers())
 """
 FILES = {
     "test_cheap.py": "def test_cheap(): pass",
-    "test_costly.py": "def test_costly(): pass",
+    "test_costly.py": "import sys\nassert '--tier=test' not in sys.argv\ndef test_costly(): pass",
     "test_new.py": "import pytest\ndef test_new(): pass\n@pytest.mark.slow\ndef test_new_slow(): pass",
     "test_listed.py": """
 import pytest
@@ -91,6 +91,7 @@ def test_every_directory_has_a_file_in_the_first_tier() -> None:
     assert tiers.files_beyond_the_first_tier(durations) == {"tests/a/test_few.py", "tests/b/test_worse.py"}
 
 
+@pytest.mark.slow  # the first tier does not collect all files
 def test_every_sample_and_every_mutant_selects_a_test(pytestconfig: pytest.Config) -> None:
     """The names of tests are only known in a run of the whole suite, such as that of a tier."""
     samples = tiers.load_samples()

@@ -13,23 +13,33 @@ may share fixtures. The tiers are disjoint: `make ci` runs the first two, and `m
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 import tomllib
 import zlib
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 
 import pytest
 from _pytest.mark import KeywordMatcher
 from _pytest.mark.expression import Expression
 
 from tests.mutants.run import PYTEST, Command, load_mutants
-from tests.support.durations import MEASURED, RECORDED, ROOT, Duration, read_durations, write_durations
+from tests.support.durations import (
+    MEASURED,
+    RECORDED,
+    ROOT,
+    Duration,
+    machine_slowness,
+    read_durations,
+    write_durations,
+)
 
 SMOKE_TEST = "tests/test_smoke.py"
-TEST_SECONDS_MAX = 170  # two workers need about two minutes for this, including collection
+TEST_SECONDS_MAX = 100  # in reference seconds, like all recorded durations
+COLLECTION_SECONDS = 0.2  # for each file, because every worker compiles and imports it
 SAMPLE = re.compile(r"(?:(?P<count>\d+) of )?(?P<name>each|\w+(?:\[.+\])?)")
 # The tests of each file, before any is deselected.
 COLLECTED = pytest.StashKey[dict[str, list[pytest.Item]]]()
@@ -94,16 +104,21 @@ def parts_of(
     return parts
 
 
-def files_beyond_the_first_tier(durations: Iterable[Duration]) -> set[str]:
+def files_beyond_the_first_tier(durations: Sequence[Duration]) -> set[str]:
     """Return the files whose quick tests do not fit into the tier `test`. One that was never measured always fits.
 
-    Each directory contributes its cheapest file. The others follow in the order of their seconds per test.
+    Each directory contributes its cheapest file. The others follow in the order of their seconds per test. A file that
+    had only slow tests is left out too, so that it need not be collected.
     """
-    quick = [duration for duration in durations if duration.part == "quick" and duration.file != SMOKE_TEST]
+    quick = [
+        duration._replace(seconds=duration.seconds + COLLECTION_SECONDS)
+        for duration in durations
+        if duration.part == "quick" and duration.file != SMOKE_TEST
+    ]
     quick.sort(key=lambda duration: (duration.seconds / duration.tests, duration.file))
     cheapest = {PurePosixPath(duration.file).parent: duration for duration in reversed(quick)}
     seconds = sum(duration.seconds for duration in cheapest.values())
-    beyond = set()
+    beyond = {duration.file for duration in durations} - {duration.file for duration in quick} - {SMOKE_TEST}
     for duration in quick:
         if duration in cheapest.values():
             continue
@@ -137,6 +152,13 @@ class Tiers:
 
     def __init__(self) -> None:
         self._measured: list[Duration] = []
+        self._recorded = read_durations(RECORDED)
+        self._beyond = files_beyond_the_first_tier(self._recorded)
+
+    def pytest_ignore_collect(self, collection_path: Path, config: pytest.Config) -> bool | None:
+        """Spare the first tier the import of files that have none of its tests."""
+        file = os.path.relpath(collection_path, config.rootpath)
+        return True if config.getoption("tier") == "test" and file in self._beyond else None
 
     @pytest.hookimpl(tryfirst=True)  # before -k and -m, which must not change the samples
     def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -145,17 +167,15 @@ class Tiers:
             files.setdefault(file_of(item), []).append(item)
         if (tier := config.getoption("tier")) is None:
             return
-        durations = read_durations(RECORDED)
-        beyond = files_beyond_the_first_tier(durations)
         parts = parts_of(files, load_samples(), {mutant.ci_suite for mutant in load_mutants()})
         selected, deselected = [], []
         for item in items:
             item.user_properties.append(("part", parts[item]))  # reports carry it from the workers
-            (selected if tier_of(file_of(item), parts[item], beyond) == tier else deselected).append(item)
+            (selected if tier_of(file_of(item), parts[item], self._beyond) == tier else deselected).append(item)
         config.hook.pytest_deselected(items=deselected)
         seconds = Counter[str]()
-        for duration in durations:
-            if tier_of(duration.file, duration.part, beyond) == tier:
+        for duration in self._recorded:
+            if tier_of(duration.file, duration.part, self._beyond) == tier:
                 seconds[duration.file] += round(duration.seconds)
         # The longest files start first, so that all workers finish together. One that was never measured may be long.
         items[:] = sorted(selected, key=lambda item: -seconds.get(file_of(item), sys.maxsize))
@@ -169,4 +189,6 @@ class Tiers:
         config = session.config
         is_complete = 0 < session.testscollected == sum(duration.tests for duration in self._measured)
         if is_complete and is_whole_suite(config) and not hasattr(config, "workerinput"):
-            write_durations(MEASURED / f"{config.getoption('tier')}.txt", self._measured)
+            slowness = machine_slowness()
+            scaled = [duration._replace(seconds=duration.seconds / slowness) for duration in self._measured]
+            write_durations(MEASURED / f"{config.getoption('tier')}.txt", scaled)
