@@ -97,3 +97,13 @@ def test_each_read_path_and_fallback_is_named() -> None:
         history.write({"d0": list(range(10))})
         history.flush()
         assert paths_of(table, "SELECT sum(k * f) FROM m") >= {"merged rows", "old-format files"}
+
+
+def test_a_tally_reports_its_rows_and_classes() -> None:
+    with Trial(1, nodes=1, replication=1) as trial:
+        sql = SqlSession(trial)
+        for statement in ("CREATE DATABASE p", "USE p", "CREATE TABLE t (device TAG, state INT32)"):
+            sql(statement)
+        sql("INSERT INTO t VALUES " + ", ".join(f"({time}, 'd', {time % 3})" for time in range(6_000)))
+        assert "Tallies: 3 classes, 6000 rows" in analyzed(sql, "SELECT state, count(*) FROM t GROUP BY 1")
+        assert "Tallies" not in analyzed(sql, "SELECT count(*) FROM t")

@@ -33,6 +33,8 @@ class ScanCounters:
     pages_summarized: int = 0
     time_pages_read: int = field(default=0, compare=False)
     rows_read: int = field(default=0, compare=False)  # scanned or summarized; storage leaves this to its callers
+    tallied_rows: int = field(default=0, compare=False)
+    tally_classes: int = field(default=0, compare=False)
     paths: set[ReadPath] = field(default_factory=set, compare=False)
 
     def by_name(self) -> Counter[str]:
@@ -44,4 +46,7 @@ class ScanCounters:
         counts["rows_read"] = self.rows_read
         if self.time_pages_read:
             counts["timestamps_pages_read"] = self.time_pages_read
+        if self.tallied_rows:
+            counts["tallies_rows"] = self.tallied_rows
+            counts["tallies_classes"] = self.tally_classes
         return Counter(counts)

@@ -87,6 +87,7 @@ class _Runs:
         request = msgspec.msgpack.decode(scan.fragment, type=FragmentRequest)
         self._fragment, self._schema = request.fragment, request.fragment.schema
         self._input = FragmentInput(shards, scan.parts, request, counters)
+        self._counters = counters
         neighbors = self._fragment.neighbors or None
         self._neighbors = None if neighbors is None else NeighborInput(self._fragment, neighbors, request.shared or ())
         self._bytes_max = max(scan.bytes_max, RESPONSE_BYTES_MIN)
@@ -254,6 +255,8 @@ class _Runs:
             self._built.resize(max(self._built.size, built_string_bytes(self._fragment, piece.classes)))
             missing -= len(piece.rows)
             self._last_row = piece, len(piece.rows) - 1
+            self._counters.tallied_rows += len(piece.rows)
+            self._counters.tally_classes += len(piece.classes)
             yield piece.classes
             self._slice = self._next_slice()
 
