@@ -102,7 +102,7 @@ def _parse(source: ParseSource) -> Statement:
     try:
         return run_parser(legacy_parser() if legacy else current_parser(), source, Statement)
     except CallerError as error:
-        raise with_hint(error, tree_hint(source)) from None
+        raise with_hint(error, lambda: tree_hint(source)) from None
 
 
 def parse_expression(text: str) -> Expression:

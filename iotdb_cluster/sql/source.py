@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from contextvars import ContextVar
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.password_masking import masked_excerpt, without_passwords
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
-from iotdb_cluster.sql.ast.expressions import Constant
 from iotdb_cluster.sql.times import ParseContext
 
 EXAMINED_CHARS_MAX = 2_000
@@ -65,9 +65,9 @@ def tree_hint(source: ParseSource) -> str | None:
     return None if source.grammar.legacy_keywords else account_hint(text)
 
 
-def with_hint(error: CallerError, hint: str | None) -> CallerError:
+def with_hint(error: CallerError, find_hint: Callable[[], str | None]) -> CallerError:
     """Return an error with the advice appended, if it is a syntax error."""
-    if hint is None or error.code is not Status.SQL_PARSE_ERROR:
+    if error.code is not Status.SQL_PARSE_ERROR or (hint := find_hint()) is None:
         return error
     return CallerError(error.code, f"{error.message}. {hint}", detailed_code=error.detailed_code)
 
@@ -84,7 +84,6 @@ class ParseSource:
         self.window: tuple[int, int] | None = None  # the time range, within a continuous query
         self.interval = ""  # a continuous query's GROUP BY interval, as written
         self.clauses: dict[str, int] = {}  # the position of each clause keyword
-        self.truncated_dates: list[tuple[Constant, int]] = []  # each with the nanoseconds that were cut off
         self.used_now = False
         self.used_zone = False
 

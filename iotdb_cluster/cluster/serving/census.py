@@ -103,7 +103,9 @@ class CensusServing:
         responses = await self._comparison.ask_followers(group, REPLICA_EMPTY_SHARDS, census, deadline)
         agreed = set(empty).intersection(*responses)
         if agreed != empty_keys:  # usually an insert has just filled the shards that it had opened, here too
-            disputed = set(await self._read(census, partial(_empty_keys, census))) - agreed
+            filled = [shard for shard in shards if shard[0] not in agreed]
+            recount = ReplicaCensus(request.group, request.database_id, filled, position)
+            disputed = await self._read(recount, partial(_empty_keys, recount))
             self._comparison.suspect(group.id, (ShardId(request.database_id, key) for key in disputed))
         return sorted(agreed)
 

@@ -202,10 +202,11 @@ class Union(_Join):
 
 
 class Chained(Operator):
-    """Concatenates the rows of operators that are created lazily, each when the previous one has ended."""
+    """Concatenates the rows of operators with the same columns. One that is not reached must need no `close`."""
 
     def __init__(self, types: Sequence[DataType], operators: Iterable[Operator]) -> None:
         self.types = tuple(types)
+        self._listed = operators if isinstance(operators, list) else []  # for EXPLAIN; a generator stays lazy
         self._rest = iter(operators)
         self._current: Operator | None = None
 
@@ -226,26 +227,6 @@ class Chained(Operator):
         current, self._current = self._current, None
         if current is not None:
             yield from current.close()
-
-
-class Chain(Operator):
-    """Concatenates the rows of several operators that have the same columns."""
-
-    def __init__(self, types: Sequence[DataType], operators: Sequence[Operator]) -> None:
-        self.types = tuple(types)
-        self._operators = list(reversed(operators))
-
-    def pull(self) -> Steps[RowBatch | None]:
-        while self._operators:
-            rows = yield from self._operators[-1].pull()
-            if rows is not None:
-                return rows
-            yield from self._operators.pop().close()
-        return None
-
-    def close(self) -> Steps[None]:
-        while self._operators:
-            yield from self._operators.pop().close()
 
 
 # --- rows of one source -----------------------------------------------------------------------------------------------

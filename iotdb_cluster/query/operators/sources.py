@@ -18,7 +18,7 @@ from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.intervals import times_within
 from iotdb_cluster.query.operators.basic import (
     BATCH_ROWS_MIN,
-    Chain,
+    Chained,
     Operator,
     SeriesScan,
     SingleSourceOperator,
@@ -152,7 +152,7 @@ def _scans(series: Sequence[SeriesInfo], intervals: Intervals, descending: bool,
         SeriesScan(series, low, high, ascending=not descending, batch_rows=batch)
         for low, high in (reversed(intervals) if descending else intervals)
     ]
-    return scans[0] if len(scans) == 1 else Chain([item.type for item in series], scans)
+    return scans[0] if len(scans) == 1 else Chained([item.type for item in series], scans)
 
 
 class InIntervals(SingleSourceOperator):

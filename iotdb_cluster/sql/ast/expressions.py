@@ -23,11 +23,12 @@ class ConstantKind(Enum):
     TIME = "time"  # `text` is the int64 in the server's precision
 
 
-class Constant(msgspec.Struct, frozen=True):
+class Constant(msgspec.Struct, frozen=True, omit_defaults=True, repr_omit_defaults=True):
     """A literal, kept as text."""
 
     kind: ConstantKind
     text: str
+    remainder_ns: int = 0  # the part of a date that is below the cluster's precision
 
 
 class Path(msgspec.Struct, frozen=True):

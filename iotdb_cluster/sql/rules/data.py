@@ -101,9 +101,7 @@ class DataRules:
 
 
 def _remainders(times: list[Constant]) -> tuple[int, ...]:
-    # Dates that differ only below the precision are equal constants, so they are found by identity.
-    by_identity = {id(date): remainder for date, remainder in SOURCE.get().truncated_dates}
-    remainders = tuple(by_identity.get(id(time), 0) for time in times)
+    remainders = tuple(time.remainder_ns for time in times)
     return remainders if any(remainders) else ()
 
 

@@ -87,10 +87,8 @@ class ExpressionRules:
             case "DATETIME":
                 source = SOURCE.get()
                 source.used_zone = True
-                date = Constant(ConstantKind.TIME, str(time_of(token, source.context, lenient=True)))
-                if remainder := remainder_of(token, source.context.precision):
-                    source.truncated_dates.append((date, remainder))
-                return date
+                time = time_of(token, source.context, lenient=True)
+                return Constant(ConstantKind.TIME, str(time), remainder_of(token, source.context.precision))
         return Constant(ConstantKind.NUMBER, str(token))
 
     def time(self, _: Token) -> TimeOperand:

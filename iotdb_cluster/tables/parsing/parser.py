@@ -131,7 +131,9 @@ def parse_statement(text: str, context: ParseContext, database: str | None) -> T
     try:
         return run_parser(table_parser(), source, TableStatement)
     except CallerError as error:
-        raise with_hint(error, _TAG_GRANT_HINT if _GRANT_WITH_CONDITION.match(text) else account_hint(text)) from None
+        raise with_hint(
+            error, lambda: _TAG_GRANT_HINT if _GRANT_WITH_CONDITION.match(text) else account_hint(text)
+        ) from None
 
 
 def parse_condition(text: str, context: ParseContext) -> Condition:
